@@ -29,7 +29,7 @@ VAGUE_DOCSTRINGS = 315
 
 # What each part may import, in the order data flows, from the user to the disk. A dotted name is a part
 # within a folder: it answers for itself, and others may import it if they may import the folder.
-FOUNDATION = {"config", "durable", "inflow", "levels", "errors", "home"}
+FOUNDATION = {"config", "durable", "inflow", "levels", "errors", "home", "textinput"}
 VOCABULARY = {"state.command", "state.domains", "state.limits"}
 MAY_IMPORT = {
     "cli": {"package", "client", "services", "security", *VOCABULARY, *FOUNDATION},
@@ -87,7 +87,8 @@ MAY_IMPORT = {
     "security.tls": set(),
     "security": set(),
     "chunks": {"durable", "errors"},
-    "config": {"errors"},
+    "config": {"textinput", "errors"},
+    "textinput": {"errors"},
     "levels": set(),
     "durable": set(),
     "errors": set(),

@@ -1,0 +1,44 @@
+"""The bounded reader of user-supplied text."""
+
+import io
+
+import pytest
+
+from raftos.errors import InvalidInput, TooLarge
+from raftos.textinput import read_bytes, read_lines, read_text
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_saved_forms_read_alike(tmp_path, encoding, end):
+    file = tmp_path / "list.txt"
+    file.write_bytes(f"café{end}{end}a\u2028b{end}".encode(encoding))
+    assert read_text(file, 100) == "café\n\na\u2028b\n"
+    assert read_bytes(file, 100) == file.read_bytes()
+    with file.open("rb") as stream:
+        assert list(read_lines(stream, 100)) == ["café", "", "a\u2028b"]
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"), [(b"a\r\ncaf\xe9", "line 2.*Windows-1252"), ("ab".encode("utf-16-le"), "UTF-16")]
+)
+def test_other_encodings_are_named(tmp_path, content, cause):
+    (tmp_path / "list.txt").write_bytes(content)
+    with pytest.raises(InvalidInput, match=f"list.txt.*{cause}"):
+        read_text(tmp_path / "list.txt", 100)
+
+
+@pytest.mark.parametrize("read", [read_text, lambda *args: next(read_lines(*args))])
+def test_reading_stops_at_the_limit(read):
+    assert read(io.BytesIO(b"x" * 10), 10) == "x" * 10
+    stream = io.BytesIO(b"x" * 1000)
+    with pytest.raises(TooLarge):
+        read(stream, 10)
+    assert stream.tell() == 11
+
+
+@pytest.mark.parametrize("end", [b"\n", b"\r\n", b"\r"])
+def test_lines_are_not_read_ahead(end):
+    stream = io.BytesIO(b"one" + end + b"\xff\r\n")
+    assert next(read_lines(stream, 3)) == "one"
+    assert stream.read() == b"\xff\r\n"
