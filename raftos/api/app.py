@@ -139,7 +139,7 @@ class App:
         self._sessions = Sessions(tls=gate.tls)
         self.streams = Streams(member)
         self.refusals = refusals or Refusals()
-        self._metrics = Metrics(member, self.streams, self.refusals)
+        self._metrics = Metrics(member, self.streams, self.refusals, files.store if files else None)
         self.repeated = Repeated(member, self._refusal, self._metrics.observe)
         member.credentials.on_change(self.repeated.forget)
         self.routes: Mapping[str, Mapping[str, Handler]] = routes_of(

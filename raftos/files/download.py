@@ -10,19 +10,20 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import closing
 from typing import NamedTuple
 
 from raftos.chunks.content import CHUNK_BYTES, Content
 from raftos.errors import RaftosError, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.peers import Peers
-from raftos.files.store import Room
+from raftos.files.pools import BufferPool, Loan
+from raftos.files.spooling import PIECE_BYTES, Sender, Sink
+from raftos.files.store import Store
 from raftos.state.domains import files
 
 MOST_AHEAD = 4
 
-Write = Callable[[memoryview], Awaitable[None]]
-"""Sends some bytes, and returns once their memory may be used again."""
 Read = Callable[[int, bytes, memoryview], Awaitable[Content]]
 
 
@@ -34,17 +35,17 @@ class Place(NamedTuple):
     group: int
 
 
-class Held(NamedTuple):
-    """The content of a chunk, and the buffer that it may be in."""
+class _Fetch(NamedTuple):
+    """A chunk that a task reads into a loan."""
 
-    at: int
-    content: Content
-    buffer: memoryview
+    place: Place
+    loan: Loan
+    task: asyncio.Task[None]
 
 
 class Downloads:
-    def __init__(self, room: Room, groups: Groups, peers: Peers) -> None:
-        self._room = room
+    def __init__(self, store: Store, groups: Groups, peers: Peers) -> None:
+        self._store = store
         self._groups = groups
         self._peers = peers
         self.on_loss: Callable[[int], None] = lambda _group: None
@@ -53,13 +54,16 @@ class Downloads:
     async def begin(self, opened: files.Opened, start: int, stop: int) -> Download:
         """Get hold of the bytes from `start` up to `stop`; the first chunk is here when this returns.
 
-        Raises Unavailable where nobody has that. The download has to be run or closed.
+        Raises Unavailable where nobody has that. The caller must close the download.
         """
-        download = Download(self._room, self._places(opened, start, stop), self.read, start, stop)
+        pool = self._store.small_reads if opened.size_bytes <= PIECE_BYTES else self._store.to_readers
+        download = Download(
+            self._store, pool, self._places(opened, start, stop), self.read, range(start, stop)
+        )
         try:
             await download.begin()
         except BaseException:
-            await download.close()
+            download.close()
             raise
         return download
 
@@ -102,71 +106,56 @@ class Downloads:
 class Download:
     """Some bytes of a file on their way; `read(group, name, buffer)` gets a chunk."""
 
-    def __init__(self, room: Room, places: AsyncIterator[Place], read: Read, start: int, stop: int) -> None:
-        self._room = room
+    def __init__(
+        self, store: Store, pool: BufferPool, places: AsyncIterator[Place], read: Read, span: range
+    ) -> None:
+        self._store = store
+        self._pool = pool
         self._places = places
         self._read = read
-        self._start = start
-        self._stop = stop
-        self._ahead: deque[asyncio.Task[Held]] = deque()
+        self._span = span
+        self._ahead: deque[_Fetch] = deque()
+        self._pending: deque[Place] = deque()
+        """Chunks after `_ahead` that were looked up and have no buffer."""
 
     async def begin(self) -> None:
-        if await self._read_ahead():
-            await asyncio.wait([self._ahead[0]])
-            if (error := self._ahead[0].exception()) is not None:
-                raise error
+        if await self._read_ahead(MOST_AHEAD):
+            await self._ahead[0].task
 
-    async def run(self, write: Write) -> None:
-        """Send all of it. Raises Unavailable where a chunk is not to be had."""
-        try:
-            while await self._read_ahead():
-                await asyncio.wait([self._ahead[0]])  # If this is cancelled, its buffer is still given back.
-                held = self._ahead.popleft().result()
-                try:
-                    await write(
-                        memoryview(held.content)[max(0, self._start - held.at) : self._stop - held.at]
-                    )
-                finally:
-                    self._room.give(held.buffer)
-        finally:
-            await self.close()
+    async def run(self, sink: Sink) -> None:
+        """Send all of it. Raises Unavailable if a chunk cannot be read."""
+        sender = Sender(self._store, sink, on_slow=self.close)
+        while await self._read_ahead(1 if sender.is_slow else MOST_AHEAD):
+            await self._ahead[0].task
+            with closing(self._ahead.popleft().loan) as loan:
+                await sender.send(loan)
 
-    async def close(self) -> None:
-        """Give back all memory."""
-        ahead = list(self._ahead)
-        self._ahead.clear()
-        for task in ahead:
-            task.cancel()
-        if ahead:
-            await asyncio.wait(ahead)
-        for task in ahead:
-            if not task.cancelled() and not task.exception():
-                self._room.give(task.result().buffer)
+    def close(self) -> None:
+        """Return the buffers of all chunks read ahead. A download that continues reads them again."""
+        while self._ahead:
+            place, loan, task = self._ahead.pop()
+            loan.close_after(task)
+            self._pending.appendleft(place)
 
-    async def _read_ahead(self) -> bool:
-        """Begin to read some chunks more; whether there is any.
+    async def _read_ahead(self, most: int) -> bool:
+        """Start reading up to `most` chunks; False at the end.
 
-        Only who holds no buffer waits for one: so somebody always goes on.
+        A download waits for a buffer only while it holds none, so downloads cannot deadlock.
         """
-        while len(self._ahead) < MOST_AHEAD:
-            buffer = self._room.take_spare() if self._ahead else await self._room.take()
-            if buffer is None:
+        while len(self._ahead) < most:
+            if not self._pending:
+                if (place := await anext(self._places, None)) is None:
+                    break
+                self._pending.append(place)
+            loan = Loan(self._pool)
+            if not self._ahead:
+                await loan.take()
+            elif not loan.take_spare():
                 break
-            place = None
-            try:
-                place = await anext(self._places, None)
-            finally:
-                if place is None:
-                    self._room.give(buffer)
-            if place is None:
-                break
-            self._ahead.append(asyncio.create_task(self._hold(place, buffer)))
+            place = self._pending.popleft()
+            self._ahead.append(_Fetch(place, loan, asyncio.create_task(self._fetch(place, loan))))
         return bool(self._ahead)
 
-    async def _hold(self, place: Place, buffer: memoryview) -> Held:
-        """Keeps the buffer only if it returns."""
-        try:
-            return Held(place.at, await self._read(place.group, place.name, buffer), buffer)
-        except BaseException:
-            self._room.give(buffer)
-            raise
+    async def _fetch(self, place: Place, loan: Loan) -> None:
+        content = memoryview(await self._read(place.group, place.name, loan.buffer))
+        loan.content = content[max(0, self._span.start - place.at) : self._span.stop - place.at]

@@ -64,7 +64,7 @@ class Files:
         self.peers = Peers(own_id, self.store, self.groups, access)
         self.spreading = Spreading(self.groups, self.peers)
         self.uploads = Uploads(member, self.store, self.groups, self.spreading)
-        self.downloads = Downloads(self.store.to_readers, self.groups, self.peers)
+        self.downloads = Downloads(self.store, self.groups, self.peers)
         self.keeping = Keeping(self.store, self.groups, self.peers, self.downloads)
         self.sweeping = Sweeping(self.store, self.groups, self.peers, spared_s)
         self._unfilled = folder / "unfilled"

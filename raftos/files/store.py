@@ -12,74 +12,58 @@ to readers and goes to members has some of its own each: so members never wait f
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+import errno
+import os
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import TypeVar, TypeVarTuple
 
 from raftos.chunks.buffers import Buffers
-from raftos.chunks.content import Content, Damaged, Missing, name_of
+from raftos.chunks.content import CHUNK_BYTES, Content, Damaged, Missing, name_of
 from raftos.chunks.disk import Disk
 from raftos.errors import NotReady
+from raftos.files.pools import BUFFERS, BufferPool
 
-BUFFERS = 8
-"""For each of four purposes: 128 MiB in all."""
 THREADS = 4
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
 
 
-class Room:
-    """The buffers for one purpose."""
+class Spool:
+    """An unnamed scratch file for up to one chunk. Methods raise NotReady if the disk fails."""
 
-    def __init__(self, buffers: Buffers, most: int = BUFFERS) -> None:
-        self._buffers = buffers
-        self._free = most
-        self._waiting: deque[asyncio.Future[None]] = deque()
+    def __init__(self, store: Store, descriptor: int) -> None:
+        self._store = store
+        self._descriptor = descriptor
+        self.size_bytes = 0
 
-    async def take(self) -> memoryview:
-        """A buffer, once there is one."""
-        while not self._free:
-            turn = asyncio.get_running_loop().create_future()
-            self._waiting.append(turn)
-            try:
-                await turn
-            except asyncio.CancelledError:
-                self._wake()
-                raise
-        self._free -= 1
-        return self._buffers.take()
+    async def append(self, content: memoryview) -> None:
+        while content:
+            written = await self._run(os.write, self._descriptor, content)
+            self.size_bytes += written
+            content = content[written:]
 
-    def take_spare(self) -> memoryview | None:
-        """A buffer, if one is free and nobody waits for it."""
-        if not self._free or self._waiting:
-            return None
-        self._free -= 1
-        return self._buffers.take()
+    async def read(self, at: int, size_bytes: int) -> bytes:
+        found = await self._run(os.pread, self._descriptor, size_bytes, at)
+        _require_whole(len(found), min(size_bytes, self.size_bytes - at))
+        return found
 
-    def give(self, buffer: memoryview) -> None:
-        self._buffers.give(buffer)
-        self._free += 1
-        self._wake()
+    async def read_into(self, buffer: memoryview) -> None:
+        _require_whole(await self._run(os.preadv, self._descriptor, [buffer], 0), self.size_bytes)
 
-    def _wake(self) -> None:
-        while self._waiting and self._free:
-            turn = self._waiting.popleft()
-            if not turn.done():
-                turn.set_result(None)
-                break
+    async def _run(self, job: Callable[[*Given], Value], *given: *Given) -> Value:
+        with _typed():
+            return await _to_its_end(self._store.run(job, *given))
 
-    @asynccontextmanager
-    async def buffer(self) -> AsyncIterator[memoryview]:
-        buffer = await self.take()
-        try:
-            yield buffer
-        finally:
-            self.give(buffer)
+
+def _require_whole(read_bytes: int, expected_bytes: int) -> None:
+    if read_bytes != expected_bytes:
+        raise NotReady(f"read {read_bytes} bytes of a spool file, expected {expected_bytes}; check the disk")
 
 
 class Store:
@@ -87,8 +71,19 @@ class Store:
 
     def __init__(self, folder: Path, floor_bytes: int | None = None) -> None:
         buffers = Buffers(4 * BUFFERS)
-        self.from_clients, self.from_members = Room(buffers), Room(buffers)
-        self.to_readers, self.to_members = Room(buffers), Room(buffers)
+        self.from_clients, self.from_members = BufferPool(buffers), BufferPool(buffers)
+        self.to_readers, self.to_members = BufferPool(buffers), BufferPool(buffers)
+        self.small_reads = BufferPool(Buffers(BUFFERS))
+        """Small files never queue behind large ones. They touch only the first pages of these buffers."""
+        self.pools = {
+            "from_clients": self.from_clients,
+            "from_members": self.from_members,
+            "to_readers": self.to_readers,
+            "to_members": self.to_members,
+            "small_reads": self.small_reads,
+        }
+        self.open_spools = 0
+        self._folder = folder
         self.disk = Disk(folder, buffers, floor_bytes)
         self._threads = ThreadPoolExecutor(THREADS, "chunks")
         self._leaving: set[bytes] = set()
@@ -141,6 +136,20 @@ class Store:
         async with self.to_members.buffer() as buffer:
             if size_bytes := await _to_its_end(self.run(self.disk.look_again, name, buffer)):
                 await self.keep(name, buffer, size_bytes, is_verified=True)
+
+    @contextmanager
+    def spool(self) -> Iterator[Spool]:
+        """A scratch file on the chunk disk. Raises NotReady if that is full or failing."""
+        with _typed():
+            if self.disk.free_bytes() < CHUNK_BYTES:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            file = TemporaryFile(dir=self._folder, buffering=0)  # noqa: SIM115 - closed below
+        self.open_spools += 1
+        try:
+            yield Spool(self, file.fileno())
+        finally:
+            self.open_spools -= 1
+            file.close()
 
     async def name_of(self, content: Content) -> bytes:
         return await _to_its_end(self.run(name_of, content))
@@ -200,5 +209,7 @@ async def _to_its_end(job: asyncio.Future[Value]) -> Value:
     try:
         return await asyncio.shield(job)
     except asyncio.CancelledError:
-        await asyncio.wait([job])
+        while not job.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([job])
         raise

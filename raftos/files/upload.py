@@ -30,6 +30,8 @@ from raftos.client.bundling import Bundling, Chunk, Short
 from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.placing import choose
+from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
+from raftos.files.spooling import Fill, Receiver
 from raftos.files.spreading import Spreading
 from raftos.files.store import Store
 from raftos.member.member import Member
@@ -49,12 +51,10 @@ SOON_S = 0.1
 """... if the next one comes that soon, and there is memory for it."""
 RETRY_S = 0.1
 SHORT_AT_ONCE = 512
-"""Short files that are under way; each has its own memory, and further ones are not read yet."""
+"""Short files that are being stored at the same time."""
 SAME_GROUP_S = 2.0
 """How long short files go to the group that was chosen for the first of them: so they are stored together."""
 
-Fill = Callable[[memoryview], Awaitable[int]]
-"""Reads some of the body into a buffer: all of it, or up to the end."""
 Value = TypeVar("Value")
 
 
@@ -114,9 +114,17 @@ class Uploads:
     @asynccontextmanager
     async def reading(self, size_bytes: int, fill: Fill) -> AsyncIterator[memoryview]:
         """The body of a short file. It is longer than was said if more comes."""
-        async with self._short:
-            buffer = memoryview(bytearray(size_bytes + 1))
-            yield buffer[: await fill(buffer)]
+        buffer = memoryview(bytearray(size_bytes + 1))
+        content = buffer[: await fill(buffer)]  # Before taking a slot, which a slow client would block.
+        try:
+            async with asyncio.timeout(WAIT_S):
+                await self._short.acquire()
+        except TimeoutError:
+            raise NotReady(BUSY) from None
+        try:
+            yield content
+        finally:
+            self._short.release()
 
     async def write_short(
         self,
@@ -265,7 +273,7 @@ class _Chunk(NamedTuple):
     """A chunk at the beginning of a buffer."""
 
     name: bytes
-    buffer: memoryview
+    loan: Loan
     size_bytes: int
 
 
@@ -277,7 +285,6 @@ class _Upload:
     ) -> None:
         self._look = look
         self._uploads = uploads
-        self._room = uploads.store.from_clients
         self.id = upload
         self._group = group
         self._names: list[bytes] = []
@@ -290,8 +297,9 @@ class _Upload:
 
     async def run(self, fill: Fill) -> None:
         """Store the whole stream. Raises RaftosError, ConnectionResetError."""
+        receiver = Receiver(self._uploads.store, fill)
         try:
-            while await self._read_chunk(fill):
+            while await self._read_chunk(receiver):
                 if len(self._read) in {TOGETHER, files.MAX_CHUNKS - len(self._names)}:
                     await self._store()
             if self._read or not self.size_bytes:
@@ -300,9 +308,9 @@ class _Upload:
                 await self._settle(asyncio.FIRST_EXCEPTION)
         finally:
             for chunk in self._read:
-                self._room.give(chunk.buffer)
+                chunk.loan.close()
             for task in self._storing:
-                task.cancel()
+                abandon(task)
             if self._storing:
                 await asyncio.wait(self._storing)
 
@@ -311,32 +319,27 @@ class _Upload:
         for task in done:
             task.result()
 
-    async def _read_chunk(self, fill: Fill) -> bool:
+    async def _read_chunk(self, receiver: Receiver) -> bool:
         """Read the next chunk; whether another one may follow.
 
         Only who has no chunk that is still to be claimed waits for memory: so somebody always goes on.
         """
-        buffer = self._room.take_spare() if self._read else None
-        if buffer is None:
-            if self._read:
-                await self._store()
-            buffer = await self._room.take()
-        kept = False
-        filling = asyncio.ensure_future(fill(buffer))
+        loan = Loan(self._uploads.store.from_clients)
+        if self._read and not loan.take_spare():
+            await self._store()
+        receiving = asyncio.create_task(receiver.receive(loan))
         try:
-            if self._read and not (await asyncio.wait([filling], timeout=SOON_S))[0]:
+            if self._read and not (await asyncio.wait([receiving], timeout=SOON_S))[0]:
                 await self._store()
-            size_bytes = await filling
-            if size_bytes:
-                name = await self._uploads.store.run(self._digest, buffer[:size_bytes])
+            if size_bytes := await receiving:
+                name = await self._uploads.store.run(self._digest, loan.buffer[:size_bytes])
                 self.size_bytes += size_bytes
-                self._read.append(_Chunk(name, buffer, size_bytes))
-                kept = True
-        finally:
-            filling.cancel()
-            await asyncio.gather(filling, return_exceptions=True)
-            if not kept:
-                self._room.give(buffer)
+                self._read.append(_Chunk(name, loan, size_bytes))
+            else:
+                loan.close()
+        except BaseException:
+            loan.close_after(receiving)
+            raise
         return size_bytes == CHUNK_BYTES
 
     def _digest(self, content: memoryview) -> bytes:
@@ -362,11 +365,11 @@ class _Upload:
         for chunk, group in zip(read, claimed.groups[len(self._names) - len(read) :], strict=True):
             task = asyncio.create_task(self._keep(group, chunk))
             self._storing.add(task)
-            task.add_done_callback(partial(self._stored, chunk.buffer))
+            task.add_done_callback(partial(self._stored, chunk.loan))
 
-    def _stored(self, buffer: memoryview, _task: asyncio.Task[None]) -> None:
-        self._room.give(buffer)
+    def _stored(self, loan: Loan, _task: asyncio.Task[None]) -> None:
+        loan.close()
 
     async def _keep(self, group: int, chunk: _Chunk) -> None:
-        if await self._uploads.keep(group, *chunk):
+        if await self._uploads.keep(group, chunk.name, chunk.loan.buffer, chunk.size_bytes):
             self.sent_bytes += chunk.size_bytes

@@ -74,6 +74,8 @@ class StreamAnswer(Answer, kw_only=True):
 
     run: Callable[[Outlet], Awaitable[None]]
     size_bytes: int | None = None
+    close: Callable[[], None] = lambda: None
+    """Releases what the response holds. Called however it ends, even if `run` never starts."""
 
 
 def json_answer(value: Any, status: int = 200) -> Answer:

@@ -14,7 +14,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
@@ -341,10 +341,11 @@ class Connection(asyncio.Protocol):
             unread = request.intake is not None and not request.intake.is_read
             goes_on = request.keep_alive and not unread and not (self._ending and not self._queue)
             if isinstance(answer, StreamAnswer) and request.method != "HEAD":
-                if answer.size_bytes is None or not goes_on:
-                    await self._stream_last(answer)
-                    return
-                await self._stream(answer, answer.size_bytes)
+                with closing(answer):
+                    if answer.size_bytes is None or not goes_on:
+                        await self._stream_last(answer)
+                        return
+                    await self._stream(answer, answer.size_bytes)
             else:
                 self._transport.write(render(answer, last=not goes_on, with_body=request.method != "HEAD"))
             if not self._writable.is_set():

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Answer, TookTooLong
 from raftos.api.http.connection import Request
 from raftos.api.routes import content
 from raftos.api.routes.chunks import ChunkRoutes
@@ -51,6 +51,9 @@ def byte_routes(member: Member, files: Files) -> dict[str, dict[str, Handler]]:
 def _allowed(member: Member, name: str, handler: Handler) -> Handler:
     async def answer(request: Request) -> Answer:
         member.allow(request.who, name)
-        return await handler(request)
+        try:
+            return await handler(request)
+        except ConnectionResetError as error:
+            raise TookTooLong(f"the request body is incomplete ({error}); retry the upload") from error
 
     return answer

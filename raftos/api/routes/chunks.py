@@ -6,6 +6,7 @@ the disk of the member that is asked.
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Annotated
 
 import msgspec
@@ -14,8 +15,10 @@ from raftos.api.http.answers import Answer, Outlet, StreamAnswer, json_answer
 from raftos.api.http.codec import parameters, typed
 from raftos.api.http.connection import Request
 from raftos.chunks.content import CHUNK_BYTES, NAME_BYTES, Mistaken
-from raftos.errors import InvalidInput, TooLarge
+from raftos.errors import InvalidInput, NotReady, TooLarge
 from raftos.files.files import Files
+from raftos.files.pools import Loan
+from raftos.files.spooling import Receiver, Sender
 from raftos.services.chunks import Stored
 from raftos.state.domains.files import GROUPS
 
@@ -48,43 +51,42 @@ class ChunkRoutes:
     async def send(self, request: Request) -> Answer:
         """A chunk for the holders of its group."""
         name, group = name_in(request), typed(parameters(request.query), Target, from_text=True).group
-        async with self._files.store.from_clients.buffer() as buffer:
-            size_bytes = await self._receive(request, buffer)
-            if await self._files.store.name_of(buffer[:size_bytes]) != name:
+        with closing(Loan(self._files.store.from_clients)) as loan:
+            size_bytes = await self._receive(request, loan)
+            if await self._files.store.name_of(loan.buffer[:size_bytes]) != name:
                 raise Mistaken(f"what came is not chunk {name.hex()}; send it again")
-            await self._files.spreading.keep(group, name, buffer, size_bytes)
+            await self._files.spreading.keep(group, name, loan.buffer, size_bytes)
         return json_answer(Stored(1))
 
     async def keep(self, request: Request) -> Answer:
         """A chunk for the disk of this member."""
         name = name_in(request)
-        async with self._files.store.from_members.buffer() as buffer:
-            size_bytes = await self._receive(request, buffer)
-            await self._files.store.keep(name, buffer, size_bytes)
+        with closing(Loan(self._files.store.from_members)) as loan:
+            size_bytes = await self._receive(request, loan)
+            await self._files.store.keep(name, loan.buffer, size_bytes)
         return json_answer(Stored(1))
 
-    async def _receive(self, request: Request, buffer: memoryview) -> int:
+    async def _receive(self, request: Request, loan: Loan) -> int:
         intake = request.intake
         assert intake is not None
         if intake.size_bytes is None or not 0 < intake.size_bytes <= CHUNK_BYTES:
             raise TooLarge(f"a chunk has from 1 to {CHUNK_BYTES} bytes, and a Content-Length")
-        return await intake.fill(buffer)
+        return await Receiver(self._files.store, intake.fill).receive(loan)
 
     async def read(self, request: Request) -> Answer:
         """A chunk from the disk of this member."""
         store, name = self._files.store, name_in(request)
-        buffer = await store.to_members.take()
+        loan = Loan(store.to_members)
         try:
-            content = memoryview(await store.read(name, buffer))
+            loan.content = memoryview(await store.read(name, await loan.take()))
         except BaseException:
-            store.to_members.give(buffer)
+            loan.close()
             raise
 
         async def run(outlet: Outlet) -> None:
             try:
-                outlet.write(content)
-                await outlet.drained()
-            finally:
-                store.to_members.give(buffer)
+                await Sender(store, outlet).send(loan)
+            except NotReady as error:
+                raise ConnectionResetError(error.message) from error
 
-        return StreamAnswer(200, b"", OCTETS, run=run, size_bytes=len(content))
+        return StreamAnswer(200, b"", OCTETS, run=run, size_bytes=len(loan.content), close=loan.close)

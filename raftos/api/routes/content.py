@@ -108,17 +108,15 @@ class ContentRoutes:
         download = await self._files.downloads.begin(opened, start, stop)
 
         async def run(outlet: Outlet) -> None:
-            async def write(block: memoryview) -> None:
-                outlet.write(block)
-                await outlet.drained()
-
             try:
-                await download.run(write)
+                await download.run(outlet)
             except RaftosError as error:
                 _log.warning("a file was not sent to its end", path=opened.path, reason=error.message)
                 raise ConnectionResetError("some of the file cannot be had now") from error
 
-        return StreamAnswer(status, b"", kind, headers, run=run, size_bytes=stop - start)
+        return StreamAnswer(
+            status, b"", kind, headers, run=run, size_bytes=stop - start, close=download.close
+        )
 
     async def _open(self, request: Request) -> files.Opened:
         chosen = codec.typed(codec.parameters(request.query), Chosen, from_text=True)

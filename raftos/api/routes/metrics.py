@@ -18,6 +18,7 @@ from raftos.api.http.answers import Answer
 from raftos.api.http.connection import Request
 from raftos.api.routes.streams import Streams
 from raftos.consensus.base import Role
+from raftos.files.store import Store
 from raftos.member import alarms
 from raftos.member.member import Member
 from raftos.security.refusals import Refusals
@@ -48,7 +49,10 @@ class Series:
 class Metrics(Collector):
     """The handler of `/metrics`, and what the API tells it."""
 
-    def __init__(self, member: Member, streams: Streams, refusals: Refusals) -> None:
+    def __init__(
+        self, member: Member, streams: Streams, refusals: Refusals, store: Store | None = None
+    ) -> None:
+        self._store = store
         self._member = member
         self._refusals = refusals
         self._streams = streams
@@ -71,6 +75,7 @@ class Metrics(Collector):
         yield self._request_metric()
         yield from self._consensus_metrics()
         yield from self._tally_metrics()
+        yield from self._transfer_metrics()
         yield self._alarm_metric()
         faults = CounterMetricFamily(
             "raftos_faults", "Commands that ended in a bug of raftos since the start."
@@ -98,6 +103,19 @@ class Metrics(Collector):
         for (route, status), series in self._requests.items():
             family.add_metric([route, str(status)], series.cumulative(), series.sum_s)
         return family
+
+    def _transfer_metrics(self) -> Iterator[Metric]:
+        if self._store is None:
+            return
+        buffers = GaugeMetricFamily(
+            "raftos_file_buffers_in_use", "Chunk buffers held by file transfers, by pool.", labels=["pool"]
+        )
+        for name, pool in self._store.pools.items():
+            buffers.add_metric([name], pool.in_use)
+        yield buffers
+        yield GaugeMetricFamily(
+            "raftos_file_spools_open", "Scratch files held for slow clients.", value=self._store.open_spools
+        )
 
     def _alarm_metric(self) -> Metric:
         family = GaugeMetricFamily(

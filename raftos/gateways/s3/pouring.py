@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from raftos.files.download import Download
 from raftos.files.upload import Stored
 from raftos.gateways.s3.call import Call
 from raftos.state.domains import files
@@ -26,7 +27,9 @@ async def pour(
     """Read some bytes of an object, and store them for the one of this call; as `Uploads.take_in`."""
     download = await call.files.downloads.begin(source, start, stop)
     pipe = _Pipe()
-    reading = asyncio.create_task(pipe.feed(download.run))
+    reading = asyncio.create_task(pipe.feed(download))
+    # A callback, because a task that is cancelled before it starts runs none of its own cleanup.
+    reading.add_done_callback(lambda _task: download.close())
     try:
         made, _ = await call.files.uploads.take_in(
             call.path, stop - start, pipe.fill, end, look, with_sha256=with_sha256
@@ -46,20 +49,21 @@ class _Pipe:
         self._ended = False
         self._error: BaseException | None = None
 
-    async def feed(self, run: Callable[[Callable[[memoryview], Awaitable[None]]], Awaitable[None]]) -> None:
+    async def feed(self, download: Download) -> None:
         """Have a download write to this, to its end."""
         try:
-            await run(self._write)
+            await download.run(self)
         except Exception as error:  # noqa: BLE001 - the reader raises it
             self._error = error
         async with self._change:
             self._ended = True
             self._change.notify_all()
 
-    async def _write(self, block: memoryview) -> None:
-        """Returns once all of it was read, as its memory is used again."""
+    def write(self, block: bytes) -> None:
+        self._block = memoryview(block)
+
+    async def drained(self) -> None:
         async with self._change:
-            self._block = block
             self._change.notify_all()
             await self._change.wait_for(lambda: not self._block)
 

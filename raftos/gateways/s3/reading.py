@@ -67,17 +67,13 @@ async def _sent(call: Call, opened: files.Opened, start: int, stop: int, answer:
     download = await call.files.downloads.begin(opened, start, stop)
 
     async def run(outlet: Outlet) -> None:
-        async def write(block: memoryview) -> None:
-            outlet.write(block)
-            await outlet.drained()
-
         try:
-            await download.run(write)
+            await download.run(outlet)
         except RaftosError as error:
             _log.warning("an object was not sent to its end", path=opened.path, reason=error.message)
             raise ConnectionResetError("some of the object cannot be had now") from error
 
-    answer.run, answer.size_bytes = run, stop - start
+    answer.run, answer.size_bytes, answer.close = run, stop - start, download.close
     return answer
 
 

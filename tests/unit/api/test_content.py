@@ -89,7 +89,7 @@ def test_a_chunk_is_stored_while_the_next_one_is_long_in_coming(tmp_path: Path) 
         async def fill(buffer: memoryview) -> int:
             nonlocal fills
             fills += 1
-            if fills == 2:
+            if fills * len(buffer) > CHUNK_BYTES:
                 for _ in range(3_000):
                     if not api.files.store.disk.is_empty():
                         break
@@ -97,8 +97,8 @@ def test_a_chunk_is_stored_while_the_next_one_is_long_in_coming(tmp_path: Path) 
                 else:
                     pytest.fail("the first chunk waits for the second one")
                 return 0
-            buffer[:] = LONG[:CHUNK_BYTES]
-            return CHUNK_BYTES
+            buffer[:] = LONG[(fills - 1) * len(buffer) : fills * len(buffer)]
+            return len(buffer)
 
         written, _ = await api.files.uploads.receive(MEMBER, Wish(path="/f"), fill)
         assert written.size_bytes == CHUNK_BYTES

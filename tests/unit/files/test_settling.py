@@ -8,9 +8,10 @@ from typing import cast
 
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.files.download import Downloads
+from raftos.files.pools import BUFFERS
 from raftos.files.settling import Settling
 from raftos.files.spreading import Spreading
-from raftos.files.store import BUFFERS, Store
+from raftos.files.store import Store
 from raftos.member.member import Member
 
 

@@ -28,6 +28,7 @@ from raftos.gateways.s3.xml import Document, Malformed, render
 from raftos.state.command import encode_request, new_request_id
 from raftos.state.domains.files import GROUPS, MAX_PLACED, FilePart, Open, Place, Placing, Segment, copies_of
 from tests.unit.api.harness import TOKEN, Api
+from tests.unit.files.test_transfers import held, until
 
 MIB = 1024 * 1024
 
@@ -489,3 +490,17 @@ def test_a_key_that_no_document_may_have_hides_no_other(s3: Any) -> None:
     listed = render("Keys", [("First", "a\uffff\ufffe"), ("Second", "b\r\n")])
     assert Document(listed, "Keys").fields == {"First": "a\ufffd\ufffd", "Second": "b\r\n"}
     assert code_of(s3.get_object, Bucket="docs", Key="a\0\x1f") == (404, "NoSuchKey")
+
+
+def test_copy_refused_by_a_quota_returns_its_buffers(served: Served, s3: Any) -> None:
+    s3.put_object(Bucket="docs", Key="big", Body=bytes(9 * MIB))
+    s3.create_bucket(Bucket="quota")
+    with Client([served.endpoint], token=TOKEN) as client:
+        client.files.set("/quota", quota_bytes=MIB)
+    target = {"Bucket": "quota", "Key": "big"}
+    target["UploadId"] = s3.create_multipart_upload(**target)["UploadId"]
+    assert code_of(s3.upload_part_copy, **target, PartNumber=1, CopySource="docs/big")[1] == "QuotaExceeded"
+    served.run(until(lambda: held(served.api) == (0, 0)))
+    s3.abort_multipart_upload(**target)
+    s3.delete_bucket(Bucket="quota")
+    s3.delete_object(Bucket="docs", Key="big")
