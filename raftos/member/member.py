@@ -42,7 +42,7 @@ from raftos.errors import (
     Unavailable,
 )
 from raftos.levels import FIRST_LEVEL, LEVEL
-from raftos.member import beacons, desk, errands, history
+from raftos.member import beacons, desk, errands, history, ownership
 from raftos.member.credentials import Credentials
 from raftos.member.gathering import Gathering
 from raftos.member.overview import ASK_REPORT, TELL_VERDICT, Overview, wall_ms
@@ -56,9 +56,8 @@ from raftos.services.stores import StoreReport
 from raftos.services.verbs import MEMBER, Identity
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
-from raftos.state.domains import access, agents, files, members, tasks
+from raftos.state.domains import access, agents, files, members
 from raftos.state.domains.access.domain import find
-from raftos.state.domains.tasks.queries import show
 from raftos.state.machine import Machine, Reader
 
 Given = TypeVarTuple("Given")
@@ -162,15 +161,15 @@ class Member:
                 wanted = self._admit(who, command)
                 if isinstance(command, agents.Forget):
                     await self._revoke_agent(command.name, deadline)
-                elif isinstance(command, tasks.Extend) and not who.may_learn_secret:
-                    await self._require_own(command.id, deadline)
                 elif isinstance(command, files.Commit | files.CommitMany | files.Part):
                     uploads[place] = command.upload
                 admitted[place] = (request_id, wanted)
             except RaftosError as error:
                 refused[place] = error
+        refused |= await ownership.refusals(who, admitted, self.consensus, self.read_now, deadline)
         if uploads and self.settle:
             refused |= await _unsettled(self.settle, uploads, deadline)
+        if refused:
             admitted = {place: write for place, write in admitted.items() if place not in refused}
         agreed = await self._writing.agree(list(admitted.values()), deadline) if admitted else []
         outcomes = _in_order(refused, agreed)
@@ -190,12 +189,6 @@ class Member:
         found = (getattr(wanted, field, None) for field in _SUBJECTS)
         subject = next((str(value) for value in found if value), "")
         self.on_done(who.name or subject, who.address, name, subject, error)
-
-    async def _require_own(self, array: str, deadline: float) -> None:
-        """Refuse to add to an admin's array: what is added becomes part of its commands. Raises Denied."""
-        await self.consensus.read_barrier(deadline)
-        if self.read_now(lambda db: show(db, tasks.Show(array))).where.get(agents.ISOLATED) != "yes":
-            raise Denied(f"{array} was submitted by an admin, so only an admin adds to it")
 
     async def _revoke_agent(self, name: str, deadline: float) -> None:
         """Let a machine in no more that is about to be forgotten.

@@ -104,6 +104,20 @@ def show(db: sqlite3.Connection, query: Show) -> TaskDetail:
     return _task(db, number, submission, kept, row)
 
 
+def submission_of(db: sqlite3.Connection, name: str) -> Kept:
+    """The submission that a task or array id belongs to. Raises NotFound."""
+    row = db.execute("SELECT kept FROM submissions WHERE id = ?", (task_of(name) >> NUMBER_BITS,)).fetchone()
+    if row is None:
+        raise NotFound(missing(name).message)
+    return decode_kept(row[0])
+
+
+def owner_of_key(db: sqlite3.Connection, key: str) -> str | None:
+    """The owner of the submission with this idempotency key; None if the key is free."""
+    row = db.execute("SELECT kept FROM submissions WHERE key = ?", (key,)).fetchone()
+    return None if row is None else decode_kept(row[0]).owner
+
+
 def _array(db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kept: Kept) -> TaskDetail:
     count, left, failed, cancelled, growing, waits, key, explained, created_ms, ended_ms, _ = submission
     first = number << NUMBER_BITS
