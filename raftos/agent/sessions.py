@@ -13,7 +13,7 @@ import os
 import secrets
 import socket
 from collections import deque
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from time import time_ns
 from typing import Literal
 
@@ -28,6 +28,7 @@ SESSION = "exec-"
 """Begin of the names by which the keeper knows these commands; no task is called so."""
 MOST_SESSIONS = 100
 UNREAD_S = 30.0
+KEEPER_START_S = 15.0
 DRAIN_S = 1.0
 """Output is read for so long after the end of a command, if something holds it open."""
 READ_BYTES = 64 * 1024
@@ -49,29 +50,36 @@ class Session:
         self._change = asyncio.Event()
         self._end: End | None = None
         self._drained = False
+        self.is_delivered = False
+        """The last page was sent; the session only remains for a retry of that read."""
         self._task: asyncio.Task[None] | None = None
 
     async def begin(self, order: Order) -> None:
         """Have the keeper start it. Raises OSError."""
-        pipes = [os.pipe() for _ in range(3)]
-        theirs = [pipes[0][0], pipes[1][1], pipes[2][1]]
-        self._input = pipes[0][1]
-        os.set_blocking(self._input, False)
         message = msgspec.json.encode({"do": "start", "order": order._asdict()}) + b"\n"
-        try:
+        with ExitStack() as on_failure, ExitStack() as always:
+            stdin, self._input = os.pipe()
+            always.callback(os.close, stdin)
+            os.set_blocking(self._input, False)
+            ours, theirs = [], [stdin]
+            for _ in ("stdout", "stderr"):
+                read, write = os.pipe()
+                on_failure.callback(os.close, read)
+                always.callback(os.close, write)
+                ours.append(read)
+                theirs.append(write)
             sent = socket.send_fds(self._connection, [message], theirs)
-        finally:
-            for end in theirs:
-                os.close(end)
-        self._task = asyncio.create_task(self._follow(pipes[1][0], pipes[2][0]), name="exec")
-        await asyncio.get_running_loop().sock_sendall(self._connection, message[sent:])
+            await asyncio.get_running_loop().sock_sendall(self._connection, message[sent:])
+            on_failure.pop_all()
+        self._task = asyncio.create_task(self._follow(order.run, *ours), name="exec")
 
     def close(self) -> None:
         """End the command, if it runs: its connection ends."""
         if self._task is None:
             self._connection.close()
         else:
-            self._task.cancel()
+            # A task that is cancelled before its first step would not release its pipes.
+            asyncio.get_running_loop().call_soon(self._task.cancel)
         self._close_input()
 
     # Its output.
@@ -91,6 +99,7 @@ class Session:
         following = self._confirmed + sum(len(piece.data) for piece in pieces)
         if self._end is None or not self._drained:
             return Execution(pieces=pieces, next=following, ended=False)
+        self.is_delivered = True
         return Execution(
             pieces=pieces, next=following, ended=True, exit_code=self._end.exit_code, reason=self._end.message
         )
@@ -104,30 +113,31 @@ class Session:
     def _is_full(self) -> bool:
         return self._produced - self._confirmed > PAGE_BYTES
 
-    async def _follow(self, stdout: int, stderr: int) -> None:
+    async def _follow(self, run: str, stdout: int, stderr: int) -> None:
         copies = {
             asyncio.create_task(self._copy(stdout, "stdout")),
             asyncio.create_task(self._copy(stderr, "stderr")),
         }
         try:
-            self._end = await self._wait_for_end()
+            self._end = await self._wait_for_end(run)
             produced = -1
             while copies and (self._is_full or produced < self._produced):
                 produced = self._produced
                 _, copies = await asyncio.wait(copies, timeout=DRAIN_S)
         finally:
             self._connection.close()
+            self._close_input()
             for copy in copies:
                 copy.cancel()
             self._drained = True
             self._tell()
 
-    async def _wait_for_end(self) -> End:
+    async def _wait_for_end(self, run: str) -> End:
         received = b""
         while piece := await asyncio.get_running_loop().sock_recv(self._connection, READ_BYTES):
             *lines, received = (received + piece).split(b"\n")
             for event in map(decode_event, lines):
-                if isinstance(event, Ended):
+                if isinstance(event, Ended) and event.run == run:  # The ends of tasks arrive here too.
                     return event.end
         return End("lost", None, "the process that kept it ended, so it was killed")
 
@@ -184,11 +194,13 @@ class Session:
 async def _writable(pipe: int) -> None:
     loop = asyncio.get_running_loop()
     writable = asyncio.Event()
+    pipe = os.dup(pipe)  # The session may close its own descriptor during the wait.
     loop.add_writer(pipe, writable.set)
     try:
         await writable.wait()
     finally:
         loop.remove_writer(pipe)
+        os.close(pipe)
 
 
 class Sessions:
@@ -203,8 +215,15 @@ class Sessions:
     async def start(self, wanted: Execute) -> str:
         """Start a command; one of the same `session` is started once. Raises LimitReached, Unavailable."""
         name = wanted.session or secrets.token_hex(16)
+        try:
+            async with asyncio.timeout(KEEPER_START_S):
+                await self._keeping.ready()
+        except TimeoutError:
+            raise Unavailable("this machine cannot start commands; see its log") from None
         if name in self._open:
             return name
+        if len(self._open) >= MOST_SESSIONS:
+            self._evict_delivered()
         if len(self._open) >= MOST_SESSIONS:
             raise LimitReached(
                 f"{MOST_SESSIONS} commands run here for others already; wait until one has ended"
@@ -217,7 +236,6 @@ class Sessions:
             folder=wanted.cwd,
         )
         try:
-            await self._keeping.ready()
             session = self._open[name] = Session(connect(self._keeping.folder))
             self._is_read(name)
             await session.begin(order)
@@ -241,6 +259,11 @@ class Sessions:
 
     def close(self) -> None:
         for name in list(self._open):
+            self._close(name)
+
+    def _evict_delivered(self) -> None:
+        """Drop the oldest session whose client has been sent everything."""
+        if name := next((name for name, session in self._open.items() if session.is_delivered), None):
             self._close(name)
 
     def _session(self, name: str) -> Session:

@@ -40,6 +40,8 @@ DEAF_S = 0.5
 LONG_MS = 10_000
 """Tasks that a machine gave back stand behind one that takes long: nobody is given more of them ahead."""
 MAX_RESULT_BYTES = 64 * 1024
+RESULT_DROPPED = 125
+"""Replaces exit code 0 when the result cannot be stored, as in the keeper."""
 MAX_PART_BYTES = 1024 * 1024
 """Results in one command: an entry of the log takes twice that. And the work in one answer to an agent, which
 may travel between members with many others."""
@@ -109,7 +111,7 @@ class Agents:
             if name is None:
                 continue
             self.board.report(name, max(sync.load.cpu, sync.load.memory))
-            endings += [_ending(name, ended) for ended in sync.ends]
+            endings += [self._excuse_node_fault(_ending(name, ended)) for ended in sync.ends]
             for ended in sync.ends:
                 self.board.took(task_of(ended.task), ended.usage.wall_ms if ended.started else LONG_MS)
                 if not ended.started and ended.reason:
@@ -123,6 +125,17 @@ class Agents:
             commands.append(tasks.Finish(tuple(part), groups=any(map(self._is_unstarted_of_group, part))))
         commands += [tasks.Start(self._term, tuple(part)) for part in _parts(starts)]
         return commands
+
+    def _excuse_node_fault(self, item: Ending) -> Ending:
+        """Requeue a task that its node could not start, without using up one of its `losses`.
+
+        An ending without a reason is free. Members of a group still pay: the others run and wait for them.
+        """
+        if item.started or not item.reason or self._is_unstarted_of_group(item):
+            return item
+        if self._is_open((item.task, item.attempt)):
+            self.board.places[item.task].node_fault = True
+        return msgspec.structs.replace(item, reason="")
 
     def _is_unstarted_of_group(self, item: Ending) -> bool:
         queue = self.board.queues.get(item.task >> NUMBER_BITS)
@@ -329,6 +342,8 @@ def _ending(node: str, ended: Ended) -> Ending:
             is_flat = False
         if not is_flat:
             result, reason = b"", f"its result is not JSON, or nested more than {MAX_DEPTH} times"
+    if ended.result and not result and exit_code == 0:
+        exit_code = RESULT_DROPPED
     return Ending(
         node, task_of(ended.task), ended.attempt, exit_code, reason, result, ended.usage, ended.started
     )

@@ -41,6 +41,8 @@ class Place(msgspec.Struct, gc=False):
     node: str
     attempt: int
     state: int
+    node_fault: bool = False
+    """Its node reported that it cannot start tasks."""
 
 
 class Node(msgspec.Struct):
@@ -264,9 +266,9 @@ class Board:
         for task in map(task_of, event["tasks"]):
             place = self._lift(task)
             if place is not None:
-                if why != "recalled":
+                if why != "recalled" or place.node_fault:
                     self.avoid[task] = place.node
-                self._note_start(place.node, now_ms, failed=why == "not_started")
+                self._note_start(place.node, now_ms, failed=why == "not_started" or place.node_fault)
             # Given back, and ended with another one of its group a moment later: that is told first.
             if task not in self._ended_now:
                 self._wait(task, event["not_before_ms"], now_ms)

@@ -7,18 +7,19 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 import secrets
 import selectors
 import stat
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
 
 from raftos.agent.keeper import procfs
 from raftos.agent.keeper.containment import MARK, Containment, Group
-from raftos.agent.keeper.launching import CannotRun, User, environment, launch, user
+from raftos.agent.keeper.launching import CannotRun, DescriptorReserve, User, environment, launch, user
 from raftos.agent.keeper.record import Record
 from raftos.agent.keeper.run import DRAIN_S, RESULT, Order, Run, boot_s
 from raftos.agent.output import STDERR, STDOUT
@@ -27,6 +28,10 @@ MEASURE_S = 1.0
 EMPTY_S = 0.02
 """How soon it is tried again to remove the group of a command that has just ended."""
 READ_BYTES = 256 * 1024
+DESCRIPTORS_PER_RUN = 3
+"""Two pipes and an output file."""
+OWN_DESCRIPTORS = 64
+"""Left to the keeper itself, which opens files to measure and kill commands."""
 
 
 class Commands:
@@ -46,6 +51,7 @@ class Commands:
         self._record = record
         self._tell = tell
         self._nothing = os.open(os.devnull, os.O_RDWR)
+        self._reserve = DescriptorReserve(self._nothing)
         self._by_pid: dict[int, Run] = {}
         self._emptying: list[Group] = []
         self._measured_s = 0.0
@@ -83,28 +89,32 @@ class Commands:
 
     def _launch(self, order: Order, streams: list[int]) -> None:
         """Raises CannotRun, OSError; then nothing runs."""
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if OWN_DESCRIPTORS + DESCRIPTORS_PER_RUN * len(self.runs) >= limit:
+            raise OSError(errno.EMFILE, f"the limit of {limit} open files is reached; raise `ulimit -n`")
         of, mark = user(order.user), secrets.token_hex(8)
         own = {**order.environment, MARK: mark}
         if order.scratch is not None:
             make_scratch(order.scratch, of)
             own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
         group = self.containment.group(order.run, mark)
-        pipes = [] if streams else [os.pipe(), os.pipe()]
-        given = streams or [self._nothing, *(write for _, write in pipes)]
-        try:
+        reads: list[int] = []
+        given = streams or [self._nothing]
+        with ExitStack() as on_failure, ExitStack() as always:
+            on_failure.callback(group.remove)
+            for _ in () if streams else (STDOUT, STDERR):
+                read, write = os.pipe()
+                on_failure.callback(os.close, read)
+                always.callback(os.close, write)
+                reads.append(read)
+                given.append(write)
             # First on record, then begun: so the next keeper finds it, whenever this one may end.
             self._record.note(starting(order, of, mark, self.containment.kind))
             is_ours = order.folder is None
-            pid = launch(order.argv, environment(of, own), order.place, group, given, of, is_ours=is_ours)
-        except (CannotRun, OSError):
-            group.remove()
-            for read, _ in pipes:
-                os.close(read)
-            raise
-        finally:
-            for _, write in pipes:
-                os.close(write)
-        self._follow(Run(order, of, group, pid), [read for read, _ in pipes])
+            with self._reserve.released():
+                pid = launch(order.argv, environment(of, own), order.place, group, given, of, is_ours=is_ours)
+            on_failure.pop_all()
+        self._follow(Run(order, of, group, pid), reads)
 
     def _follow(self, run: Run, reads: list[int]) -> None:
         name = run.order.run

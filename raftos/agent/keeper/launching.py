@@ -17,6 +17,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import lru_cache
 from typing import NamedTuple
 
+from raftos.agent.keeper import diagnosis
 from raftos.agent.keeper.containment import Group
 from raftos.agent.keeper.procfs import write
 
@@ -25,6 +26,9 @@ NOT_EXECUTABLE = 126
 UMASK = 0o022
 FILES = 1_024
 """The usual limit of open files; the daemon raises its own, and some programs go through all there may be."""
+RESERVED_DESCRIPTORS = 8
+NODE_FAULTS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EAGAIN})
+"""Errors that mean the node ran out of a resource, whatever the command is."""
 OOM_SCORE = "500"
 """If memory runs out, a command ends before the daemon, whose score is 0."""
 SHELL_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -38,6 +42,30 @@ class CannotRun(Exception):
         self.exit_code = exit_code
 
 
+class DescriptorReserve:
+    """Low descriptor numbers kept for `launch`.
+
+    `launch` lowers the limit to `FILES` for the child to inherit, and can then only open numbers below it.
+    Without a reserve, a few hundred running commands would occupy all of those.
+    """
+
+    def __init__(self, placeholder: int) -> None:
+        self._placeholder = placeholder
+        self._held = self._acquire()
+
+    def _acquire(self) -> list[int]:
+        return [os.dup(self._placeholder) for _ in range(RESERVED_DESCRIPTORS)]
+
+    @contextmanager
+    def released(self) -> Iterator[None]:
+        while self._held:
+            os.close(self._held.pop())
+        try:
+            yield
+        finally:
+            self._held = self._acquire()
+
+
 class User(NamedTuple):
     name: str
     uid: int
@@ -48,12 +76,12 @@ class User(NamedTuple):
 
 @lru_cache(maxsize=64)
 def user(name: str | None) -> User:
-    """A user of this system, by default the keeper's own. Raises CannotRun."""
+    """A user of this system, by default the keeper's own. Raises OSError."""
     if name is not None:
         try:
             found = pwd.getpwnam(name)
         except KeyError:
-            raise CannotRun(None, f"there is no user {name!r} on this machine") from None
+            raise OSError(errno.EINVAL, f"there is no user {name!r} on this machine") from None
         groups = os.getgrouplist(found.pw_name, found.pw_gid)
         return User(found.pw_name, found.pw_uid, found.pw_gid, groups, found.pw_dir)
     uid, gid = os.geteuid(), os.getegid()
@@ -74,23 +102,34 @@ def environment(of: User, own: dict[str, str]) -> dict[str, str]:
 
 
 @contextmanager
+def acting_as(of: User) -> Iterator[None]:
+    """Access files with a user's permissions. Raises OSError."""
+    if of.uid == os.geteuid():
+        yield
+        return
+    groups = os.getgroups()
+    try:
+        os.setgroups(of.groups)
+        os.setegid(of.gid)
+        os.seteuid(of.uid)
+        yield
+    finally:
+        os.seteuid(os.getuid())
+        os.setegid(os.getgid())
+        os.setgroups(groups)
+
+
+@contextmanager
 def entered(folder: str, of: User) -> Iterator[None]:
     """Work in a folder meanwhile, if this user may get there. Raises OSError.
 
     A command would go to its folder before it changes its user: as root, past folders that are closed to that
     user, to what is open to everybody because it lies beneath them.
     """
-    home, groups = os.open(".", os.O_PATH | os.O_DIRECTORY), os.getgroups()
+    home = os.open(".", os.O_PATH | os.O_DIRECTORY)
     try:
-        os.setgroups(of.groups)
-        os.setegid(of.gid)
-        os.seteuid(of.uid)
-        try:
+        with acting_as(of):
             os.chdir(folder)
-        finally:
-            os.seteuid(os.getuid())
-            os.setegid(os.getgid())
-            os.setgroups(groups)
         yield
     finally:
         os.fchdir(home)
@@ -128,7 +167,7 @@ def launch(
                 extra_groups=of.groups if changes else None,
             )  # fmt: skip
     except (OSError, ValueError) as error:
-        raise _verdict(error, argv[0], folder, of) from error
+        raise _verdict(error, argv[0], folder, environment["PATH"], of) from error
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (files, most))
     process.returncode = 0  # The keeper waits for all its children itself.
@@ -137,15 +176,27 @@ def launch(
     return process.pid
 
 
-def _verdict(error: OSError | ValueError, command: str, folder: str, of: User) -> Exception:
+def _verdict(error: OSError | ValueError, command: str, folder: str, search_path: str, of: User) -> Exception:
     """The error as a sentence, if the fault lies in the order and not in this machine."""
     if isinstance(error, ValueError):
         return CannotRun(NOT_EXECUTABLE, "a zero byte can be no part of a command")
-    why = os.strerror(error.errno or 0)
+    if error.errno is None or error.errno in NODE_FAULTS:
+        return error
     if error.filename == folder:
-        return CannotRun(None, f"cannot work in {folder} as {of.name}: {why}")
-    if error.errno == errno.ENOENT:
-        return CannotRun(NOT_FOUND, f"{command}: command not found")
+        return CannotRun(None, f"cannot work in {folder} as {of.name}: {os.strerror(error.errno)}")
+    if error.filename != command:  # For example a cgroup file.
+        return error
     if error.errno == errno.E2BIG:
         return CannotRun(NOT_EXECUTABLE, "its arguments and environment are longer than this system takes")
-    return CannotRun(NOT_EXECUTABLE, f"{command} cannot be run: {why}") if error.filename else error
+    with acting_as(of):
+        message = diagnosis.explain(command, diagnosis.locate(command, folder, search_path), error.errno)
+    return CannotRun(NOT_FOUND if error.errno == errno.ENOENT else NOT_EXECUTABLE, message)
+
+
+def explain_not_found(command: str, folder: str, search_path: str, of: User) -> str | None:
+    """The cause of exit code 127 if it is a CRLF after `#!/usr/bin/env NAME`, which execve(2) accepts."""
+    with suppress(OSError), acting_as(of):
+        file = diagnosis.locate(command, folder, search_path)
+        if file is not None and diagnosis.has_crlf_shebang(file):
+            return diagnosis.explain(command, file, errno.ENOENT)
+    return None

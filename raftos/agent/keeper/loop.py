@@ -270,6 +270,8 @@ class Keeper:
         owner = self._owners.get(run)
         for peer in self._peers if owner is None else self._peers & {owner}:
             peer.send(self._event(run))
+        if owner is not None and owner not in self._peers:  # No connection is left to acknowledge its end.
+            self._forget(run)
 
     def _event(self, run: str) -> dict[str, Any]:
         known = self._record.known[run]

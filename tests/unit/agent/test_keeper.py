@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import resource
 import signal
 import subprocess
 from pathlib import Path
@@ -41,7 +42,7 @@ async def test_a_result_that_nobody_can_read_is_dropped(tmp_path: Path, result: 
         other = await machine.pid(machine.start("sleep", "60"))
         run = machine.start("sh", "-c", f"printf %s '{result}' >$RAFTOS_RESULT")
         end = await machine.end(run)
-        assert (end.reason, end.exit_code, end.result) == ("exited", 0, None)
+        assert (end.reason, end.exit_code, end.result) == ("exited", 125, None)
         assert end.message.startswith("its result was dropped: it is not JSON")
         assert is_alive(other)
 
@@ -52,7 +53,12 @@ async def test_a_command_that_cannot_run_says_why(tmp_path: Path) -> None:
         (["no-such-command"], {}, 127, "no-such-command: command not found"),
         (["/etc/passwd"], {}, 126, "/etc/passwd cannot be run: Permission denied"),
         (["true"], {"folder": "/no/such"}, None, "cannot work in /no/such as"),
-        (["true"], {"user": "no-such-user"}, None, "there is no user 'no-such-user'"),
+        (
+            ["true"],
+            {"user": "no-such-user"},
+            None,
+            "it could not be started: there is no user 'no-such-user'",
+        ),
         (["sh", "-c", "kill -9 $$"], {}, 137, ""),
         (["sleep", "9"], {"time_limit_s": 0.1}, 143, ""),
     ]
@@ -276,3 +282,68 @@ async def test_a_gigabyte_of_output_holds_nobody_up(tmp_path: Path) -> None:
         assert (await machine.end(loud)).output_bytes == 10**9
         kept_bytes = sum(file.stat().st_size for file in (tmp_path / "output" / loud).iterdir())
         assert 15 * 2**20 < kept_bytes < 19 * 2**20
+
+
+async def test_ended_commands_hold_no_descriptors(tmp_path):
+    async with kept(tmp_path) as machine:
+        await machine.end(machine.start("true"))
+        keeper = psutil.Process(await machine.keeper())
+        baseline = keeper.num_fds()
+        for run in [machine.start(program, "x") for program in ("echo", "no-such-command") * 10]:
+            await machine.end(run)
+        await machine.wait("descriptors are closed", lambda: keeper.num_fds() <= baseline)
+
+
+@pytest.mark.nightly
+async def test_commands_start_while_the_keeper_has_over_1024_descriptors(tmp_path):
+    async with kept(tmp_path) as machine:
+        await machine.end(machine.start("true"))
+        resource.prlimit(await machine.keeper(), resource.RLIMIT_NOFILE, (4096, 4096))
+        for run in [machine.start("sleep", "60") for _ in range(550)]:
+            await machine.pid(run)
+        run = machine.start("sh", "-c", "ulimit -n")
+        await machine.end(run)
+        assert machine.printed(run) == b"1024\n"
+
+
+async def test_running_out_of_descriptors_is_a_node_fault(tmp_path):
+    async with kept(tmp_path) as machine:
+        running = await machine.pid(machine.start("sleep", "60"))
+        resource.prlimit(await machine.keeper(), resource.RLIMIT_NOFILE, (66, 66))
+        end = await machine.end(machine.start("true", folder="/"))
+        assert (end.is_broken, end.exit_code) == (True, None)
+        assert is_alive(running)
+
+
+async def test_start_failures_name_their_cause(tmp_path):
+    cases = [
+        (b"#!/bin/sh\r\ntrue\r\n", 0o755, 127, "CRLF"),
+        (b"#!/usr/bin/env sh\r\ntrue\r\n", 0o755, 127, "CRLF"),
+        (b"#!/no/python -u\n", 0o755, 127, "interpreter '/no/python'"),
+        (b"#!/bin/sh\n", 0o644, 126, "not executable"),
+        (b"true\n", 0o755, 126, "no valid #! line"),
+    ]
+    script = tmp_path / "job.sh"
+    async with kept(tmp_path) as machine:
+        for content, mode, code, cause in cases:
+            script.write_bytes(content)
+            script.chmod(mode)
+            for run in (
+                machine.start("./job.sh", folder=str(tmp_path)),
+                machine.start("job.sh", environment={"PATH": f"/bin:{tmp_path}"}),
+            ):
+                end = await machine.end(run)
+                assert (end.exit_code, cause in end.message) == (code, True), end.message
+        assert "not found on this node" in (await machine.end(machine.start("./job.sh"))).message
+
+
+async def test_dropped_result_fails_the_command_with_a_reason(tmp_path):
+    cases = {"echo done >": "not JSON", "head -c 70000 /dev/zero >": "70000 bytes", "mkdir ": "regular file"}
+    async with kept(tmp_path) as machine:
+        for script, cause in cases.items():
+            run = machine.start("sh", "-c", f"{script}$RAFTOS_RESULT")
+            end = await machine.end(run)
+            assert (end.exit_code, cause in end.message) == (125, True), end.message
+            assert cause.encode() in machine.printed(run, STDERR)
+        end = await machine.end(machine.start("sh", "-c", "echo [ >$RAFTOS_RESULT; echo crashed >&2; exit 3"))
+        assert (end.exit_code, end.message) == (3, "crashed")
