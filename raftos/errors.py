@@ -18,6 +18,7 @@
     |   |-- NoQuorum            never proposed: certainly not applied            503  exit 5
     |   |-- NotReady            this member cannot serve (starting, disk full)   503  exit 5
     |   |-- Unreachable         no member answered (client side)                 503  exit 5
+    |   |-- NodeDown            the only node that has the answer is down        503  exit 5
     |   |-- SlowWatcher         it left too much unread: resume from its last id 503  exit 5
     |   `-- OutcomeUnknown      may be applied: retry with the same request id   504  exit 5
     |-- Fault                   a bug in raftos, rolled back and reported        500  exit 1
@@ -159,6 +160,12 @@ class Unreachable(Unavailable):
     code = "unreachable"
 
 
+class NodeDown(Unavailable):
+    """No other member can help. Sent as `unavailable`, which older clients know, with `retryable` false."""
+
+    retryable = False
+
+
 class SlowWatcher(Unavailable):
     code = "slow_watcher"
 
@@ -185,7 +192,9 @@ def _tree(root: type[RaftosError]) -> list[type[RaftosError]]:
     return [root, *(leaf for child in root.__subclasses__() for leaf in _tree(child))]
 
 
-BY_CODE: dict[str, type[RaftosError]] = {kind.code: kind for kind in _tree(RaftosError)}
+BY_CODE: dict[str, type[RaftosError]] = {
+    kind.code: kind for kind in _tree(RaftosError) if "code" in vars(kind)
+}
 
 
 def error_for(code: str, message: str, leader: str | None = None) -> RaftosError:

@@ -21,7 +21,7 @@ from raftos.agent.processes import ORDER, Processes
 from raftos.agent.sessions import SESSION, Sessions
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.errors import Denied, InvalidInput, NotFound, RaftosError, Unavailable
+from raftos.errors import Denied, InvalidInput, NodeDown, NotFound, RaftosError, Unavailable
 from raftos.services import machines as verbs
 from raftos.services.verbs import Given, Identity, Verb
 from raftos.state.command import Query
@@ -31,6 +31,8 @@ ATTEMPT_S = 2.0
 """The time another machine has; a little less than whoever asked waits."""
 LIST_S = 1.0
 """The same for a list of all: it is not to wait for those that are silent."""
+DOWN_S = 1.2
+"""The same for a node that is marked down: it may just have returned."""
 LOOK_S = 0.05
 """How often new output is looked for while somebody waits for it."""
 
@@ -84,7 +86,19 @@ class Machines:
         """Have another machine answer. Raises NotFound, Unavailable, and what that one raises."""
         if wanted.relayed:
             raise NotFound(f"this is {self._name}, not {node}; ask again in a moment")
-        return await self._ask_at(await self._query(agents.Get(node), agents.Agent), verb, wanted)
+        agent = await self._query(agents.Get(node), agents.Agent)
+        if agent.state != "down":
+            return await self._ask_at(agent, verb, wanted)
+        try:
+            async with asyncio.timeout(DOWN_S):
+                return await self._ask_at(agent, verb, wanted)
+        except (Unavailable, TimeoutError) as error:
+            detail = (
+                f", which stores the output of task {wanted.id},"
+                if isinstance(wanted, verbs.ReadLogs)
+                else ""
+            )
+            raise NodeDown(f"node {node}{detail} is down; try again when it is back") from error
 
     async def _ask_at(self, agent: agents.Agent, verb: Verb[Asked, Given], wanted: Asked) -> Given:
         wanted = msgspec.structs.replace(wanted, relayed=True)

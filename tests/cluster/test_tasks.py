@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from raftos.errors import NodeDown
 from tests.cluster.daemons import Cluster, wait_until
 from tests.cluster.growing import Growing
 from tests.unit.agent.kept import is_alive
@@ -135,3 +136,34 @@ def test_every_task_is_done_once_though_two_machines_die(cluster: Cluster) -> No
         assert client.tasks.wait(task).states == {"succeeded": 200}
         for each in client.tasks.list(submission=task):
             assert [one.accepted for one in client.tasks.show(each.id).attempts].count(True) == 1
+
+
+@pytest.mark.nightly
+def test_logs_of_a_dead_node_name_that_node(cluster):
+    dead, asked = cluster.followers()
+    with cluster.client(asked) as client:
+        task = client.tasks.submit(["echo", "x"], where={"node": dead.name}).id
+        client.tasks.wait(task)
+        cluster.kill(dead)
+        with pytest.raises(NodeDown, match=f"node {dead.name}"):
+            list(client.tasks.logs(task))
+        shown = cluster.cli("task", "logs", task)
+        assert (shown.exit_code, f"node {dead.name}" in shown.stderr) == (5, True)
+        cluster.start(dead)
+        assert [piece.data for piece in client.tasks.logs(task)] == [b"x\n"]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("idle", [1], indirect=True)
+def test_node_fault_raises_an_alarm_and_fails_no_task(cluster):
+    [member] = cluster.members
+    with cluster.client() as client:
+        first = client.tasks.wait(client.tasks.submit(["pwd"]).id)
+        [printed] = client.tasks.logs(first.id)
+        work = Path(printed.data.decode().strip()).parent
+        work.rmdir()
+        work.touch()  # No working directory can be created now.
+        task = client.tasks.submit(["true"], losses=0).id
+        wait_until("NO_STARTS is raised", lambda: "NO_STARTS" in str(cluster.status(member)["alarms"]))
+        work.unlink()
+        assert client.tasks.wait(task).state == "succeeded"

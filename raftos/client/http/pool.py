@@ -23,6 +23,7 @@ from raftos.client.http.trust import Trust
 from raftos.errors import (
     Compacted,
     ErrorBody,
+    NodeDown,
     NoQuorum,
     NotReady,
     OutcomeUnknown,
@@ -315,6 +316,8 @@ def error_from(body: ErrorBody) -> RaftosError:
     error = error_for(body.code, body.message, body.leader)
     if body.retryable and not error.retryable:
         return OutcomeUnknown(body.message, leader=body.leader)
+    if body.code == NodeDown.code and not body.retryable:
+        return NodeDown(body.message, leader=body.leader)
     if isinstance(error, Compacted) and body.oldest_revision is not msgspec.UNSET:
         error.oldest_revision = body.oldest_revision
     return error
