@@ -1,12 +1,15 @@
 """The agent: runs on this machine what the cluster gives it, and says what became of it.
 
-    cluster <-- sync, each second and with news --> agent <-- orders, events --> keeper --> commands
+    cluster <-- sync, regularly and with news --> agent <-- orders, events --> keeper --> commands
 
 It talks to the cluster like any client. `attempts.py` decides, `keeping.py` has the commands run, this file
 waits: for answers, for events, for the next second. Whatever stops it stops no command before its lease ends.
 
 Several syncs may be under way, as one with news does not wait for the one before. An answer counts only if
 none to a later sync was taken before: what it assigns may have run and ended since.
+
+A regular sync can be stuck at a frozen member for longer than a lease can spare. So once a third of the lease
+has passed without a renewal, an urgent sync goes out beside it, which fails over quickly.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from raftos.agent.shelf import Shelf
 from raftos.client.contexts import Target
 from raftos.errors import RaftosError
 from raftos.services import agents
-from raftos.services.agents import IDLE_SYNC, SYNC, About, Assigned, Errand, Load, Sync
+from raftos.services.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
 from raftos.services.verbs import Given, Verb, Wanted
 from raftos.state.domains.tasks import CORE, MAX_REASON_BYTES, Usage
 
@@ -43,6 +46,13 @@ BUSY_GATHER_S = 0.05
 """The same while this machine has more to do, so that nobody waits for its next task."""
 HOLDING_WAIT_MS = 1_000
 """How long an answer may wait for news while leases depend on it."""
+WAIT_SHARE = 1 / 8
+"""The same as a share of the lease. A lease is two waits old when its renewal arrives, and tasks get SIGTERM
+in its last quarter: that leaves half of it for an election."""
+URGENT_SHARE = 1 / 3
+URGENT_CHECK_S = 0.25
+DEFAULT_LEASE_MS = 4_000
+"""Assumed for pacing until the leader has granted a lease."""
 RETRY_S = 0.5
 REFUSED_S = 2.0
 """How soon a machine that may not take part asks again: each time costs the cluster a command."""
@@ -104,9 +114,13 @@ class Agent:
         self._reporting: asyncio.Task[None] | None = None
         """The sync under way that has ends or starts: what happens meanwhile goes with the next one."""
         self._chores: set[asyncio.Task[None]] = set()
-        """Work on the disk that nobody waits for."""
+        """Background work that ends with the agent."""
         self._sent = self._taken = 0
         """Numbers of syncs: the last one sent, and the last one whose answer counted."""
+        self._last_regular = 0
+        self._lease_ms = DEFAULT_LEASE_MS
+        self._renewed_s = boot_s()
+        """When the sync was sent that brought the latest lease."""
         self._introduce = True
         self._told_about = settings.about
         self._memory_limit: dict[str, str] = {}
@@ -144,6 +158,7 @@ class Agent:
             await first_of(keeping, self.keeping.caught_up.wait())
             await asyncio.to_thread(self._clear_work)
             await asyncio.to_thread(self.shelf.find, self._attempts.is_running)
+            self._spawn(self._renew_overdue_leases(), self._chores)
             while True:
                 self._due.clear()
                 self._spawn(self._sync(), self._syncs)
@@ -168,22 +183,34 @@ class Agent:
 
     # Talking to the cluster.
 
-    async def _sync(self) -> None:
-        """Say what there is to say, and do what the answer says. The last one sent sees to the next."""
+    async def _renew_overdue_leases(self) -> None:
+        while True:
+            left_s = self._renewed_s + URGENT_SHARE * self._lease_ms / 1000 - boot_s()
+            if left_s <= 0 and self._attempts.running:
+                await self._sync(urgent=True)
+            await asyncio.sleep(left_s if left_s > 0 else URGENT_CHECK_S)
+
+    async def _sync(self, *, urgent: bool = False) -> None:
+        """Say what there is to say, and do what the answer says. The last regular one sees to the next."""
         self._sent += 1
         number, sent_s = self._sent, boot_s()
         held, starts, ends = self._attempts.news()
-        reporting = asyncio.current_task() if starts or ends else None
+        if urgent:
+            verb, wait_ms = URGENT_SYNC, 0
+        else:
+            self._last_regular = number
+            holding_ms = min(HOLDING_WAIT_MS, int(WAIT_SHARE * self._lease_ms))
+            verb, wait_ms = (SYNC, holding_ms) if held else (IDLE_SYNC, agents.MAX_WAIT_MS)
+        reporting = asyncio.current_task() if (starts or ends) and not urgent else None
         self._reporting = reporting or self._reporting
         about = self._about()
         sync = Sync(
             agent=self._settings.id, about=about if self._introduce or about != self._told_about else None,
-            load=self._load(), held=held, starts=starts, ends=ends,
-            wait_ms=HOLDING_WAIT_MS if held else agents.MAX_WAIT_MS,
+            load=self._load(), held=held, starts=starts, ends=ends, wait_ms=wait_ms,
         )  # fmt: skip
         rest_s = RETRY_S
         try:
-            told = await self._cluster.ask(SYNC if held else IDLE_SYNC, sync)
+            told = await self._cluster.ask(verb, sync)
             self._note_trouble(told.refused or None)
             self._told_about = about
             if told.errands and self.on_errands is not None:
@@ -192,6 +219,8 @@ class Agent:
                 self._taken = number
                 self._introduce = told.introduce
                 self._attempts.told(sync, sent_s, told, boot_s())
+                if told.lease_ms:
+                    self._lease_ms, self._renewed_s = told.lease_ms, sent_s
             rest_s = 0.0 if told.introduce or self._has_more_than(sync) else told.next_ms / 1000
             if told.refused:
                 rest_s = REFUSED_S
@@ -202,9 +231,9 @@ class Agent:
         finally:
             if self._reporting is reporting:
                 self._reporting = None
-        if number == self._sent and rest_s:
+        if number == self._last_regular and rest_s:
             asyncio.get_running_loop().call_later(rest_s, self._due.set)
-        elif number == self._sent:
+        elif number == self._last_regular:
             self._due.set()
 
     def _about(self) -> About:

@@ -98,6 +98,7 @@ class Desk:
             raise Denied("this token is another machine's; `raftos token create --role agent` lets one join")
         check_sync(sync)
         loop = asyncio.get_running_loop()
+        answer_at = loop.time() + sync.wait_ms / 1000  # Time spent waiting for a leader counts.
         waiting = Waiting(sync, loop.create_future(), loop.create_future())
         self._release(sync.agent, Told())
         self._waiting[sync.agent] = waiting
@@ -112,7 +113,7 @@ class Desk:
             if waiting.answered.cancelled() and self._waiting.get(sync.agent) is waiting:
                 del self._waiting[sync.agent]
         if sync.wait_ms and not told.brings_news():
-            await asyncio.wait([waiting.news], timeout=sync.wait_ms / 1000)
+            await asyncio.wait([waiting.news], timeout=max(0.0, answer_at - loop.time()))
         if self._waiting.get(sync.agent) is waiting:
             del self._waiting[sync.agent]
         return merged(told, waiting.news.result()) if waiting.news.done() else told
@@ -170,7 +171,18 @@ class Desk:
             raise NoQuorum("no leader is known")
         if leader_id == self._member_id:
             return await self._answered(syncs, self._member_id)
-        return _decode_told(await self._consensus.ask(leader_id, b"%b %b" % (ASK, _encode(syncs)), ANSWER_S))
+        request = asyncio.create_task(
+            self._consensus.ask(leader_id, b"%b %b" % (ASK, _encode(syncs)), ANSWER_S)
+        )
+        try:
+            # A frozen leader keeps its connections open, so the request would only end with its timeout.
+            while self._consensus.status().leader_id in {leader_id, None}:
+                await asyncio.wait([request], timeout=RETRY_S)
+                if request.done():
+                    return _decode_told(request.result())
+        finally:
+            request.cancel()
+        raise NoQuorum("the leader has changed")
 
     async def _answered(self, syncs: list[Sync], via: str) -> list[Told]:
         if self._answer is None:

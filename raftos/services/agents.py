@@ -1,6 +1,6 @@
 """The talk between an agent and the cluster: `POST /v1/agents/sync`.
 
-An agent runs tasks on its machine. About once a second it says what it holds and what has changed, and is
+An agent runs tasks on its machine. At short intervals it says what it holds and what has changed, and is
 told what is new for it. Both sides compare whole lists, not changes, so an answer that is lost, late or out
 of order does no harm: the next one says the same again.
 
@@ -26,8 +26,8 @@ agent ends it before, and reports its end with `exit_code` None.
 
 **Waiting.** With `wait_ms` the answer is held back until there is something new, at most that long. An agent
 that has news itself sends its next sync beside the one that waits, which is then answered at once. One that
-holds nothing has no lease to lose, so it speaks less often. A sync that is not answered half a second after
-`wait_ms`, or twice that from one that holds nothing, is sent to another member.
+holds nothing has no lease to lose, so it speaks less often. A sync that is not answered within its verb's
+`patience_s` is sent to another member.
 """
 
 from __future__ import annotations
@@ -224,6 +224,9 @@ SYNC = Verb(
 
 IDLE_SYNC = replace(SYNC, patience_s=3.0)
 """The same of an agent that holds nothing, and waits for longer."""
+
+URGENT_SYNC = replace(SYNC, patience_s=0.5)
+"""The same for an overdue lease renewal, which does not wait for news."""
 
 RETURN = Verb(name="agents.return", request=Return, answer=Returned)
 

@@ -170,3 +170,16 @@ async def test_a_machine_that_is_refused_asks_again_after_a_while(tmp_path: Path
         await until(lambda: desk.syncs)
         await asyncio.sleep(0.5)
         assert len(desk.syncs) <= 2
+
+
+async def test_lease_is_renewed_while_regular_syncs_hang(tmp_path):
+    class FrozenDesk(Desk):
+        async def ask(self, verb, wanted):
+            if wanted.held and wanted.wait_ms:
+                await asyncio.Event().wait()
+            return await super().ask(verb, wanted)
+
+    desk = FrozenDesk(lease_ms=2_000)
+    desk.submit("1", "sleep", "2.1", granted=True)
+    async with agent(tmp_path, desk):
+        assert (await desk.end("1")).exit_code == 0
