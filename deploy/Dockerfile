@@ -15,7 +15,7 @@ COPY requirements/dev.txt requirements/
 COPY raftos raftos
 COPY cli cli
 RUN python3 -m venv /opt/raftos \
-    && /opt/raftos/bin/pip install --no-cache-dir --constraint requirements/dev.txt . \
+    && /opt/raftos/bin/pip install --no-cache-dir --constraint requirements/dev.txt '.[backup]' \
     && /opt/raftos/bin/pip uninstall --yes setuptools pip
 
 FROM ${BASE}

@@ -56,6 +56,11 @@ PARTS = {
         modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/test_s3.py", "-k", "fsspec"),),
         packages=("rclone", "restic", "s3cmd"),
     ),
+    "backup": Part(
+        "backup and restore, and a job on Python's standard library from start to end",
+        ("tests/cluster/test_backup.py", "tests/cluster/test_stdlib_job.py"),
+        packages=("curl",),
+    ),
     "kills": Part(
         "members that are killed, paused or too few, one after another or all at once",
         (

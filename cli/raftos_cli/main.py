@@ -41,6 +41,7 @@ FILES = {
     "start": "raftos_cli.start",
     "leave": "raftos_cli.joining",
     "leader": "raftos_cli.leader",
+    "backup": "raftos_cli.backup",
     "snapshot": "raftos_cli.snapshot",
     "recover": "raftos_cli.recover",
     "kv": "raftos_cli.kv.commands",

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -15,14 +13,16 @@ from raftos.errors import RaftosError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.following import timestamp
 from raftos_cli.common.output import cell
+from raftos_cli.common.sizes import progress_bar, readable_size
 from raftos_cli.dev.commands import MOST_MEMBERS
 
 SAVE_TIMEOUT_S = 60.0
-Progress = Callable[[int, int], None]
+NO_CONTENTS = "A snapshot has no file contents; `raftos backup create` saves them too."
+CONTENTS_NEXT = "A snapshot has no file contents; `raftos backup restore TARGET --contents-only` adds them."
 
 snapshot = Group(
     "snapshot",
-    help="The whole state as one file: back up and restore.",
+    help="Save and restore the replicated state, without file contents.",
     examples="""
         raftos snapshot save backup.snapshot
         raftos snapshot inspect backup.snapshot
@@ -44,22 +44,25 @@ file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=
 @click.option("--no-verify", is_flag=True, help="Do not read the file again.")
 @pass_invocation
 def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
-    """Save all that was acknowledged so far in FILE.
+    """Save the replicated state in FILE, without file contents.
 
     Until it is whole and on disk it is FILE.part; then that is read again, and its checksums compared, before
-    it takes the place of FILE. If it is damaged, FILE is as it was. It holds everything the cluster keeps:
-    only you can read it.
+    it takes the place of FILE. If it is damaged, FILE is as it was. Only you can read it. For a backup that
+    includes file contents, use `raftos backup create`.
     """
     import msgspec
 
     began = time.monotonic()
-    with run.client(run.chosen_timeout_s or SAVE_TIMEOUT_S) as client, _progress() as progress:
+    with run.client(run.chosen_timeout_s or SAVE_TIMEOUT_S) as client, progress_bar() as progress:
         check = None if no_verify else _verified_for(file)
         saved = client.snapshot.save(file, stale=stale, progress=progress, check=check)
     took_s = time.monotonic() - began
     run.output.data({"file": str(file), **msgspec.to_builtins(saved)}, lambda: None)
     checked = "" if no_verify else ", checked"
-    run.output.say(f"{file}: {_size(saved.size_bytes)} in {took_s:.1f} s, index {saved.index}{checked}.")
+    run.output.say(
+        f"{file}: {readable_size(saved.size_bytes)} in {took_s:.1f} s, index {saved.index}{checked}."
+    )
+    run.output.say(NO_CONTENTS)
 
 
 @snapshot.command(
@@ -79,6 +82,7 @@ def inspect(run: Invocation, file: Path) -> None:
     value = _inspected(file)
     run.output.data(value, lambda: _description(value))
     _refuse_damaged(value)
+    run.output.say(NO_CONTENTS)
 
 
 @snapshot.command(
@@ -106,7 +110,7 @@ def inspect(run: Invocation, file: Path) -> None:
 def restore(
     run: Invocation, file: Path, nodes: int | None, data_dir: Path | None, detach: bool, config: Path | None
 ) -> None:
-    """Begin a new cluster with the state in FILE.
+    """Create a cluster from the state in FILE, without file contents.
 
     By itself that is a local cluster, as `raftos dev start` makes one; --context names it, so that it can run
     beside another. With --config it is one member of a
@@ -115,6 +119,7 @@ def restore(
     """
     from raftos_cli.common.offline import run_offline
 
+    run.output.say(CONTENTS_NEXT)
     if config is not None:
         if nodes or data_dir or detach:
             raise click.UsageError(
@@ -157,8 +162,8 @@ def _refuse_damaged(value: dict[str, Any]) -> None:
 def _description(value: dict[str, Any]) -> str:
     facts = {
         "file": value["file"],
-        "size": _size(value["size_bytes"]),
-        "state": _size(value["state_bytes"]),
+        "size": readable_size(value["size_bytes"]),
+        "state": readable_size(value["state_bytes"]),
         "cluster": value["cluster_id"],
         "index": value["index"],
         "term": value["term"],
@@ -173,27 +178,3 @@ def _description(value: dict[str, Any]) -> str:
         said = f"{member['id']}  {member['standing']}  {member['address']}"
         facts["members" if number == 0 else " " * (number + 1)] = said
     return "\n".join(f"{name.strip():<12}{cell(fact)}" for name, fact in facts.items())
-
-
-def _size(size_bytes: int) -> str:
-    size, unit = float(size_bytes), "bytes"
-    for larger in ("KiB", "MiB", "GiB"):
-        if size < 1024:
-            break
-        size, unit = size / 1024, larger
-    return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
-
-
-@contextmanager
-def _progress() -> Iterator[Progress | None]:
-    """A bar on the terminal of whoever watches; nothing where nobody does."""
-    if not sys.stderr.isatty():
-        yield None
-        return
-    from rich.console import Console
-    from rich.progress import BarColumn, DownloadColumn, Progress, TransferSpeedColumn
-
-    columns = (BarColumn(), DownloadColumn(binary_units=True), TransferSpeedColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task("", total=None)
-        yield lambda written, whole: bar.update(task, completed=written, total=whole)

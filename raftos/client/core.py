@@ -134,6 +134,10 @@ class Core:
         self._enter()
         return self._pool
 
+    def pool_for(self, endpoint: str) -> Pool:
+        """Connections to one member, with this client's credentials. The caller closes them."""
+        return Pool([endpoint], self._target.token, self.trust)
+
     def closes(self, follower: Closable) -> None:
         """From now on, closing this closes the follower first."""
         self._followers.add(follower)

@@ -14,6 +14,7 @@ from raftos.client.blocking import Blocking
 if TYPE_CHECKING:
     from raftos.client.access import AsyncAccess, BlockingAccess
     from raftos.client.aio import AsyncClient
+    from raftos.client.backup import AsyncBackup, BlockingBackup
     from raftos.client.beacons import AsyncBeacons, BlockingBeacons
     from raftos.client.chat import AsyncChat, BlockingChat
     from raftos.client.core import Core
@@ -81,6 +82,13 @@ class AsyncNouns:
         from raftos.client.beacons import AsyncBeacons
 
         return AsyncBeacons(self._core)
+
+    @cached_property
+    def backup(self) -> AsyncBackup:
+        """Backups of the state and all file contents."""
+        from raftos.client.backup import AsyncBackup
+
+        return AsyncBackup(self._core)
 
     @cached_property
     def snapshot(self) -> AsyncSnapshot:
@@ -171,6 +179,13 @@ class BlockingNouns(Blocking):
         from raftos.client.beacons import BlockingBeacons
 
         return BlockingBeacons(self._background, self._verbs.beacons)
+
+    @cached_property
+    def backup(self) -> BlockingBackup:
+        """Backups of the state and all file contents."""
+        from raftos.client.backup import BlockingBackup
+
+        return BlockingBackup(self._background, self._verbs.backup)
 
     @cached_property
     def snapshot(self) -> BlockingSnapshot:

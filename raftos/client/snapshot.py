@@ -48,7 +48,7 @@ class AsyncSnapshot:
         progress: Progress | None = None,
         check: Check | None = None,
     ) -> Saved:
-        """Save a snapshot with everything that was acknowledged before the call.
+        """Save the replicated state as of the call. File contents are not included: see `client.backup`.
 
         A path is replaced in one step: until the whole file is on disk it is called FILE.part. `check` is
         called with that before it takes the place of FILE; if it raises, FILE is as it was. A symbolic link

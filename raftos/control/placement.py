@@ -359,14 +359,15 @@ class _Round:
         return [Assignment(node, tuple(tasks), start) for (node, start), tasks in self._placed.items()]
 
 
-def explain(board: Board, now_ms: int) -> list[tuple[int, str]]:
+def explain(board: Board, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
     """Why submissions wait that no node could take, however long they wait; empty once one could.
 
-    Only what is not noted yet: a cluster that is merely busy has nothing to note.
+    Only what is not noted yet: a cluster that is merely busy has nothing to note. `common` is a reason
+    that applies to all submissions.
     """
     found: list[tuple[int, str]] = []
     for line in islice(board.lines.values(), MOST_EXPLAINED):
-        sentence: str | None = None
+        sentence = common
         for number in islice(line.members, MOST_EXPLAINED):
             queue = board.queues[number]
             if now_ms - queue.since_ms < EXPLAIN_AFTER_MS:

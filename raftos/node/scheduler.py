@@ -48,7 +48,9 @@ from raftos.state.domains.tasks.queries import (
     open_tasks,
     work_of,
 )
+from raftos.state.tally import SCHEDULING
 
+AWAITING_RESTORE = "the restore to finish: `raftos backup restore TARGET --contents-only`"
 TICK_S = 0.2
 EXPLAIN_S = 1.0
 MOST_PLACING = 3
@@ -169,7 +171,8 @@ class Leadership:
         commands = self._agents.tick(now_s)
         changes = self._board.changes
         is_time = now_s - self._explained_s >= EXPLAIN_S
-        if self._board.lines:
+        is_paused = self._member.machine.limits.get(SCHEDULING) == 0
+        if self._board.lines and not is_paused:
             self._place(now_ms)
         # While others wait there is seldom anything to take back, so that is looked for now and then.
         if is_time or (changes != self._planned and not self._board.lines):
@@ -178,7 +181,7 @@ class Leadership:
         explained: list[tuple[int, str]] = []
         if is_time:
             self._explained_s = now_s
-            explained = placement.explain(self._board, now_ms)
+            explained = placement.explain(self._board, now_ms, AWAITING_RESTORE if is_paused else None)
             if explained:
                 commands.append(tasks.Explain(self._term, tuple(explained)))
             commands += self._forgotten()

@@ -45,6 +45,8 @@ EVENTS_DROPPED = "events.dropped"
 CLUSTER_LEVEL = "cluster.level"
 CLOCK_AHEAD = "clock.ahead"
 LEADING_TERM = "cluster.term"
+SCHEDULING = "tasks.scheduling"
+"""A quota that only a state restored from a backup has. While its limit is 0, the leader assigns no task."""
 MAX_STATE_BYTES = 8 * 2**30
 ROW_BYTES = 64
 """What a row costs besides the user's own bytes, roughly."""

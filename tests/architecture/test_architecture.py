@@ -32,14 +32,18 @@ VAGUE_DOCSTRINGS = 315
 FOUNDATION = {"config", "durable", "inflow", "levels", "errors", "home", "textinput"}
 VOCABULARY = {"state.command", "state.domains", "state.limits"}
 MAY_IMPORT = {
-    "cli": {"package", "client", "services", "security", *VOCABULARY, *FOUNDATION},
+    "cli": {"package", "backup", "client", "services", "security", *VOCABULARY, *FOUNDATION},
     "node": {
         "agent", "client", "api", "gateways", "files", "control", "member", "consensus", "state", "services",
         "package", "security", *FOUNDATION,
     },
     "package": {"client", "errors"},
     "agent": {"client", "services", "state", "config", "errors"},
-    "client": {"client.http", "services", "security", *VOCABULARY, *FOUNDATION},
+    "client": {
+        "client.http", "backup", "chunks.content", "services", "security", "state.tally",
+        *VOCABULARY, *FOUNDATION,
+    },
+    "backup": {"chunks.content", "consensus.snapshots", "services", "state", *FOUNDATION},
     "client.http": {"inflow", "security.keys", "security.tls", "state.command", "errors"},
     "gateways": {"api.http", "files", "member", "state", "services", "security", *FOUNDATION},
     "api": {

@@ -6,7 +6,9 @@ Somebody writes all the time, and is told of no error; all that was acknowledged
 from __future__ import annotations
 
 import shutil
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -23,12 +25,6 @@ REGISTRY = "registry.example/raftos"
 VERSIONS = (f"{REGISTRY}:0.1.0", f"{REGISTRY}:0.2.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
 IN_FLIGHT = 16
-RESTORE = """
-set -eu
-cd /var/lib/raftos/member
-rm -r data member.begun
-raftos snapshot restore /tmp/backup.snapshot --config member.json
-"""
 MEMBERS = "app.kubernetes.io/component=member"
 READY = "kubectl rollout status --timeout=120s statefulset raftos"
 
@@ -122,17 +118,33 @@ def test_the_secret_changes_while_the_cluster_serves(cluster: Kubernetes, writer
     follow(cluster, None, "raftos node ls")
 
 
-def test_a_backup_begins_a_new_cluster(cluster: Kubernetes) -> None:
-    """With new volumes, and then each member with the state of the backup."""
+def from_workstation(cluster: Kubernetes, commands: str) -> str:
+    """Run commands with the locally installed raftos, through a forwarded port."""
+    forward, login, _ = said("kubectl port-forward").splitlines()
+    lines = (
+        f"export PATH={Path(sys.executable).parent}:$PATH RAFTOS_HOME={cluster.folder}/workstation",
+        forward.replace("&", "> forward.log 2>&1 &"),
+        'trap "kill $!" EXIT',
+        "for _ in $(seq 100); do sleep 0.2; grep -q Forwarding forward.log && break; done",
+        login,
+        commands.replace("/mnt/backup", "backup"),
+    )
+    return follow(cluster, None, "\n".join(lines))
+
+
+def test_a_backup_restores_keys_and_files_on_new_volumes(cluster: Kubernetes) -> None:
     follow(cluster, None, "raftos kv put greeting hello")
-    follow(cluster, "raftos snapshot save /tmp/backup", without="raftos")
+    follow(cluster, None, "head -c 9000000 /dev/urandom > data.bin\nraftos fs put - /data.bin < data.bin")
+    from_workstation(cluster, said("backup create") + "\n" + said("--state-file"))
     opened = said("kubectl cp backup.snapshot")
     stopped = opened.splitlines()[0]
     follow(cluster, None, f"{stopped}\nkubectl delete pvc -l app.kubernetes.io/name=raftos")
     follow(cluster, None, f"kubectl scale statefulset raftos --replicas=3\n{READY}")
     assert cluster.tried(f"{ALIAS}\nraftos kv get greeting").returncode != 0
     for number in range(3):
-        follow(cluster, None, opened.replace("raftos-0", f"raftos-{number}"), stdin=RESTORE)
+        follow(cluster, None, opened.replace("raftos-0", f"raftos-{number}"), stdin=said("member.begun"))
         opened = opened[opened.index("until") :]
     follow(cluster, '"command": null', READY)
+    from_workstation(cluster, said("--contents-only"))
     assert follow(cluster, None, "raftos kv get greeting") == "hello\n"
+    follow(cluster, None, "raftos fs fsck\nraftos fs cat /data.bin | cmp - data.bin")

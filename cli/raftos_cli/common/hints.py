@@ -48,6 +48,7 @@ HINTS: dict[str, dict[str, str]] = {
         "raftos context add": "`raftos token show` prints it where the cluster was started",
     },
     "denied": {
+        "raftos backup": "`{command} --help` shows how to give a passphrase, `raftos whoami` your role",
         "raftos": "`raftos context ls` shows whose token is sent; choose another with --context NAME",
         "raftos chat": "a message is changed by its sender alone; `{command} --as NAME` says who you are",
     },
@@ -99,8 +100,7 @@ HABITS = {
     "raftos endpoint": "status --check",
     "raftos cluster": "status",
     "raftos info": "status",
-    "raftos backup": "snapshot save",
-    "raftos restore": "snapshot restore",
+    "raftos restore": "backup restore",
     "raftos config": "context",
     "raftos node add": "raftos join",
     "raftos token set": "raftos context add",

@@ -84,6 +84,8 @@ class Record(msgspec.Struct):
     """The folders of members that were removed."""
     restoring: bool = False
     """Not every member has been given the state of the snapshot it is to begin with."""
+    pending_backup: str = ""
+    """The id of the backup whose file contents are still being restored."""
     agents: list[Member] = []
     """Machines that run tasks and are no members; they have no ports."""
     authority: str = ""

@@ -1,8 +1,10 @@
-"""A new local cluster out of a snapshot: every member begins with the same state."""
+"""Creation of a local cluster from a snapshot or a backup."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from raftos.errors import InvalidInput, NotFound
@@ -11,7 +13,7 @@ from raftos_cli.common.offline import run_offline
 from raftos_cli.dev import commands as dev
 from raftos_cli.dev import starting
 from raftos_cli.dev.cluster import DevCluster, is_unused
-from raftos_cli.dev.place import Place
+from raftos_cli.dev.place import Place, changing
 
 
 def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool) -> None:
@@ -21,12 +23,60 @@ def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | Non
     began = time.monotonic()
     dev.end_with_terminal()
     with place.exclusively(run):
-        place.refuse_others(directory)
-        _clear(place, directory)
-        cluster = _filled(DevCluster.create(directory, size, name=place.name, restoring=True), file)
+        cluster = _filled(_create(place, directory, size), file)
         place.take(cluster)
         late = starting.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
     dev.stay(run, cluster, late, time.monotonic() - began, detach=detach)
+
+
+def restore_backup(
+    run: Invocation,
+    backup_id: str,
+    state_file: Path,
+    send_contents: Callable[[Invocation], object],
+    size: int,
+    data_dir: Path | None,
+    *,
+    detach: bool,
+) -> None:
+    """Restore the state, start the cluster and send it the file contents; resumes an interrupted restore."""
+    place = Place.of(run)
+    directory = place.directory(data_dir)
+    began = time.monotonic()
+    dev.end_with_terminal()
+    with place.exclusively(run):
+        if cluster := _unfinished(place, directory, backup_id):
+            cluster.stop(cluster.machines)
+            place.refuse_others(directory)
+        else:
+            cluster = _create(place, directory, size)
+            cluster.record.pending_backup = backup_id
+            _filled(cluster, state_file)
+        place.take(cluster)
+        late = starting.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
+    local = Invocation(run)
+    local.given["context"] = place.name
+    send_contents(local)
+    with changing(local) as current:
+        current.record.pending_backup = ""
+        current.save()
+    dev.stay(run, cluster, late, time.monotonic() - began, detach=detach)
+
+
+def _unfinished(place: Place, directory: Path, backup_id: str) -> DevCluster | None:
+    """The cluster that has the state of this backup and still waits for file contents."""
+    with suppress(NotFound):
+        found = DevCluster.open(directory, half_made=True)
+        record = found.record
+        if (record.cluster, record.pending_backup, record.restoring) == (place.name, backup_id, False):
+            return found
+    return None
+
+
+def _create(place: Place, directory: Path, size: int) -> DevCluster:
+    place.refuse_others(directory)
+    _clear(place, directory)
+    return DevCluster.create(directory, size, name=place.name, restoring=True)
 
 
 def _clear(place: Place, directory: Path) -> None:
@@ -57,7 +107,7 @@ def _filled(cluster: DevCluster, file: Path) -> DevCluster:
     try:
         cluster.assign_ports(None)
         for member in cluster.members:
-            run_offline("snapshot", "restore", file.resolve(), "--config", cluster.home(member).config_file)
+            run_offline("snapshot", "restore", file.absolute(), "--config", cluster.home(member).config_file)
     except BaseException:  # Also Ctrl-C: nothing half made is to stay.
         cluster.purge()
         raise

@@ -1,0 +1,256 @@
+"""`raftos backup`: create, list, verify, prune and restore backups."""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from raftos.backup.results import Backup, DamagedBackup, RestoredContents, no_progress
+from raftos.errors import InvalidInput, RaftosError
+from raftos.textinput import MAX_SECRET_BYTES, read_text
+from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
+from raftos_cli.common.following import timestamp
+from raftos_cli.common.output import Column, one_line, print_table
+from raftos_cli.common.sizes import counted, progress_bar, readable_size
+from raftos_cli.dev.commands import MOST_MEMBERS
+
+if TYPE_CHECKING:
+    from raftos.backup.repository import Repository
+
+REQUEST_TIMEOUT_S = 60.0
+PASSPHRASE = "RAFTOS_BACKUP_PASSPHRASE"  # noqa: S105 - the name of a variable
+
+backup = Group(
+    "backup",
+    help="""Back up and restore the state and all file contents.
+
+    TARGET is a directory or s3://BUCKET/PREFIX.
+    """,
+    examples="""
+        raftos backup create /mnt/backup
+        raftos backup verify /mnt/backup
+        raftos backup restore /mnt/backup --detach
+    """,
+)
+
+
+def _read_passphrase(ctx: click.Context, _param: click.Parameter, file: str | None) -> str | None:
+    if ctx.resilient_parsing:
+        return None
+    if file is not None:
+        text = read_text(sys.stdin.buffer if file == "-" else file, MAX_SECRET_BYTES)
+    elif PASSPHRASE in os.environ:
+        text = os.environ[PASSPHRASE]
+    else:
+        return None
+    lines = [line for line in text.replace("\r", "\n").split("\n") if line.strip()]
+    if len(lines) != 1:
+        raise InvalidInput(f"{file or PASSPHRASE} must hold the passphrase on one line; it has {len(lines)}")
+    return lines[0]
+
+
+target_argument = click.argument("target", type=click.Path(readable=False))
+passphrase_option = click.option(
+    "--passphrase-file",
+    "passphrase",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    callback=_read_passphrase,
+    help=f"Read the passphrase from FILE, - for stdin (or set {PASSPHRASE}).",
+)
+
+
+@backup.command(
+    "create",
+    examples="""
+        raftos backup create /mnt/backup
+        raftos backup create s3://backups/main --passphrase-file key.txt
+    """,
+)
+@target_argument
+@passphrase_option
+@pass_invocation
+def create(run: Invocation, target: str, passphrase: str | None) -> None:
+    """Back up the cluster to TARGET, at one point in time.
+
+    Only contents that TARGET lacks are copied. A passphrase given with the first backup encrypts TARGET.
+    If no member has some contents, the backup is marked incomplete and the exit code is 1.
+    """
+    with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("backup") as progress:
+        made = client.backup.create(target, passphrase=passphrase, progress=progress)
+    run.output.data(made, lambda: made.id)
+    run.output.say(
+        f"Backed up revision {made.revision} with {counted(made.files, 'file')}: "
+        f"{readable_size(made.added_bytes)} added, {'encrypted' if made.encrypted else 'not encrypted'}."
+    )
+    for version in made.missing:
+        run.output.say(f"missing: {one_line(version)}")
+    if not made.complete:
+        raise RaftosError(
+            f"backup {made.id} is incomplete: no reachable member has the contents of some file versions; "
+            "check `raftos status` and `raftos fs fsck`"
+        )
+
+
+@backup.command("ls", examples="raftos backup ls /mnt/backup")
+@target_argument
+@passphrase_option
+@pass_invocation
+def ls(run: Invocation, target: str, passphrase: str | None) -> None:
+    """List the backups in TARGET, oldest first."""
+    problems: list[str] = []
+    items = [each.backup for each in _open(target, passphrase).manifests(problems)]
+    numbers = [Column(title, number=True) for title in ("FILES", "SIZE", "ADDED")]
+    columns = [Column("ID (UTC)"), Column("CLUSTER"), *numbers, Column("STATE")]
+    run.output.data({"items": items}, lambda: print_table(columns, [_row(each) for each in items]))
+    if problems:
+        raise DamagedBackup("; ".join(problems))
+
+
+def _row(item: Backup) -> list[object]:
+    sizes = map(readable_size, (item.size_bytes, item.added_bytes))
+    return [item.id, item.cluster_id[:8], item.files, *sizes, "complete" if item.complete else "incomplete"]
+
+
+@backup.command("verify", examples="raftos backup verify /mnt/backup")
+@target_argument
+@click.option("--id", "backup_id", metavar="ID", help="Verify only this backup.")
+@passphrase_option
+@pass_invocation
+def verify(run: Invocation, target: str, backup_id: str | None, passphrase: str | None) -> None:
+    """Read the backups in TARGET and check every byte.
+
+    Damaged packs and the affected files are named, and the exit code is 1.
+    """
+    from raftos.backup import maintenance
+
+    with progress_bar("verify") as progress:
+        result = maintenance.verify(_open(target, passphrase), backup_id, progress or no_progress)
+    run.output.data(result, lambda: "\n".join(map(one_line, result.problems)) or None)
+    if not result.ok:
+        intact = ", ".join(result.restorable) or "none"
+        raise DamagedBackup(f"found {counted(len(result.problems), 'problem')}; intact backups: {intact}")
+    run.output.say(
+        f"{counted(len(result.restorable), 'backup')} intact; read {readable_size(result.read_bytes)}."
+    )
+
+
+@backup.command("prune", examples="raftos backup prune /mnt/backup --keep 7")
+@target_argument
+@click.option("--keep", required=True, type=WholeNumber(1), metavar="N", help="Complete backups to keep.")
+@click.option("--across-clusters", is_flag=True, help="Keep N in total, not N of each cluster.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be deleted.")
+@passphrase_option
+@pass_invocation
+def prune(
+    run: Invocation, target: str, keep: int, across_clusters: bool, dry_run: bool, passphrase: str | None
+) -> None:
+    """Delete all backups older than the N newest complete ones."""
+    from raftos.backup import maintenance
+
+    repository = _open(target, passphrase)
+    result = maintenance.prune(
+        repository, keep, no_progress, across_clusters=across_clusters, dry_run=dry_run
+    )
+    run.output.data(result, lambda: "\n".join(result.removed) or None)
+    run.output.say(
+        f"{'Would delete' if dry_run else 'Deleted'} {counted(len(result.removed), 'backup')} "
+        f"({readable_size(result.freed_bytes)}); {len(result.kept)} kept."
+    )
+
+
+@backup.command(
+    "restore",
+    examples="""
+        raftos backup restore /mnt/backup --detach
+        raftos backup restore /mnt/backup --state-file backup.snapshot
+        raftos backup restore /mnt/backup --contents-only
+    """,
+)
+@target_argument
+@click.option("--id", "backup_id", metavar="ID", help="The backup.  [default: the newest complete one]")
+@click.option("--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="Local members.  [default: 3]")
+@click.option(
+    "--data-dir", metavar="D", type=click.Path(path_type=Path), help="The local cluster's directory."
+)
+@click.option("--detach", is_flag=True, help="Return once the local cluster is restored.")
+@click.option(
+    "--state-file",
+    metavar="FILE",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Only write the state to FILE, for `raftos snapshot restore`.",
+)
+@click.option("--contents-only", is_flag=True, help="Only send the contents that the running cluster lacks.")
+@passphrase_option
+@pass_invocation
+def restore(
+    run: Invocation,
+    target: str,
+    backup_id: str | None,
+    nodes: int | None,
+    data_dir: Path | None,
+    detach: bool,
+    state_file: Path | None,
+    contents_only: bool,
+    passphrase: str | None,
+) -> None:
+    """Restore a backup into a new cluster.
+
+    By default this creates a local cluster, as `raftos dev start` does. For systemd or Kubernetes, give
+    each new member the --state-file, start them, and finish with --contents-only. Existing data is never
+    overwritten. Repeat an interrupted restore to resume it.
+    """
+    from raftos.backup.restore import export_state
+    from raftos.client.backup import write_state_file
+    from raftos_cli.dev.restore import restore_backup
+
+    if bool(nodes or data_dir or detach) + bool(state_file) + contents_only > 1:
+        raise click.UsageError("choose one of --state-file, --contents-only and the local cluster's options")
+    if contents_only:
+        if backup_id is not None:
+            raise click.UsageError("--contents-only reads from all backups in TARGET; omit --id")
+        run.output.data(_restore_contents(run, target, passphrase), lambda: None)
+        return
+    repository = _open(target, passphrase)
+    chosen = repository.choose(backup_id).backup
+    run.output.say(
+        f"Backup {chosen.id}: {counted(chosen.files, 'file')} as of {timestamp(chosen.created_ms)}."
+    )
+    if state_file is not None:
+        write_state_file(repository, chosen.id, state_file)
+        run.output.data({"id": chosen.id, "file": str(state_file)}, lambda: None)
+        run.output.say(f"Wrote the state to {state_file}. Once the members run with it, use --contents-only.")
+        return
+    # The file has no name, so a killed restore leaves no decrypted state behind.
+    with tempfile.TemporaryFile() as state:
+        export_state(repository, chosen.id, state)
+        state.flush()
+        restore_backup(
+            run,
+            chosen.id,
+            Path(f"/proc/{os.getpid()}/fd/{state.fileno()}"),
+            lambda local: _restore_contents(local, target, passphrase),
+            nodes or 3,
+            data_dir,
+            detach=detach,
+        )
+
+
+def _restore_contents(run: Invocation, target: str, passphrase: str | None) -> RestoredContents:
+    with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("restore") as progress:
+        result = client.backup.restore_contents(target, passphrase=passphrase, progress=progress)
+    run.output.say(
+        f"Sent {readable_size(result.sent_bytes)}; {counted(result.files, 'file')}, fsck is clean."
+    )
+    return result
+
+
+def _open(target: str, passphrase: str | None) -> Repository:
+    from raftos.backup.repository import Repository, open_target
+
+    return Repository(open_target(target), passphrase)

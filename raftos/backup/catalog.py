@@ -1,0 +1,105 @@
+"""The state inside a snapshot: which chunks a backup needs, and which file versions use them."""
+
+from __future__ import annotations
+
+import sqlite3
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from itertools import islice
+from pathlib import Path
+from typing import IO
+
+import msgspec
+
+from raftos.backup.index import ChunkIndex
+from raftos.backup.repository import Manifest, Repository
+from raftos.backup.results import MAX_PATHS, DamagedBackup
+from raftos.consensus.snapshots.files import write_to
+from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Decoder, Header
+from raftos.errors import InvalidInput
+from raftos.levels import FIRST_LEVEL, unreadable
+from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
+from raftos.state.domains.files.ending import FILE, FOLDER
+from raftos.state.tally import SCHEDULING
+
+_VERSIONS = f"""
+WITH RECURSIVE tree(path, id) AS (
+    VALUES ('/', 0)
+    UNION ALL SELECT path, subject FROM file_trash WHERE kind = {FILE}
+    UNION ALL SELECT path || '/', subject FROM file_trash WHERE kind = {FOLDER}
+    UNION ALL SELECT path || name, file_entries.id FROM tree JOIN file_entries ON parent = tree.id
+        WHERE substr(path, -1) = '/'
+)
+SELECT path, version, content FROM tree JOIN file_versions ON file = id WHERE substr(path, -1) <> '/'
+"""  # noqa: S608 - constants
+
+
+class Catalog:
+    """A private copy of the state in a snapshot."""
+
+    def __init__(self, header: Header, db: sqlite3.Connection, file: IO[bytes]) -> None:
+        self.header = header
+        self._db = db
+        self._file = file
+        if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'file_chunks'").fetchone():
+            raise InvalidInput("this cluster's version stores no files; use `raftos snapshot save`")
+        self.files: int = db.execute("SELECT files FROM file_folders WHERE id = 0").fetchone()[0]
+
+    def chunks(self) -> Iterator[tuple[bytes, int, int]]:
+        """Hash, size and placement group of each stored chunk, ordered by group."""
+        return self._db.execute("SELECT hash, bytes, grp FROM file_chunks WHERE revision > 0 ORDER BY grp")
+
+    def unreadable_versions(self, has_chunk: Callable[[bytes], object]) -> list[str]:
+        """File versions with a missing chunk, up to `MAX_PATHS`. Chunks that no version uses do not count."""
+        contents = {
+            segment >> SEGMENT_BITS
+            for segment, hashes in self._db.execute("SELECT id, hashes FROM file_segments")
+            if not all(map(has_chunk, hashes_in(hashes)))
+        }
+        if not contents:
+            return []
+        parts = self._db.execute("SELECT whole, content FROM file_parts")
+        contents |= {whole for whole, part in parts if part in contents}
+        versions = self._db.execute(_VERSIONS)
+        found = (f"{path} (version {version})" for path, version, content in versions if content in contents)
+        return sorted(islice(found, MAX_PATHS))
+
+    def export(self, output: IO[bytes]) -> None:
+        """Write the state as a snapshot in which task scheduling is paused until the files are back."""
+        self._db.execute("REPLACE INTO tallies VALUES (?, 0, 0, ?)", (SCHEDULING, FIRST_LEVEL))
+        header = msgspec.structs.replace(self.header, raw_bytes=self._file.seek(0, 2))
+        self._file.seek(0)
+        write_to(output, header, iter(lambda: self._file.read(MAX_CHUNK_BYTES), b""))
+
+
+@contextmanager
+def open_catalog(snapshot: IO[bytes]) -> Iterator[Catalog]:
+    """Extract and check a snapshot. The copy has no name, so a killed process leaves nothing behind."""
+    snapshot.seek(0)
+    decoder = Decoder(snapshot)
+    if why := unreadable(decoder.header.state_format):
+        raise InvalidInput(f"the state {why}")
+    with ExitStack() as stack:
+        with tempfile.NamedTemporaryFile(prefix="raftos-backup-") as named:
+            file = stack.enter_context(Path(named.name).open("r+b"))
+            db = stack.enter_context(closing(sqlite3.connect(named.name, isolation_level=None)))
+        file.writelines(decoder.chunks())
+        # Bytes 18 and 19 of SQLite's header select WAL mode, which needs named files beside the database.
+        file.seek(18)
+        file.write(b"\x01\x01")
+        file.flush()
+        db.execute("PRAGMA journal_mode = OFF")
+        yield Catalog(decoder.header, db, file)
+
+
+@contextmanager
+def catalog_of(repository: Repository, index: ChunkIndex, manifest: Manifest) -> Iterator[Catalog]:
+    """The state of a stored backup. Raises DamagedBackup."""
+    with tempfile.TemporaryFile() as snapshot:
+        try:
+            snapshot.writelines(repository.read_chunk(index.find(name)) for name in manifest.snapshot)
+        except DamagedBackup as error:
+            raise DamagedBackup(f"backup {manifest.backup.id} has lost its state: {error.message}") from error
+        with open_catalog(snapshot) as catalog:
+            yield catalog

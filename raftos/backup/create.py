@@ -1,0 +1,159 @@
+"""Creation of a backup: take a snapshot, copy the chunks that the repository lacks, write the manifest.
+
+The cluster deletes a chunk an hour after its last use, so one can vanish during a long backup. A new snapshot
+no longer needs it, and only the difference is copied.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections import deque
+from collections.abc import Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import BinaryIO, NamedTuple, Protocol
+
+from raftos.backup.catalog import Catalog, open_catalog
+from raftos.backup.index import ChunkIndex, open_index
+from raftos.backup.repository import PACK_BYTES, PACK_CHUNKS, Manifest, Repository
+from raftos.backup.results import Backup, Progress, TargetError
+from raftos.chunks.content import CHUNK_BYTES, Content, name_of
+from raftos.services.chunks import MAX_TOGETHER_BYTES
+from raftos.state.domains.files import MAX_CHUNKS
+
+MAX_SNAPSHOTS = 4
+READ_AHEAD = 3
+
+
+class Source(Protocol):
+    """The cluster to back up."""
+
+    def save_snapshot(self, file: BinaryIO) -> None: ...
+
+    def fetch(self, group: int, names: list[bytes]) -> Future[dict[bytes, Content]]:
+        """Start reading verified chunks. The result omits those that no member has."""
+
+
+class _Batch(NamedTuple):
+    group: int
+    names: list[bytes]
+    size_bytes: int
+
+
+class _PackWriter:
+    def __init__(self, repository: Repository, index: ChunkIndex) -> None:
+        self._repository = repository
+        self._index = index
+        self._pending: list[tuple[bytes, Content, bool]] = []
+        self._pending_bytes = 0
+        self.written: dict[str, int] = {}
+
+    def add(self, name: bytes, content: Content) -> None:
+        self._pending.append(self._repository.encode_chunk(name, content))
+        self._pending_bytes += len(self._pending[-1][1])
+        if self._pending_bytes >= PACK_BYTES or len(self._pending) >= PACK_CHUNKS:
+            self.flush()
+
+    def flush(self) -> None:
+        if self._pending:
+            locations = self._repository.write_pack(self._pending)
+            self._index.add(locations)
+            self.written[locations[-1].pack] = locations[-1].offset + locations[-1].length
+            self._pending, self._pending_bytes = [], 0
+
+
+def create(repository: Repository, source: Source, progress: Progress) -> Backup:
+    """Add a backup to a locked repository. After an interruption the next one reuses the packs written."""
+    with open_index(repository) as index:
+        writer = _PackWriter(repository, index)
+        try:
+            manifest = _copy(repository, index, writer, source, progress)
+        except TargetError:  # Probably full: give the space back.
+            with suppress(TargetError):
+                for pack in writer.written:
+                    repository.target.delete(pack)
+            raise
+        repository.write_manifest(manifest)
+        return manifest.backup
+
+
+def _copy(
+    repository: Repository, index: ChunkIndex, writer: _PackWriter, source: Source, progress: Progress
+) -> Manifest:
+    missing: list[str] = []
+    with tempfile.TemporaryFile() as snapshot:
+        for _ in range(MAX_SNAPSHOTS):
+            source.save_snapshot(snapshot)
+            created_s = time.time()
+            with open_catalog(snapshot) as catalog:
+                _copy_chunks(catalog, index, writer, source, progress)
+                before, missing = missing, catalog.unreadable_versions(index.find)
+                size_bytes = sum(size for _, size, _ in catalog.chunks()) + catalog.header.raw_bytes
+            if not missing or missing == before:
+                break
+        # In packs of its own, which are freed together with this backup.
+        snapshot.seek(0)
+        names = []
+        while piece := snapshot.read(CHUNK_BYTES):
+            names.append(name_of(piece))
+            writer.add(names[-1], piece)
+        writer.flush()
+    backup = Backup(
+        id=_new_id(created_s, repository.ids()),
+        created_ms=int(created_s * 1000),
+        cluster_id=catalog.header.cluster_id,
+        index=catalog.header.index,
+        revision=catalog.header.revision,
+        files=catalog.files,
+        size_bytes=size_bytes,
+        added_bytes=sum(writer.written.values()),
+        encrypted=repository.cipher.encrypts,
+        complete=not missing,
+        missing=missing,
+    )
+    # A damaged manifest is for `verify` to report; it must not stop new backups.
+    sequence = max((each.sequence for each in repository.manifests(problems=[])), default=0) + 1
+    return Manifest(backup, sequence, names)
+
+
+def _new_id(created_s: float, taken: list[str]) -> str:
+    while True:
+        backup_id = time.strftime("%Y%m%d-%H%M%S-", time.gmtime(created_s)) + os.urandom(2).hex()
+        if backup_id not in taken:
+            return backup_id
+
+
+def _copy_chunks(
+    catalog: Catalog, index: ChunkIndex, writer: _PackWriter, source: Source, progress: Progress
+) -> None:
+    total_bytes = sum(size for name, size, _ in catalog.chunks() if not index.find(name))
+    batches = _batches(chunk for chunk in catalog.chunks() if not index.find(chunk[0]))
+    in_flight: deque[tuple[int, Future[dict[bytes, Content]]]] = deque()
+    done_bytes = 0
+    while True:
+        progress(done_bytes, total_bytes)
+        while len(in_flight) < READ_AHEAD and (batch := next(batches, None)):
+            in_flight.append((batch.size_bytes, source.fetch(batch.group, batch.names)))
+        if not in_flight:
+            break
+        size_bytes, fetched = in_flight.popleft()
+        for name, content in fetched.result().items():
+            writer.add(name, content)
+        done_bytes += size_bytes
+    writer.flush()
+
+
+def _batches(chunks: Iterable[tuple[bytes, int, int]]) -> Iterator[_Batch]:
+    """Group chunks into requests."""
+    names: list[bytes] = []
+    current = total = 0
+    for name, size, group in chunks:
+        if names and (group != current or total + size > MAX_TOGETHER_BYTES or len(names) == MAX_CHUNKS):
+            yield _Batch(current, names, total)
+            names, total = [], 0
+        names.append(name)
+        current, total = group, total + size
+    if names:
+        yield _Batch(current, names, total)

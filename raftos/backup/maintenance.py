@@ -1,0 +1,98 @@
+"""Verification and pruning of a repository."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import chain
+
+from raftos.backup.catalog import Catalog, catalog_of
+from raftos.backup.index import ChunkIndex, open_index
+from raftos.backup.repository import Manifest, Repository
+from raftos.backup.results import DamagedBackup, Progress, Pruned, Verification
+from raftos.backup.target import BACKUPS
+from raftos.errors import InvalidInput, NotFound
+
+
+def verify(repository: Repository, backup_id: str | None, progress: Progress) -> Verification:
+    """Read every pack, or those of one backup, and check that each file version has all its chunks."""
+    problems: list[str] = []
+    manifests = repository.manifests(problems) if backup_id is None else [repository.choose(backup_id)]
+    if not manifests and not problems:
+        raise NotFound(f"there are no backups in {repository.target}")
+    with open_index(repository) as index:
+        packs = set(index.packs)
+        if backup_id is not None:
+            with catalog_of(repository, index, manifests[0]) as catalog:
+                packs = _packs_of(manifests[0], catalog, index)
+        read_bytes, total_bytes = 0, sum(index.packs[pack] for pack in packs)
+        for pack in sorted(packs):
+            _verify_pack(repository, index, pack)
+            read_bytes += index.packs[pack]
+            progress(read_bytes, total_bytes)
+        losses = {each.backup.id: _losses(repository, index, each) for each in manifests}
+        problems += [text for pack, text in index.damaged.items() if pack in packs or any(losses.values())]
+    problems += chain.from_iterable(losses.values())
+    return Verification(not problems, [key for key, lost in losses.items() if not lost], problems, read_bytes)
+
+
+def _verify_pack(repository: Repository, index: ChunkIndex, pack: str) -> None:
+    if locations := index.in_pack(pack):
+        for location, content in repository.read_chunks(locations):
+            if content is None:
+                index.discard(location)
+                index.damaged.setdefault(pack, f"{pack} is damaged: a chunk fails its checksum")
+
+
+def _losses(repository: Repository, index: ChunkIndex, manifest: Manifest) -> list[str]:
+    try:
+        with catalog_of(repository, index, manifest) as catalog:
+            lost = catalog.unreadable_versions(index.find)
+    except DamagedBackup as error:
+        return [error.message]
+    return [f"backup {manifest.backup.id} lacks the contents of {version}" for version in lost]
+
+
+def _packs_of(manifest: Manifest, catalog: Catalog, index: ChunkIndex) -> set[str]:
+    names = chain(manifest.snapshot, (name for name, _, _ in catalog.chunks()))
+    return {location.pack for name in names for location in index.find(name)}
+
+
+def prune(
+    repository: Repository, keep: int, progress: Progress, *, across_clusters: bool, dry_run: bool
+) -> Pruned:
+    """Delete backups older than the `keep` newest complete ones, then the packs that no backup uses.
+
+    Each cluster counts separately: backups of a reinstalled, empty cluster must not displace the real ones.
+    """
+    if keep < 1:
+        raise InvalidInput("keep at least 1 backup")
+    kept: list[str] = []
+    removed: list[str] = []
+    complete: Counter[str] = Counter()
+    with repository.target.lock(), open_index(repository) as index:
+        unused = dict(index.packs)
+        for manifest in reversed(repository.manifests()):
+            backup = manifest.backup
+            cluster = "" if across_clusters else backup.cluster_id
+            if complete[cluster] >= keep:
+                removed.insert(0, backup.id)
+                continue
+            kept.insert(0, backup.id)
+            try:
+                with catalog_of(repository, index, manifest) as catalog:
+                    complete[cluster] += backup.complete and not catalog.unreadable_versions(index.find)
+                    for pack in _packs_of(manifest, catalog, index):
+                        unused.pop(pack, None)
+            except DamagedBackup as error:
+                raise DamagedBackup(
+                    f"{error.message}; nothing was pruned. To give it up, delete {BACKUPS}/{backup.id}"
+                ) from error
+        # The contents of a pack with a damaged index are unknown, so it stays.
+        doomed = {f"{BACKUPS}/{backup_id}": 0 for backup_id in removed}
+        doomed |= {pack: size for pack, size in unused.items() if pack not in index.damaged}
+        done_bytes, total_bytes = 0, sum(doomed.values())
+        for name, size_bytes in () if dry_run else doomed.items():
+            progress(done_bytes, total_bytes)
+            repository.target.delete(name)
+            done_bytes += size_bytes
+    return Pruned(removed, kept, total_bytes)

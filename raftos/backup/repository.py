@@ -1,0 +1,212 @@
+"""The format of a backup repository.
+
+    raftos-backup.json   the format number and, if encrypted, the wrapped key
+    packs/RANDOM-N       an index of N bytes, then chunks, each compressed and encrypted on its own
+    backups/ID           a manifest: the description of a backup and the chunks of its snapshot
+
+Objects never change. A manifest is written after all that it needs, and deleted before. Chunks are looked up
+by hash in all packs, so a chunk that a later backup stores again also repairs the earlier backups.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from raftos.backup.cipher import Cipher, WrappedKey, new_key, unwrap
+from raftos.backup.results import Backup, DamagedBackup
+from raftos.backup.target import BACKUPS, CONFIG, LOCK, PACKS, DirectoryTarget, Target
+from raftos.chunks.content import NAME_BYTES, Content, Damaged, name_of, packed, verified
+from raftos.errors import UNDECODABLE, Denied, InvalidInput, NotFound
+
+FORMAT = 1
+PACK_BYTES = 16 * 2**20
+PACK_CHUNKS = 20_000
+
+_PACK_NAME = re.compile(r"[0-9a-f]{32}-[1-9][0-9]{0,7}")
+_BACKUP_ID = re.compile(r"[0-9]{8}-[0-9]{6}-[0-9a-f]{4}")
+
+Value = TypeVar("Value")
+
+
+class _Config(msgspec.Struct, frozen=True):
+    format: int
+    encryption: WrappedKey | None = None
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    backup: Backup
+    sequence: int
+    """Orders the backups of a repository, whatever the clocks of their clients showed."""
+    snapshot: list[bytes]
+
+
+class Location(NamedTuple):
+    """The place of a chunk in a pack."""
+
+    hash: bytes
+    pack: str
+    offset: int
+    length: int
+    compressed: bool
+
+
+def open_target(where: str | Path) -> Target:
+    """Raises InvalidInput."""
+    text = str(where)
+    if text.startswith("s3://"):
+        try:
+            from raftos.backup.s3_target import S3Target
+        except ImportError:
+            raise InvalidInput(
+                "an s3:// target needs the extra `backup`; run `pip install '.[backup]'` in the raftos source"
+            ) from None
+        return S3Target(text)
+    if not text or re.match(r"[A-Za-z][A-Za-z0-9+]+:/", text):
+        raise InvalidInput(f"{text!r} is not a backup target; give a directory or s3://BUCKET/PREFIX")
+    return DirectoryTarget(Path(where))
+
+
+class Repository:
+    """An existing repository. Raises NotFound, InvalidInput, Denied (passphrase), DamagedBackup."""
+
+    def __init__(self, target: Target, passphrase: str | None) -> None:
+        self.target = target
+        try:
+            config = msgspec.json.decode(target.read(CONFIG), type=_Config)
+        except NotFound:
+            raise NotFound(f"there are no backups in {target}: it has no {CONFIG}") from None
+        except UNDECODABLE as error:
+            raise DamagedBackup(f"{CONFIG} in {target} is damaged: {error}") from error
+        if config.format > FORMAT:
+            raise InvalidInput(f"{target} has backup format {config.format}; use a newer version of raftos")
+        self.cipher = _unlock(target, config.encryption, passphrase)
+
+    def ids(self) -> list[str]:
+        return sorted(filter(_BACKUP_ID.fullmatch, self.target.sizes(BACKUPS)))
+
+    def manifest(self, backup_id: str) -> Manifest:
+        name = f"{BACKUPS}/{backup_id}"
+        return self._decode(name, self.target.read(name), name, Manifest)
+
+    def manifests(self, problems: list[str] | None = None) -> list[Manifest]:
+        """All manifests, oldest first. A damaged one is added to `problems`, or else raises DamagedBackup."""
+        found = []
+        for backup_id in self.ids():
+            try:
+                found.append(self.manifest(backup_id))
+            except DamagedBackup as error:
+                if problems is None:
+                    raise DamagedBackup(f"{error.message}; delete it from {self.target}") from error
+                problems.append(error.message)
+        return sorted(found, key=lambda manifest: manifest.sequence)
+
+    def choose(self, backup_id: str | None) -> Manifest:
+        """The named backup, or the newest complete one. Raises NotFound."""
+        if backup_id is not None:
+            if backup_id not in self.ids():
+                raise NotFound(f"there is no backup {backup_id!r} in {self.target}; see `raftos backup ls`")
+            return self.manifest(backup_id)
+        complete = [each for each in self.manifests() if each.backup.complete]
+        if not complete:
+            raise NotFound(f"there is no complete backup in {self.target}; see `raftos backup ls`")
+        return complete[-1]
+
+    def write_manifest(self, manifest: Manifest) -> None:
+        name = f"{BACKUPS}/{manifest.backup.id}"
+        self.target.write(name, self._encode(manifest, name))
+
+    def packs(self) -> dict[str, int]:
+        """The size of each pack, by its object name."""
+        sizes = self.target.sizes(PACKS)
+        return {f"{PACKS}/{name}": size for name, size in sizes.items() if _PACK_NAME.fullmatch(name)}
+
+    def index_of(self, pack: str, size_bytes: int) -> list[Location]:
+        """The chunks of a pack, also those beyond its end if it was truncated. Raises DamagedBackup."""
+        label, _, length = pack.rpartition("-")
+        offset, found = int(length), []
+        stored = self.target.read(pack, 0, offset) if size_bytes >= offset else b""
+        for name, size, compressed in self._decode(pack, stored, label, list[tuple[bytes, int, bool]]):
+            found.append(Location(name, pack, offset, size, compressed))
+            offset += size
+        return found
+
+    def write_pack(self, chunks: Sequence[tuple[bytes, Content, bool]]) -> list[Location]:
+        """Store chunks as `encode_chunk` returned them."""
+        label = f"{PACKS}/{os.urandom(16).hex()}"
+        index = self._encode([(name, len(data), compressed) for name, data, compressed in chunks], label)
+        pack, content = f"{label}-{len(index)}", b"".join((index, *(data for _, data, _ in chunks)))
+        self.target.write(pack, content)
+        return self.index_of(pack, len(content))
+
+    def encode_chunk(self, name: bytes, content: Content) -> tuple[bytes, Content, bool]:
+        smaller = packed(content)
+        return name, self.cipher.encrypt(smaller or content, name), smaller is not None
+
+    def read_chunks(self, locations: Sequence[Location]) -> Iterator[tuple[Location, Content | None]]:
+        """Chunks of one pack, with a single read. The content is verified, and None if it is damaged."""
+        start = min(each.offset for each in locations)
+        end = max(each.offset + each.length for each in locations)
+        data = memoryview(self.target.read(locations[0].pack, start, end - start))
+        for each in locations:
+            yield each, self._decode_chunk(each, data[each.offset - start :][: each.length])
+
+    def read_chunk(self, copies: Iterable[Location]) -> Content:
+        """The first intact copy of a chunk. Raises DamagedBackup."""
+        problem = "a pack is missing or unreadable"
+        for copy in copies:
+            ((_, content),) = self.read_chunks([copy])
+            if content is not None:
+                return content
+            problem = f"{copy.pack} is damaged"
+        raise DamagedBackup(problem)
+
+    def _decode_chunk(self, location: Location, stored: Content) -> Content | None:
+        plain = self.cipher.decrypt(stored, location.hash)
+        try:
+            return None if plain is None else verified(location.hash, plain, is_packed=location.compressed)
+        except Damaged:
+            return None
+
+    def _encode(self, value: object, label: str) -> bytes:
+        body = msgspec.msgpack.encode(value)
+        return bytes(self.cipher.encrypt(name_of(label.encode() + body) + body, label.encode()))
+
+    def _decode(self, name: str, stored: bytes, label: str, kind: type[Value]) -> Value:
+        plain = self.cipher.decrypt(stored, label.encode()) or b""
+        if name_of(label.encode() + plain[NAME_BYTES:]) != plain[:NAME_BYTES]:
+            raise DamagedBackup(f"{name} is damaged")
+        return msgspec.msgpack.decode(plain[NAME_BYTES:], type=kind)
+
+
+@contextmanager
+def open_for_backup(target: Target, passphrase: str | None) -> Iterator[Repository]:
+    """Lock the repository in a target, and create it if the target is empty."""
+    if passphrase == "":
+        raise InvalidInput("the passphrase is empty")
+    entries = target.entries() - {LOCK}
+    if entries and CONFIG not in entries:
+        raise InvalidInput(f"{target} is not empty and has no {CONFIG}; choose an empty directory or prefix")
+    with target.lock():
+        if CONFIG not in target.entries():
+            config = _Config(FORMAT, None if passphrase is None else new_key(passphrase))
+            target.write(CONFIG, msgspec.json.encode(config))
+        yield Repository(target, passphrase)
+
+
+def _unlock(target: Target, wrapped: WrappedKey | None, passphrase: str | None) -> Cipher:
+    if wrapped is None:
+        if passphrase is not None:
+            raise InvalidInput(f"{target} is not encrypted; omit the passphrase, or choose a new target")
+        return Cipher(None)
+    if passphrase is None:
+        raise Denied(f"{target} is encrypted; give --passphrase-file or set RAFTOS_BACKUP_PASSPHRASE")
+    if (cipher := unwrap(wrapped, passphrase)) is None:
+        raise Denied(f"wrong passphrase for {target}; nothing was changed")
+    return cipher

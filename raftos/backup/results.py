@@ -1,0 +1,73 @@
+"""Results and errors of backup operations."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import ClassVar
+
+import msgspec
+
+from raftos.errors import RaftosError
+
+Progress = Callable[[int, int], None]
+"""Called with the bytes processed so far and the total."""
+
+MAX_PATHS = 1_000
+"""The most affected file versions that a result names."""
+
+
+class DamagedBackup(RaftosError):
+    """An object in the target is missing or fails its checksum."""
+
+    code: ClassVar[str] = "damaged"
+
+
+class TargetError(RaftosError):
+    """The target cannot be read or written."""
+
+
+class Backup(msgspec.Struct, frozen=True, kw_only=True):
+    """A backup. `size_bytes` is what a restore reads, `added_bytes` what this backup added to the target.
+
+    It is not `complete` if no member had some contents; `missing` names up to 1,000 affected file versions.
+    """
+
+    id: str
+    created_ms: int
+    cluster_id: str
+    index: int
+    revision: int
+    files: int
+    size_bytes: int
+    added_bytes: int
+    encrypted: bool
+    complete: bool
+    missing: list[str] = []
+
+
+class Verification(msgspec.Struct, frozen=True):
+    """The result of reading backups back: the ids of the `restorable` ones, and each problem found."""
+
+    ok: bool
+    restorable: list[str]
+    problems: list[str]
+    read_bytes: int
+
+
+class Pruned(msgspec.Struct, frozen=True):
+    """The ids of the backups that were removed and kept, and the space freed."""
+
+    removed: list[str]
+    kept: list[str]
+    freed_bytes: int
+
+
+class RestoredContents(msgspec.Struct, frozen=True):
+    """The number of files in the cluster after a restore, and the bytes that had to be sent."""
+
+    files: int
+    sent_bytes: int
+
+
+def no_progress(_done_bytes: int, _total_bytes: int) -> None:
+    """The default progress callback."""

@@ -1,0 +1,149 @@
+"""A backup target in an S3 bucket, through obstore.
+
+The lock is a lease that needs no conditional writes and no shared clock. A writer stores an object under
+`lock/`, rewrites it periodically, and then lists the others. One that changes is in use; one that stays
+the same for `LEASE_S` is removed. A writer that could not renew for half of that time stops writing.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from obstore.exceptions import BaseError
+from obstore.store import S3Store
+
+from raftos.backup.results import TargetError
+from raftos.backup.target import LOCK, locked_error
+from raftos.errors import InvalidInput, NotFound, RaftosError
+
+if TYPE_CHECKING:
+    from obstore.store import ClientConfig
+
+LEASE_S = 60.0
+RENEW_S = 5.0
+CREDENTIAL_VARIABLES = (
+    "AWS_ACCESS_KEY_ID",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_METADATA_ENDPOINT",
+)
+
+
+class S3Target:
+    """`s3://BUCKET/PREFIX`, configured by the `AWS_*` variables. Raises InvalidInput."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self._renewed_s: float | None = None
+        bucket, _, prefix = url.removeprefix("s3://").partition("/")
+        if not re.fullmatch(r"[A-Za-z0-9._-]+", bucket):
+            raise InvalidInput(f"{url!r} names no bucket; write s3://BUCKET/PREFIX")
+        if not any(map(os.environ.get, CREDENTIAL_VARIABLES)):
+            raise InvalidInput(f"no credentials for {url}; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+        options: ClientConfig = {"allow_http": True, "timeout": timedelta(minutes=10)}
+        try:
+            if bundle := os.environ.get("AWS_CA_BUNDLE"):
+                options["root_certificate"] = Path(bundle).read_bytes()
+            self._store = S3Store(bucket, prefix=prefix.strip("/") or None, client_options=options)
+        except (BaseError, OSError, ValueError) as error:
+            raise InvalidInput(f"cannot use {url}: {_cause(error)}") from error
+
+    def __str__(self) -> str:
+        return self._url
+
+    def entries(self) -> set[str]:
+        with self._errors("list"):
+            found = self._store.list_with_delimiter()
+        return {*found["common_prefixes"], *(each["path"] for each in found["objects"])} - {""}
+
+    def sizes(self, folder: str) -> dict[str, int]:
+        with self._errors("list", folder):
+            found = self._store.list(folder).collect()
+        return {each["path"].removeprefix(f"{folder}/"): each["size"] for each in found}
+
+    def read(self, name: str, start: int = 0, length: int | None = None) -> bytes:
+        with self._errors("read", name), suppress(FileNotFoundError):
+            if length is None:
+                return bytes(self._store.get(name).bytes())[start:]
+            return bytes(self._store.get_range(name, start=start, length=length))
+        raise NotFound(f"{name} is missing from {self}")
+
+    def write(self, name: str, content: bytes) -> None:
+        self._check_lease()
+        with self._errors("write", name):
+            self._store.put(name, content, use_multipart=False)
+        self._check_lease()
+
+    def delete(self, name: str) -> None:
+        self._check_lease()
+        with self._errors("delete", name), suppress(FileNotFoundError):
+            self._store.delete(name)
+
+    @contextmanager
+    def lock(self) -> Iterator[None]:
+        name = f"{LOCK}/{os.urandom(16).hex()}"
+        released = threading.Event()
+
+        def keep_renewing() -> None:
+            while not released.wait(RENEW_S):
+                with suppress(RaftosError):  # The next write reports a lease that has run out.
+                    self._renew(name)
+
+        self._renew(name)
+        renewer = threading.Thread(target=keep_renewing, name="raftos-backup-lock", daemon=True)
+        renewer.start()
+        try:
+            self._wait_for_others(name)
+            yield
+        finally:
+            released.set()
+            renewer.join(LEASE_S)
+            self._renewed_s = None
+            with suppress(RaftosError):  # It expires.
+                self.delete(name)
+
+    def _renew(self, name: str) -> None:
+        started_s = time.time()  # Unlike the monotonic clock, this one counts while a laptop sleeps.
+        self.write(name, os.urandom(16))
+        self._renewed_s = started_s
+
+    def _check_lease(self) -> None:
+        if self._renewed_s is not None and time.time() - self._renewed_s > LEASE_S / 2:
+            raise TargetError(f"could not renew the lock on {self}; check the connection and retry")
+
+    def _wait_for_others(self, own: str) -> None:
+        def others() -> set[tuple[str, str | None]]:
+            with self._errors("list", LOCK):
+                found = self._store.list(LOCK).collect()
+            return {(each["path"], each["e_tag"]) for each in found if each["path"] not in {own, LOCK}}
+
+        first = left = others()
+        deadline = time.monotonic() + LEASE_S
+        while left and time.monotonic() < deadline:
+            time.sleep(RENEW_S / 5)
+            if (left := others()) - first:
+                raise locked_error(self)
+        for name, _ in left:
+            self.delete(name)
+
+    @contextmanager
+    def _errors(self, action: str, name: str = "") -> Iterator[None]:
+        try:
+            yield
+        except (BaseError, OSError) as error:
+            raise TargetError(f"cannot {action} {self._url.rstrip('/')}/{name}: {_cause(error)}") from error
+
+
+def _cause(error: Exception) -> str:
+    """The S3 error code and message; the rest of a response may repeat credentials."""
+    text = str(error).partition("\n\nDebug source")[0]
+    return ": ".join(re.findall(r"<(?:Code|Message)>([^<]*)", text)) or text.partition("\n")[0]

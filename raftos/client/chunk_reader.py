@@ -1,0 +1,116 @@
+"""Reading chunks by hash from the members' disks, for backups.
+
+The replica nodes are asked first. A client that cannot reach them, as behind a load balancer, has its own
+endpoint fetch the chunk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+
+import msgspec
+
+from raftos.chunks.content import CHUNK_BYTES, Content, name_of
+from raftos.client.core import Core
+from raftos.client.http.pool import MSGPACK, Pool, Request
+from raftos.errors import Denied, NotFound, RaftosError, Unauthorized
+from raftos.services.chunks import PATIENCE_S, READ, Contained, ReadStore
+from raftos.services.cluster import STATUS, ShowStatus
+from raftos.state.domains import files, members
+
+PROBE_S = 2.0
+REFRESH_S = 60.0
+
+decode_groups = msgspec.msgpack.Decoder(files.AllGroups).decode
+decode_members = msgspec.msgpack.Decoder(members.Members).decode
+
+
+class ChunkReader:
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._pools: dict[str, Pool] = {}
+        """By URL."""
+        self._reachable: dict[str, Pool] = {}
+        """By member id."""
+        self._holders: dict[int, tuple[str, ...]] = {}
+        self._refreshed_s = 0.0
+
+    async def refresh(self) -> None:
+        """Find out where the chunks are, and which members this client can reach."""
+        self._refreshed_s = time.monotonic()
+        groups = await self._core.query(files.Groups(), decode_groups)
+        known = await self._core.query(members.List(), decode_members)
+        self._holders = {each.group: (*each.holders, *each.former) for each in groups.items}
+        await asyncio.gather(*(self._probe(each) for each in known.items if each.endpoint))
+
+    async def _probe(self, member: members.Member) -> None:
+        if member.endpoint not in self._pools:
+            self._pools[member.endpoint] = self._core.pool_for(member.endpoint)
+        pool = self._pools[member.endpoint]
+        try:
+            await pool.send(pool.pick(), Request("GET", "/livez"), PROBE_S)
+        except RaftosError:
+            self._reachable.pop(member.id, None)
+        else:
+            self._reachable[member.id] = pool
+
+    async def read(self, group: int, names: list[bytes]) -> dict[bytes, Content]:
+        """Verified chunks of one group, without those that no member has. Raises Unavailable, Denied."""
+        if time.monotonic() - self._refreshed_s > REFRESH_S:
+            await self.refresh()
+        found: dict[bytes, Content] = {}
+        for member in self._holders.get(group, ()):
+            if (pool := self._reachable.get(member)) and len(found) < len(names):
+                try:
+                    found |= await _read_from(pool, [name for name in names if name not in found])
+                except RaftosError as error:
+                    if error.retryable:
+                        self._reachable.pop(member, None)
+        if len(rest := [name for name in names if name not in found]) > 1:
+            found |= _verified(await self._core.ask(READ, ReadStore(rest)), rest)
+        for name in rest:
+            if name not in found:
+                found |= await self._relay(group, name)
+        return found
+
+    async def _relay(self, group: int, name: bytes) -> dict[bytes, Content]:
+        pool = self._core.open_pool()
+        for _ in range(2):
+            try:
+                return await _read_one(pool, name, f"?group={group}", 3 * PATIENCE_S)
+            except (Denied, Unauthorized):
+                raise
+            except RaftosError:
+                # Fails over to a live member, or raises: an outage is not a missing chunk.
+                await self._core.ask(STATUS, ShowStatus())
+        return {}
+
+    async def close(self) -> None:
+        for pool in self._pools.values():
+            await pool.close()
+
+
+async def _read_from(pool: Pool, names: list[bytes]) -> dict[bytes, Content]:
+    if len(names) == 1:
+        return await _read_one(pool, names[0], "", PATIENCE_S)
+    request = Request("POST", READ.route, msgspec.msgpack.encode(ReadStore(names)), MSGPACK)
+    answer = await pool.send(pool.pick(), request, PATIENCE_S)
+    return _verified(msgspec.msgpack.decode(answer.body, type=Contained), names)
+
+
+async def _read_one(pool: Pool, name: bytes, query: str, timeout_s: float) -> dict[bytes, Content]:
+    with suppress(NotFound):
+        path = f"/v1/stores/{name.hex()}{query}"
+        async with pool.exchange(pool.pick(), "GET", path, patience_s=timeout_s) as reply:
+            content = bytearray(min(reply.size_bytes, CHUNK_BYTES))
+            await reply.fill(memoryview(content), timeout_s)
+        if name_of(content) == name:
+            return {name: content}
+    return {}
+
+
+def _verified(answer: Contained, names: list[bytes]) -> dict[bytes, Content]:
+    wanted = set(names)
+    return {name: content for content in answer.contents if (name := name_of(content)) in wanted}
