@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from markdown_it import MarkdownIt
+
 ROOT = Path(__file__).parents[1]
 
 
@@ -29,18 +31,9 @@ def pages() -> list[Path]:
 
 def blocks(file: Path, *languages: str) -> Iterator[Block]:
     """The code blocks of these languages, in order; a language is all that stands behind a fence."""
-    opening: tuple[int, str] | None = None
-    body: list[str] = []
-    for at, line in enumerate(file.read_text(encoding="utf-8").splitlines(), 1):
-        if opening is None and line.startswith("```"):
-            opening, body = (at, line.removeprefix("```").strip()), []
-        elif opening is not None and line.strip() == "```":
-            number, language = opening
-            if language in languages:
-                yield Block(file, number, language, "".join(f"{line}\n" for line in body))
-            opening = None
-        else:
-            body.append(line)
+    for token in MarkdownIt().parse(file.read_text(encoding="utf-8")):
+        if token.type == "fence" and token.info.strip() in languages:
+            yield Block(file, token.map[0] + 1, token.info.strip(), token.content)
 
 
 def sections(file: Path) -> dict[str, str]:

@@ -7,6 +7,7 @@ the disk of the member that is asked.
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -74,11 +75,14 @@ class ChunkRoutes:
         return await Receiver(self._files.store, intake.fill).receive(loan)
 
     async def read(self, request: Request) -> Answer:
-        """A chunk from the disk of this member."""
+        """A chunk from the disk of this member; with `?group=`, from any member that has it."""
         store, name = self._files.store, name_in(request)
-        loan = Loan(store.to_members)
+        relay = typed(parameters(request.query), Target, from_text=True) if request.query else None
+        # A relay waits for other members, so it must not hold a buffer that they may be waiting for.
+        loan = Loan(store.to_members if relay is None else store.to_readers)
         try:
-            loan.content = memoryview(await store.read(name, await loan.take()))
+            read = store.read if relay is None else partial(self._files.downloads.read, relay.group)
+            loan.content = memoryview(await read(name, await loan.take()))
         except BaseException:
             loan.close()
             raise
