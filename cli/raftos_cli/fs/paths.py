@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
-from raftos.errors import Conflict, NotFound
+from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos_cli.common.names import MOST_OFFERED, from_cluster
 
 if TYPE_CHECKING:
@@ -26,15 +27,29 @@ def name_of(path: str) -> str:
     return path.rstrip("/").rpartition("/")[2]
 
 
-def matching(client: Client, texts: tuple[str, ...]) -> list[str]:
-    """The paths that are meant, by name. A pattern that matches nothing may be a name with a `[`."""
+def matching(client: Client, texts: tuple[str, ...], *, with_deleted: bool = False) -> list[str]:
+    """Expand patterns. A path that exists as written means itself, and so do a pattern's leading folders.
+
+    `with_deleted`: a deleted file whose versions are still kept counts as existing.
+    """
     found: list[str] = []
-    for text in texts:
-        if not _MAGIC.search(text):
-            found.append(remote(text))
+    for path in map(remote, texts):
+        if not _MAGIC.search(path) or _exists(client, path, with_deleted):
+            found.append(path)
             continue
-        found += sorted(set(_matching(client, "", remote(text)[1:].split("/")))) or [remote(text)]
+        above = path.rpartition("/")[0]
+        while above and not _exists(client, above):
+            above = above.rpartition("/")[0]
+        found += sorted(set(_matching(client, above, path[len(above) + 1 :].split("/")))) or [path]
     return list(dict.fromkeys(found))
+
+
+def _exists(client: Client, path: str, with_deleted: bool = False) -> bool:
+    for look in (client.files.status, client.files.log) if with_deleted else (client.files.status,):
+        with suppress(NotFound, Conflict, InvalidInput):
+            look(path)
+            return True
+    return False
 
 
 def _matching(client: Client, above: str, parts: list[str]) -> Iterator[str]:
