@@ -91,7 +91,9 @@ class Files:
         self.groups.on_event = self._hear
         self.groups.on_leap = self._leap
         self.store.on_damage = self._mend
-        self._member.settle = Settling(self._member, self.store, self.spreading, self.downloads).settle
+        self._member.settle = Settling(
+            self._member, self.store, self.spreading, self.downloads, self.peers
+        ).settle
         self.downloads.on_loss = self._lose
         self._member.report_store = self._report
         self.keeping.start()

@@ -3,6 +3,8 @@
 A chunk counts as stored with a majority of the holders of that moment, and the others fetch it only once its
 segment is finished. If members were replaced while the upload went on, one copy may be left: so it is copied
 first, and the file acknowledged then. `python -m tests.simulation.chunks --without again` shows why.
+
+A commit with a chunk that no member has is rejected here, because the replicated state cannot see disks.
 """
 
 from __future__ import annotations
@@ -10,39 +12,98 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from raftos.chunks.disk import SMALL_BYTES
-from raftos.errors import NotReady
+from raftos.errors import Conflict, NotReady, RaftosError
 from raftos.files.download import Downloads
+from raftos.files.peers import PATIENCE_S, Peers
+from raftos.files.pools import abandon
 from raftos.files.spreading import Spreading
 from raftos.files.store import Store
 from raftos.member.member import Member
+from raftos.member.writing import Write
+from raftos.state.command import Command
 from raftos.state.domains import files
-from raftos.state.domains.files.queries import moved_chunks
+from raftos.state.domains.files.queries import claimed_chunks, moved_chunks
 
 AT_ONCE = 3
+RECHECK_S = (0.0, 0.1, 0.4)
+"""Pauses before each search: a member hides a chunk while garbage collection decides about it."""
+MOST_RESUMABLE = 256
 
 
 class Settling:
-    def __init__(self, member: Member, store: Store, spreading: Spreading, downloads: Downloads) -> None:
+    def __init__(
+        self, member: Member, store: Store, spreading: Spreading, downloads: Downloads, peers: Peers
+    ) -> None:
+        self._peers = peers
+        self._verified: dict[bytes, int] = {}
+        """By upload, the chunks found before a check timed out. A retried commit continues from there."""
         self._member = member
         self._store = store
         self._spreading = spreading
         self._downloads = downloads
 
-    async def settle(self, upload: bytes, deadline: float) -> None:
+    async def settle(self, commit: Command, batch: Sequence[Write], deadline: float) -> None:
         """Have enough copies of an upload's chunks. Raises RaftosError; what was copied then stays."""
+        assert isinstance(commit, files.Commit | files.CommitMany | files.Part)
+        upload = commit.upload
         await self._member.consensus.read_barrier(deadline)
-        _, moved = await self._member.read_at_once(lambda db: moved_chunks(db, upload))
-        if not moved:
-            return
+        _, (names, moved) = await self._member.read_at_once(
+            lambda db: (claimed_chunks(db, upload), moved_chunks(db, upload))
+        )
+        for _, command in batch:  # These claims are not in the state yet.
+            if isinstance(command, files.Claim | files.ClaimMany) and command.upload == upload:
+                names += command.hashes
+        if isinstance(commit, files.CommitMany):
+            names = [names[each.chunk] for each in commit.files if each.chunk < len(names)]
         try:
             async with asyncio.timeout(deadline - time.monotonic()):
+                await self._require_sent(upload, names)
                 await self._copy_lacking(moved)
         except TimeoutError:
-            raise NotReady(
-                "members were replaced during this upload, and its copies are still being made; try again"
-            ) from None
+            raise NotReady("the chunks of this upload are still being checked or copied; retry") from None
+
+    async def _require_sent(self, upload: bytes, names: Sequence[bytes]) -> None:
+        """Raises Conflict if no member has one of the chunks."""
+        for start in range(self._verified.get(upload, 0), len(names), files.MAX_CHUNKS):
+            if start:
+                if upload not in self._verified and len(self._verified) >= MOST_RESUMABLE:
+                    del self._verified[next(iter(self._verified))]
+                self._verified[upload] = start
+            absent = set(names[start : start + files.MAX_CHUNKS])
+            for pause_s in RECHECK_S:
+                await asyncio.sleep(pause_s)
+                if not (absent := await self._absent(absent)):
+                    break
+            else:
+                raise Conflict(f"chunk {min(absent).hex()} was claimed but not sent; send it, then commit")
+        self._verified.pop(upload, None)
+
+    async def _absent(self, names: set[bytes]) -> set[bytes]:
+        """The chunks that no member has. Raises NotReady if a member that does not answer may have them."""
+        with suppress(RaftosError):  # Usually this disk has them all, and no request is needed.
+            names = names - await self._store.has(names)
+        if not names:
+            return names
+        members = await self._peers.everyone()
+        asked = [asyncio.ensure_future(self._peers.has(each, names, PATIENCE_S)) for each in members]
+        failure = ""
+        try:
+            for answer in asyncio.as_completed(asked):
+                try:
+                    names = names - await answer
+                except RaftosError as error:
+                    failure = error.message
+                if not names:
+                    return names
+        finally:
+            for task in asked:
+                abandon(task)
+        if failure:
+            raise NotReady(f"no reachable member has chunk {min(names).hex()} of this upload ({failure})")
+        return names
 
     async def _copy_lacking(self, moved: Mapping[int, Sequence[bytes]]) -> None:
         for group, names in moved.items():

@@ -152,7 +152,7 @@ class Member:
         A command comes with its request id, or with None to have one made (`writing.py`).
         """
         admitted: dict[int, Write] = {}
-        uploads: dict[int, bytes] = {}
+        uploads: dict[int, Command] = {}
         refused: dict[int, RaftosError] = {}
         for place, (request_id, command) in enumerate(writes):
             try:
@@ -162,13 +162,13 @@ class Member:
                 if isinstance(command, agents.Forget):
                     await self._revoke_agent(command.name, deadline)
                 elif isinstance(command, files.Commit | files.CommitMany | files.Part):
-                    uploads[place] = command.upload
+                    uploads[place] = command
                 admitted[place] = (request_id, wanted)
             except RaftosError as error:
                 refused[place] = error
         refused |= await ownership.refusals(who, admitted, self.consensus, self.read_now, deadline)
         if uploads and self.settle:
-            refused |= await _unsettled(self.settle, uploads, deadline)
+            refused |= await _unsettled(self.settle, uploads, writes, deadline)
         if refused:
             admitted = {place: write for place, write in admitted.items() if place not in refused}
         agreed = await self._writing.agree(list(admitted.values()), deadline) if admitted else []
@@ -560,12 +560,14 @@ class Member:
         self._loop_reader.close()
 
 
-async def _unsettled(settle: Settle, uploads: Mapping[int, bytes], deadline: float) -> dict[int, RaftosError]:
+async def _unsettled(
+    settle: Settle, uploads: Mapping[int, Command], batch: Sequence[Write], deadline: float
+) -> dict[int, RaftosError]:
     """The uploads of which too few copies are to be had, and why."""
 
-    async def tried(upload: bytes) -> RaftosError | None:
+    async def tried(commit: Command) -> RaftosError | None:
         try:
-            await settle(upload, deadline)
+            await settle(commit, batch, deadline)
         except RaftosError as error:
             return error
         return None

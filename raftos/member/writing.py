@@ -41,8 +41,8 @@ Write = tuple[bytes | None, Command]
 """A command with its 16-byte request id, or None to have one made."""
 Outcome = bytes | RaftosError
 """An encoded `Ok`, or the reason why there is none."""
-Settle = Callable[[bytes, float], Awaitable[None]]
-"""Waits until what an upload sent is kept by enough members, until a deadline. Raises RaftosError."""
+Settle = Callable[[Command, Sequence[Write], float], Awaitable[None]]
+"""Given a commit, its batch and a deadline, waits until its chunks are stored. Raises RaftosError."""
 
 
 class Writing:

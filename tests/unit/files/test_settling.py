@@ -37,7 +37,9 @@ def test_copies_do_not_wait_for_what_others_send_here(tmp_path: Path) -> None:
     async def run() -> None:
         store = Store(tmp_path, 0)
         coming = [await store.from_members.take() for _ in range(BUFFERS)]
-        settling = Settling(cast("Member", None), store, cast("Spreading", others), cast("Downloads", others))
+        settling = Settling(
+            cast("Member", None), store, cast("Spreading", others), cast("Downloads", others), None
+        )
         async with asyncio.timeout(5):
             await settling._copy(2, [name_of(content)])
         for buffer in coming:

@@ -263,6 +263,15 @@ def any_chunk(db: sqlite3.Connection) -> bool:
     return db.execute("SELECT 1 FROM file_chunks LIMIT 1").fetchone() is not None
 
 
+def claimed_chunks(db: sqlite3.Connection, upload: bytes) -> list[bytes]:
+    """An upload's chunks in order; none if the upload is unknown."""
+    row = db.execute(_UPLOAD, (upload,)).fetchone()
+    if row is None:
+        return []
+    segments = db.execute(f"{_HASHES} ORDER BY id", (row[0] << SEGMENT_BITS, (row[0] + 1) << SEGMENT_BITS))
+    return [name for (blob,) in segments for name in hashes_in(blob)]
+
+
 def moved_chunks(db: sqlite3.Connection, upload: bytes) -> dict[int, list[bytes]]:
     """By group, an upload's chunks in those that were given other holders since it began; hardly ever any."""
     row = db.execute(_UPLOAD, (upload,)).fetchone()
