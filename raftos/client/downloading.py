@@ -19,7 +19,11 @@ from raftos.client.http.connection import Broken
 from raftos.client.http.pool import Attempts
 from raftos.client.uploading import INLINE_BYTES
 from raftos.errors import RaftosError
+from raftos.services.chunks import LOST
 from raftos.state.domains.files import CHUNK_BYTES, Opened, check_path
+
+LOST_RETRIES = 2
+"""A chunk that moves between members during a search can look lost once."""
 
 Write = Callable[[memoryview], object]
 """Takes the next bytes, on a thread."""
@@ -63,7 +67,7 @@ class Download:
                     await self._receive(self._begin(reply), reply)
             except RaftosError as error:
                 pool.learn(endpoint, error)
-                if not error.retryable:
+                if _is_final(error, failures):
                     raise
                 attempts.failed(error)
             else:
@@ -140,6 +144,10 @@ class Download:
         return self._whole
 
 
+def _is_final(error: RaftosError, failures: int) -> bool:
+    return not error.retryable or (error.message.startswith(LOST) and failures >= LOST_RETRIES)
+
+
 async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) -> bytes:
     """Some bytes of a version that is known; fewer at its end. Raises RaftosError."""
     pool, timeout_s = core.open_pool(), core.timeout_s
@@ -157,7 +165,7 @@ async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) ->
                 raise Broken("the connection ended before the answer did")
         except RaftosError as error:
             pool.learn(endpoint, error)
-            if not error.retryable:
+            if _is_final(error, failures):
                 raise
             attempts.failed(error)
         failures += 1

@@ -10,6 +10,7 @@ import asyncio
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from io import BufferedReader
 from pathlib import Path
 from typing import BinaryIO, Literal, TypeVar, overload
@@ -20,6 +21,7 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.downloading import Download, Downloaded
 from raftos.client.opened import AsyncReading, AsyncWriting, Reading, Writing, placed
+from raftos.client.salvaging import drop_lost, resend
 from raftos.client.sending import Sender
 from raftos.client.syncing import Synced, synchronize
 from raftos.client.uploading import (
@@ -331,6 +333,13 @@ class AsyncFiles:
         """Have every member compare its disk with what it is to hold, and fetch what it lacks."""
         return await self._core.ask(CHECK, CheckFiles())
 
+    async def drop_lost(self) -> list[str]:
+        """Permanently delete the files that `fsck` lists with every version lost; returns their paths.
+
+        Needs the operator role. Raises Unavailable while a member is down, because it may have the contents.
+        """
+        return await drop_lost(self)
+
     async def set(
         self,
         path: str,
@@ -352,9 +361,11 @@ class AsyncFiles:
     ) -> Synced:
         """Make a remote folder have the files of a local one; `delete` also what is not there.
 
-        Files of the same size are compared by their SHA-256. Raises OSError, Conflict, LimitReached.
+        Files of the same size are compared by their SHA-256, and contents that the cluster has lost are sent
+        again. Entries that cannot be stored are listed in `skipped`. Raises OSError, Conflict, LimitReached.
         """
-        return await synchronize(self, Path(local), remote, delete=delete, progress=progress)
+        repair = partial(resend, self._core, self._sender)
+        return await synchronize(self, Path(local), remote, repair=repair, delete=delete, progress=progress)
 
 
 class BlockingFiles(Blocking):
@@ -381,6 +392,7 @@ class BlockingFiles(Blocking):
     log = blocking(AsyncFiles.log)
     du = blocking(AsyncFiles.du)
     fsck = blocking(AsyncFiles.fsck)
+    drop_lost = blocking(AsyncFiles.drop_lost)
     set = blocking(AsyncFiles.set)
     sync = blocking(AsyncFiles.sync)
 

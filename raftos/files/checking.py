@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Sequence
 from raftos.errors import RaftosError, Unavailable
 from raftos.files.groups import Groups, checked
 from raftos.files.keeping import Keeping
+from raftos.files.losses import Affected
 from raftos.files.peers import ASK_S, PATIENCE_S, Peers
 from raftos.files.store import Store
 from raftos.services import chunks as verbs
@@ -103,7 +104,11 @@ class Checking:
                     copies = [holders - lacks[group.group][name] for name in page]
                     few += sum(count < wanted for count in copies)
                     nowhere += [name for name, count in zip(page, copies, strict=True) if count <= 0]
-        missing = await self._missing(nowhere, live)
+        absent = await self._missing(nowhere, live)
+        lost = await self._groups.versions_with(absent)
+        # Chunks that no version uses only await garbage collection.
+        missing = len({name for each in lost for name in each.chunks})
+        few -= len(absent) - missing
         damaged = sum(inspected.damaged for inspected in live.values())
         return verbs.Checked(
             clean=not (few or missing or damaged),
@@ -112,6 +117,9 @@ class Checking:
             few_copies=few,
             missing=missing,
             damaged=damaged,
+            lost_versions=len(lost),
+            lost=tuple(map(_lost_version, lost[: verbs.MAX_LOST])),
+            down=tuple(member.name for member in known if member.id not in live),
         )
 
     async def _inspected(self, member: members.Member, who: Identity, deadline: float) -> verbs.Inspected:
@@ -123,13 +131,19 @@ class Checking:
         except RaftosError as error:
             raise Unavailable(f"{member.name} cannot say what it has: {error.message}; ask again") from error
 
-    async def _missing(self, names: Sequence[bytes], live: Iterable[str]) -> int:
-        """How many of these no live member has. Raises RaftosError where one does not answer."""
-        missing = 0
+    async def _missing(self, names: Sequence[bytes], live: Iterable[str]) -> set[bytes]:
+        """The chunks that no live member has. Raises RaftosError where one does not answer."""
+        missing: set[bytes] = set()
         for some in _parts(names):
             found = await asyncio.gather(*(self._peers.has(member, some, PATIENCE_S) for member in live))
-            missing += len(set(some).difference(*found))
+            missing |= set(some).difference(*found)
         return missing
+
+
+def _lost_version(found: Affected) -> verbs.LostVersion:
+    if found.is_deleted:
+        return verbs.LostVersion(found.path, found.version, "deleted")
+    return verbs.LostVersion(found.path, found.version, "current" if found.is_newest else "old")
 
 
 def _parts(names: Sequence[bytes]) -> Iterable[Sequence[bytes]]:

@@ -14,12 +14,13 @@ from contextlib import closing
 from typing import NamedTuple
 
 from raftos.chunks.content import CHUNK_BYTES, Content
-from raftos.errors import RaftosError, Unavailable
+from raftos.errors import NotFound, RaftosError, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.peers import Peers
 from raftos.files.pools import BufferPool, Loan
 from raftos.files.spooling import PIECE_BYTES, Sender, Sink
 from raftos.files.store import Store
+from raftos.services.chunks import LOST, RESTORE_HINT
 from raftos.state.domains import files
 
 MOST_AHEAD = 4
@@ -67,7 +68,7 @@ class Downloads:
             raise
         return download
 
-    async def read(self, group: int, name: bytes, buffer: memoryview) -> Content:
+    async def read(self, group: int, name: bytes, buffer: memoryview, *, is_repair: bool = False) -> Content:
         """A chunk, from anybody who has it. Raises Unavailable where nobody does."""
         holders = await self._groups.of(group)
         own_id, asked, last = self._peers.own_id, set[str](), ""
@@ -82,9 +83,11 @@ class Downloads:
                 try:
                     return await self._peers.read(member, name, buffer)
                 except RaftosError as error:
-                    last = error.message
-                    if member == own_id and own_id in holders.holders:
+                    last = last if isinstance(error, NotFound) else error.message
+                    if member == own_id and own_id in holders.holders and not is_repair:
                         self.on_loss(group)
+        if not last:
+            raise Unavailable(f"{LOST}: no member has chunk {name.hex()}; {RESTORE_HINT}")
         raise Unavailable(f"no member that answers has chunk {name.hex()} (last: {last})")
 
     async def _places(self, opened: files.Opened, start: int, stop: int) -> AsyncIterator[Place]:

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftos.errors import NotReady, RaftosError
+from raftos.files.losses import Affected, versions_with
 from raftos.member.member import Member
 from raftos.services.verbs import MEMBER
 from raftos.state.command import Command, Query
@@ -89,6 +90,12 @@ class Groups:
     async def in_use(self) -> set[int]:
         """The groups that have any chunk, by this member's state. Raises NotReady."""
         return (await self._member.read_at_once(groups_in_use))[1]
+
+    async def versions_with(self, chunks: set[bytes]) -> list[Affected]:
+        """The file versions that contain any of these chunks, by path. Raises NotReady."""
+        if not chunks:
+            return []
+        return (await self._member.read_at_once(lambda db: sorted(versions_with(db, chunks))))[1]
 
     async def chunks(self, group: int) -> AsyncIterator[list[bytes]]:
         """The names of all stored chunks of a group, up to 400 at a time."""

@@ -10,8 +10,8 @@
 Every chunk is read once in two weeks, to see whether it is still right.
 
 Groups of which the fewest holders are alive come first. Copies that are made again go slower than what
-clients send; what is new does not. A chunk that nobody has stays lacking, and is looked for again a moment
-later.
+clients send; what is new does not. A chunk that nobody has stays lacking, and is retried with
+exponential backoff. New chunks of its group are still fetched at once.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ FETCHES = 3
 REPAIR_BYTES_PER_S = 120 * 1024 * 1024
 AGAIN_S = 1.0
 """How soon a group that still lacks something is looked through again."""
+MAX_AGAIN_S = 60.0
+"""The delay doubles up to this while a group makes no progress."""
 COMPARE_S = 3600.0
 SCRUB_S = 14 * 24 * 3600.0
 SCRUB_REST_S = 0.05
@@ -61,6 +63,14 @@ class Position(NamedTuple):
 BEGINNING = Position()
 
 
+class _Backoff(NamedTuple):
+    """The chunks of a group that could not be fetched, and when to retry them."""
+
+    names: frozenset[bytes] = frozenset()
+    delay_s: float = 0.0
+    retry_s: float = 0.0
+
+
 class Keeping:
     def __init__(self, store: Store, groups: Groups, peers: Peers, downloads: Downloads) -> None:
         self._store = store
@@ -71,6 +81,7 @@ class Keeping:
         """By group that this member holds."""
         self._due: dict[int, float] = {}
         """Groups to look through, and from when on."""
+        self._backoffs: dict[int, _Backoff] = {}
         self._looks = 0
         self._busy: set[int] = set()
         self._change = asyncio.Event()
@@ -111,7 +122,7 @@ class Keeping:
     def hold(self, held: Collection[int]) -> None:
         """Hold these groups from now on, and no others."""
         for group in self._positions.keys() - held:
-            for known in (self._positions, self._due, self.lacking, self.sizes):
+            for known in (self._positions, self._due, self._backoffs, self.lacking, self.sizes):
                 known.pop(group, None)
             self.looked_through.discard(group)
         self.look_through([group for group in held if group not in self._positions])
@@ -121,6 +132,8 @@ class Keeping:
         for group in groups:
             self._positions[group] = Position()  # Another one than any look has begun at.
             self.lacking.setdefault(group, 1)
+            if group in self._backoffs:
+                self._backoffs[group] = self._backoffs[group]._replace(retry_s=0.0)
         self.look_at(groups)
 
     def look_at(self, groups: Collection[int]) -> None:
@@ -196,6 +209,7 @@ class Keeping:
                 if group not in used:
                     self._due.pop(group, None)
                     self.lacking.pop(group, None)
+                    self._backoffs.pop(group, None)
                     self.looked_through.add(group)
         return [group for group in due if group in used]
 
@@ -212,14 +226,17 @@ class Keeping:
     async def _catch_up(self, group: int) -> None:
         """Go through a group from where it was left, and fetch what is not here."""
         position = begin = self._positions[group]
-        lacking, size_bytes = 0, 0 if begin == BEGINNING else self.sizes.get(group, 0)
+        backoff = self._backoffs.get(group, _Backoff())
+        deferred = backoff.names if time.monotonic() < backoff.retry_s else frozenset()
+        lacking: set[bytes] = set()
+        size_bytes = 0 if begin == BEGINNING else self.sizes.get(group, 0)
         while True:
             page = await self._groups.ask(files.Chunks(group, position.revision, position.name, PAGE))
             size_bytes += sum(chunk.size_bytes for chunk in page.items)
-            missing = await self._fetch(group, page.items, is_repair=begin == BEGINNING)
+            missing = await self._fetch(group, page.items, deferred, is_repair=begin == BEGINNING)
             if page.items:
                 position = Position(page.items[-1].revision, page.items[-1].hash)
-            lacking += missing
+            lacking |= missing
             # A look that was asked for meanwhile begins where that one says.
             if not lacking and self._positions.get(group) is begin:
                 self._positions[group] = begin = position
@@ -230,18 +247,34 @@ class Keeping:
         self.sizes[group] = size_bytes
         self.looked_through.add(group)
         if lacking:
-            self.lacking[group] = lacking
-            self._again(group)
-        elif self._positions[group] is begin:
+            self.lacking[group] = len(lacking)
+            self._back_off(group, frozenset(lacking), was_retried=not deferred)
+            return
+        self._backoffs.pop(group, None)
+        if self._positions[group] is begin:
             self.lacking.pop(group, None)
 
-    async def _fetch(self, group: int, chunks: Sequence[files.StoredChunk], *, is_repair: bool) -> int:
-        """Fetch those that are not here; how many nobody had."""
+    def _back_off(self, group: int, names: frozenset[bytes], *, was_retried: bool) -> None:
+        """Schedule the next attempt, and log only chunks that are newly missing."""
+        known, delay_s, retry_s = self._backoffs.get(group, _Backoff())
+        if new := names - known:
+            _log.warning("chunks could not be fetched", group=group, count=len(new), first=min(new).hex())
+        if new or was_retried:
+            delay_s = min(2 * delay_s, MAX_AGAIN_S) if names == known else AGAIN_S
+            retry_s = time.monotonic() + delay_s
+        self._backoffs[group] = _Backoff(names, delay_s, retry_s)
+        self._due.setdefault(group, retry_s)  # A pass that was requested meanwhile is not delayed.
+
+    async def _fetch(
+        self, group: int, chunks: Sequence[files.StoredChunk], deferred: frozenset[bytes], *, is_repair: bool
+    ) -> set[bytes]:
+        """Fetch the chunks that are not here, except `deferred` ones; returns those still missing."""
         here = await self._store.has([chunk.hash for chunk in chunks])
-        wanted = [chunk for chunk in chunks if chunk.hash not in here]
+        wanted = [chunk for chunk in chunks if chunk.hash not in here and chunk.hash not in deferred]
         small = [chunk for chunk in wanted if chunk.size_bytes < SMALL_BYTES]
         large = [chunk for chunk in wanted if chunk.size_bytes >= SMALL_BYTES]
         lacking = await self._fetch_small(group, small)
+        lacking |= deferred.intersection(chunk.hash for chunk in chunks) - here
         turns = asyncio.Semaphore(FETCHES)
 
         async def fetch(chunk: files.StoredChunk) -> bool:
@@ -254,25 +287,25 @@ class Keeping:
                 return found
 
         found = await asyncio.gather(*map(fetch, large))
-        return lacking + found.count(False)
+        return lacking | {chunk.hash for chunk, fetched in zip(large, found, strict=True) if not fetched}
 
     async def _fetch_large(self, group: int, chunk: files.StoredChunk) -> bool:
         async with self._store.from_members.buffer() as buffer:
             try:
-                content = await self._downloads.read(group, chunk.hash, buffer)
+                content = await self._downloads.read(group, chunk.hash, buffer, is_repair=True)
                 if not isinstance(content, memoryview):
                     buffer[: len(content)] = content
                 await self._store.keep(chunk.hash, buffer, len(content), is_verified=True)
             except RaftosError as error:
-                _log.warning("a chunk is lacking", chunk=chunk.hash.hex(), reason=error.message)
+                _log.debug("a chunk is lacking", chunk=chunk.hash.hex(), reason=error.message)
                 return False
             return True
 
-    async def _fetch_small(self, group: int, chunks: Sequence[files.StoredChunk]) -> int:
-        """Fetch short chunks, many at a time; how many nobody had."""
+    async def _fetch_small(self, group: int, chunks: Sequence[files.StoredChunk]) -> set[bytes]:
+        """Fetch short chunks, many at a time; returns those still missing."""
         wanted = {chunk.hash: chunk.size_bytes for chunk in chunks}
         if not wanted:
-            return 0
+            return set()
         holders = await self._groups.of(group)
         first = self._peers.ranked([*holders.holders, *holders.former], group)
         for member in dict.fromkeys([*first, *await self._peers.everyone()]):
@@ -289,7 +322,7 @@ class Keeping:
                     del wanted[name]
                 for name in asked:
                     del left[name]
-        return len(wanted)
+        return set(wanted)
 
 
 def _together(wanted: dict[bytes, int]) -> list[bytes]:

@@ -11,7 +11,7 @@ verbs of `stores` are how members ask each other, about their own disks.
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -32,6 +32,11 @@ from raftos.state.domains.files import GROUPS, HASH_BYTES, MAX_CHUNKS, Policies
 MAX_TOGETHER_BYTES = 3 * 1024 * 1024
 """Short chunks that travel in one request."""
 PATIENCE_S = 10.0
+MAX_LOST = 10_000
+"""Lost versions that one check lists."""
+RESTORE_HINT = "restore the contents with `raftos backup restore TARGET --contents-only`"
+LOST = "the contents of this file are lost"
+"""Begins the message of that error. Its code is `unavailable`, which clients of every release handle."""
 
 Group = Annotated[
     int, described("The group of the chunks, as `files.claim` says.", minimum=0, maximum=GROUPS - 1)
@@ -121,10 +126,19 @@ class CheckFiles(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Have all members compare what they are to hold with what their disks have, and fetch what they lack."""
 
 
+class LostVersion(msgspec.Struct, frozen=True):
+    """A file version with a chunk that no live member has."""
+
+    path: str
+    version: int
+    state: Literal["current", "old", "deleted"]
+
+
 class Checked(msgspec.Struct, frozen=True):
     """The state of all files. `few_copies`, `missing` and `damaged` count chunks.
 
     `clean`: nothing is missing or damaged, and there are as many copies as wanted, or as live members.
+    `lost` lists up to 10,000 of the `lost_versions`, by path. `down` names the members that were not checked.
     """
 
     clean: bool
@@ -133,6 +147,9 @@ class Checked(msgspec.Struct, frozen=True):
     few_copies: int
     missing: int
     damaged: int
+    lost_versions: int = 0
+    lost: tuple[LostVersion, ...] = ()
+    down: tuple[str, ...] = ()
 
 
 CHOOSE = Verb(

@@ -1,11 +1,13 @@
 """`raftos fs`: files that are on several machines at once, with their history.
 
 Paths in the cluster begin with `/`; without it they mean the same. `*`, `?`, `[...]` and `**` stand for what
-is there; quote them, so that the shell does not look for local files.
+is there; quote them, so that the shell does not look for local files. A path that exists as written is never
+a pattern.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -29,10 +31,13 @@ from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_pat
 if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.client.files import FileStatus
+    from raftos.services.chunks import Checked
     from raftos.state.domains.files import Entry
 
 FSCK_TIMEOUT_S = 600.0
 """Members look at every chunk they hold."""
+EXPIRY_S = 5.0
+"""How long `fsck --drop-lost` waits for the leader to expire the dropped versions."""
 
 fs = Group(
     "fs",
@@ -306,23 +311,58 @@ def du(run: Invocation, path: str) -> None:
 
 
 @fs.command("fsck", examples="raftos fs fsck -o json")
+@click.option("--drop-lost", is_flag=True, help="Permanently delete files that have no readable version.")
 @pass_invocation
-def fsck(run: Invocation) -> None:
+def fsck(run: Invocation, drop_lost: bool) -> None:
     """Have all members compare their disks with what they are to hold.
 
-    Exits 1 if chunks are missing or damaged, or have fewer copies than they could have.
+    Lists the file versions whose contents are missing. Exits 1 if chunks are missing or damaged, or have
+    fewer copies than they could have.
     """
     with run.client(run.chosen_timeout_s or FSCK_TIMEOUT_S) as client:
-        found = client.files.fsck()
-    run.output.data(
-        found,
-        lambda: (
-            f"{counted(found.files, 'file')} in {counted(found.chunks, 'chunk')}: "
-            f"{found.few_copies} with too few copies, {found.missing} missing, {found.damaged} damaged"
-        ),
-    )
+        dropped = client.files.drop_lost() if drop_lost else []
+        for path in dropped:
+            run.output.say(f"dropped {path!r}")
+        found = _check_after_drop(client) if dropped else client.files.fsck()
+    run.output.data(found, lambda: _print_check(found))
     if not found.clean:
-        raise RaftosError("the files are not in order yet; members repair what they can, so look again")
+        raise RaftosError(_advice(found))
+
+
+def _check_after_drop(client: Client) -> Checked:
+    from raftos.client.salvaging import SCRATCH_PREFIX
+
+    deadline = time.monotonic() + EXPIRY_S
+    while True:
+        found = client.files.fsck()
+        if time.monotonic() >= deadline or not any(
+            each.path.startswith(SCRATCH_PREFIX) for each in found.lost
+        ):
+            return found
+        time.sleep(0.5)
+
+
+def _print_check(found: Checked) -> None:
+    click.echo(
+        f"{counted(found.files, 'file')} in {counted(found.chunks, 'chunk')}: "
+        f"{found.few_copies} with too few copies, {found.missing} missing, {found.damaged} damaged"
+    )
+    if found.lost:
+        print_table(
+            [Column("PATH"), Column("VERSION", number=True), Column("STATE")],
+            [(each.path, each.version, each.state) for each in found.lost],
+        )
+    if more := found.lost_versions - len(found.lost):
+        click.echo(f"and {more} more")
+
+
+def _advice(found: Checked) -> str:
+    from raftos.services.chunks import RESTORE_HINT
+
+    if not found.lost:
+        return "some chunks are not repaired yet; members repair what they can, so run this again later"
+    start = f"start {', '.join(found.down)}, or " if found.down else ""
+    return f"{counted(found.lost_versions, 'file version')} cannot be read; {start}{RESTORE_HINT}"
 
 
 @fs.command(

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from raftos.client import Client
     from raftos.client.downloading import Downloaded
+    from raftos.client.syncing import Skipped
     from raftos.client.uploading import Uploaded
 
 STDIO = "-"
@@ -46,7 +47,8 @@ def put(run: Invocation, local: tuple[str, ...], recursive: bool, force: bool) -
     """Store LOCAL files at REMOTE, or in the folder REMOTE.
 
     A LOCAL of - is stdin. Only what the cluster does not have yet travels. Exits 4 if a file was changed by
-    somebody else since this began, unless you --force it.
+    somebody else since this began, unless you --force it. Links to folders, broken links and special files
+    inside a folder are skipped and named, with exit code 1.
     """
     *sources, target = local if len(local) > 1 else (*local, "/")
     with run.client() as client, progress_bar() as progress:
@@ -54,14 +56,14 @@ def put(run: Invocation, local: tuple[str, ...], recursive: bool, force: bool) -
         into = target.endswith("/") or len(sources) > 1 or is_folder(client, path)
         if len(sources) > 1 or (sources[0] != STDIO and Path(sources[0]).is_dir()):
             stored = None
-            planned, folders = _planned(sources, path, recursive, into)
+            planned, folders, skipped = _planned(sources, path, recursive, into)
             outcomes = client.files.put_many(planned, progress=progress)
             for folder in folders:
                 client.files.mkdir(folder)
         else:
             stored = _put_one(client, sources[0], path, into, force, progress)
     if stored is None:
-        _report(run, outcomes, _stored)
+        _report(run, [*outcomes, *map(_skip_error, skipped)], _stored)
     else:
         run.output.data(stored, lambda: _sentence(stored))
 
@@ -80,23 +82,30 @@ def _put_one(
 
 def _planned(
     sources: list[str], target: str, recursive: bool, into: bool
-) -> tuple[list[tuple[str, Path]], list[str]]:
-    """Each file with the path that it gets, and the paths of folders that are empty."""
-    from raftos.client.syncing import empty_folders, local_files
+) -> tuple[list[tuple[str, Path]], list[str], list[Skipped]]:
+    """Each file with the path that it gets, the paths of empty folders, and the skipped entries."""
+    from raftos.client.syncing import LocalTree
 
     planned: list[tuple[str, Path]] = []
     folders: list[str] = []
+    skipped: list[Skipped] = []
     for source in map(Path, sources):
         root = target.rstrip("/") + (f"/{source.resolve().name}" if into else "")
         if source.is_dir():
             if not recursive:
                 raise InvalidInput(f"{source} is a folder; add -r to store all that is in it")
-            planned += [(root + path, file) for path, file in local_files(source)]
-            folders += [path for each in empty_folders(source) if (path := root + each)]
+            tree = LocalTree(source, root)
+            planned += tree.files.items()
+            folders += sorted(tree.empty_folders)
+            skipped += tree.skipped.values()
         else:
             planned.append((root, source))
     _require_apart([path for path, _ in planned])
-    return planned, folders
+    return planned, folders, skipped
+
+
+def _skip_error(entry: Skipped) -> RaftosError:
+    return RaftosError(f"skipped {entry.path!r}: {entry.reason}")
 
 
 def _require_apart(places: Sequence[str | Path]) -> None:
@@ -121,6 +130,10 @@ def _report(
     errors = [outcome for outcome in outcomes if isinstance(outcome, RaftosError)]
     good = [outcome for outcome in outcomes if not isinstance(outcome, RaftosError)]
     run.output.data({"items": good}, lambda: sentence(good))
+    _fail(run, errors)
+
+
+def _fail(run: Invocation, errors: Sequence[RaftosError]) -> None:
     for error in errors[1:]:
         run.report(error)
     if errors:
@@ -157,7 +170,7 @@ def get(run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int
         return
     place = Path(target)
     with run.client() as client, progress_bar() as progress:
-        paths = matching(client, tuple(sources))
+        paths = matching(client, tuple(sources), with_deleted=version is not None)
         into = place.is_dir() or target.endswith("/") or len(paths) > 1
         wanted = [
             each
@@ -216,7 +229,7 @@ def cat(run: Invocation, path: tuple[str, ...], version: int | None) -> None:
 
 def _print(run: Invocation, paths: tuple[str, ...], version: int | None) -> None:
     with run.client() as client:
-        for each in matching(client, paths):
+        for each in matching(client, paths, with_deleted=version is not None):
             client.files.get(each, sys.stdout.buffer, version=version)
             sys.stdout.buffer.flush()
 
@@ -231,10 +244,14 @@ def _print(run: Invocation, paths: tuple[str, ...], version: int | None) -> None
 )
 @click.argument("local", type=click.Path(exists=True, file_okay=False, path_type=Path))
 @click.argument("remote_", metavar="REMOTE", shell_complete=remote_paths)
-@click.option("--delete", is_flag=True, help="Delete files in REMOTE that are not in LOCAL.")
+@click.option("--delete", is_flag=True, help="Delete files and folders in REMOTE that are not in LOCAL.")
 @pass_invocation
 def sync(run: Invocation, local: Path, remote_: str, delete: bool) -> None:
-    """Send what differs in the folder LOCAL to the folder REMOTE."""
+    """Send what differs in the folder LOCAL to the folder REMOTE.
+
+    Links to folders, broken links and special files are skipped and named, with exit code 1. Nothing stored
+    at or beneath their paths is deleted.
+    """
     with run.client() as client, progress_bar() as progress:
         done = client.files.sync(local, remote(remote_), delete=delete, progress=progress)
     run.output.data(
@@ -244,3 +261,4 @@ def sync(run: Invocation, local: Path, remote_: str, delete: bool) -> None:
             f"{done.deleted} deleted"
         ),
     )
+    _fail(run, [_skip_error(each) for each in done.skipped])

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -83,3 +85,42 @@ def test_a_quota_is_set_in_units_people_use(raftos: Raftos, folder: Path) -> Non
     assert "raftos fs set" in refused.stderr
     assert raftos("fs", "set", "/q", "--inherit").exit_code == 0
     assert raftos("fs", "put", "big", "/q/").exit_code == 0
+
+
+def test_existing_path_is_not_a_pattern(raftos, folder):
+    for path, source in {"/g/r1": "a.md", "/g/r[1]": "b.md", "/[g]/x": "b.md"}.items():
+        raftos("fs", "put", source, path)
+    assert raftos("fs", "cat", "/g/r[1]").stdout == "b.md"
+    assert names(raftos, "/[g]/*") == names(raftos, "/[g]") == ["x"]
+    assert raftos("fs", "rm", "/g/r[1]").exit_code == 0
+    assert names(raftos, "/g") == names(raftos, "/g/r[0-9]") == ["r1"]
+    assert raftos("fs", "cat", "/g/r[1]", "--version", "1").stdout == "b.md"
+
+
+def test_skipped_entries_are_named_and_not_deleted(raftos, folder):
+    raftos("fs", "sync", "site", "/www")
+    (folder / "site/img").symlink_to((folder / "site/img").rename(folder / "moved"))
+    (folder / "site/index.html").unlink()
+    (folder / "site/index.html").symlink_to("nowhere")
+    os.mkfifo(folder / "site/pipe")
+    for command in (("sync", "--delete", "site", "/www"), ("put", "-r", "site", "/copy")):
+        done = raftos("fs", *command)
+        assert done.exit_code == 1
+        assert all(f"site/{name}" in done.stderr for name in ("img", "index.html", "pipe"))
+    assert sorted(names(raftos, "/www/**")) == ["img", "index.html", "logo"]
+
+
+def test_sync_delete_makes_trees_equal_when_kinds_change(raftos, folder):
+    site = folder / "site"
+    (site / "empty/deeper").mkdir(parents=True)
+    (site / "emptied").mkdir()
+    (site / "emptied/f").write_text("f")
+    raftos("fs", "sync", "site", "/www")
+    shutil.rmtree(site)
+    (site / "index.html").mkdir(parents=True)
+    (site / "emptied").mkdir()
+    for name in ("index.html/y", "img"):
+        (site / name).write_text(name)
+    assert raftos("fs", "sync", "site", "/www").exit_code == 4
+    assert raftos("fs", "sync", "site", "/www", "--delete").exit_code == 0
+    assert raftos("fs", "tree", "/www").stdout.split() == ["emptied/", "img", "index.html/", "y"]

@@ -1,0 +1,129 @@
+"""Recovery from lost file contents: resend them from a local copy, or drop the files."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections import defaultdict
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+from blake3 import blake3
+
+from raftos.client.bundling import Chunk
+from raftos.client.core import Core
+from raftos.client.sending import Sender
+from raftos.errors import Conflict, NotFound, Unavailable
+from raftos.services.chunks import LACKING, FindLacking
+from raftos.state.domains.files import CHUNK_BYTES, MAX_CHUNKS, Open, Opened, Segment, SegmentChunks
+
+if TYPE_CHECKING:
+    from raftos.client.files import AsyncFiles
+
+FILES_AT_ONCE = 1_000
+CHUNKS_AT_ONCE = 16
+SCRATCH_PREFIX = "/.lost-"
+
+_decode_opened = msgspec.msgpack.Decoder(Opened).decode
+_decode_segment = msgspec.msgpack.Decoder(SegmentChunks).decode
+
+
+class _Extent(NamedTuple):
+    """A chunk, and its position in a stored file."""
+
+    path: str
+    at: int
+    size_bytes: int
+    name: bytes
+    group: int
+
+
+async def resend(core: Core, sender: Sender, copies: Mapping[str, Path]) -> tuple[int, int]:
+    """Send the chunks that stored files lack, from equal local files. Versions and metadata stay.
+
+    Returns the number of files repaired and the bytes sent. Raises RaftosError, OSError.
+    """
+    paths, repaired, sent_bytes = list(copies), set[str](), 0
+    for start in range(0, len(paths), FILES_AT_ONCE):
+        lacking = [each async for each in _lacking(core, paths[start : start + FILES_AT_ONCE])]
+        repaired.update(each.path for each in lacking)
+        for at in range(0, len(lacking), CHUNKS_AT_ONCE):
+            batch = lacking[at : at + CHUNKS_AT_ONCE]
+            chunks = [await asyncio.to_thread(_read, copies[each.path], each) for each in batch]
+            sent_bytes += await sender.send(chunks, [each.group for each in batch])
+    return len(repaired), sent_bytes
+
+
+async def _lacking(core: Core, paths: Sequence[str]) -> AsyncIterator[_Extent]:
+    groups: defaultdict[int, list[_Extent]] = defaultdict(list)
+    for extents in await asyncio.gather(*(_extents(core, path) for path in paths)):
+        for extent in extents:
+            groups[extent.group].append(extent)
+    for group, extents in groups.items():
+        for at in range(0, len(extents), MAX_CHUNKS):
+            batch = extents[at : at + MAX_CHUNKS]
+            names = set((await core.ask(LACKING, FindLacking(group, [each.name for each in batch]))).hashes)
+            for extent in batch:
+                if extent.name in names:
+                    yield extent
+
+
+async def _extents(core: Core, path: str) -> list[_Extent]:
+    found: list[_Extent] = []
+    at = 0
+    for piece in (await core.query(Open(path), _decode_opened)).segments:
+        segment = await core.query(Segment(piece.content, piece.number), _decode_segment)
+        end = at + piece.size_bytes
+        for name, group in zip(segment.hashes, segment.groups, strict=True):
+            found.append(_Extent(path, at, min(CHUNK_BYTES, end - at), name, group))
+            at += found[-1].size_bytes
+    return found
+
+
+def _read(file: Path, extent: _Extent) -> Chunk:
+    with file.open("rb") as opened:
+        opened.seek(extent.at)
+        content = opened.read(extent.size_bytes)
+    if blake3(content).digest() != extent.name:
+        raise Conflict(f"{extent.path!r} or its local copy changed during the sync; run it again")
+    return Chunk(extent.name, memoryview(content))
+
+
+async def drop_lost(files: AsyncFiles) -> list[str]:
+    """As `AsyncFiles.drop_lost`."""
+    checked = await files.fsck()
+    if checked.lost and checked.down:
+        raise Unavailable(
+            f"nothing was dropped: members that are down may have the contents ({', '.join(checked.down)}); "
+            "start them, or remove them with `raftos node remove`"
+        )
+    lost = {(each.path, each.version) for each in checked.lost if each.state != "deleted"}
+    dropped = []
+    for each in checked.lost:
+        if each.state != "current":
+            continue
+        if all(kept.deleted or (each.path, kept.version) in lost for kept in await files.log(each.path)):
+            await _purge(files, each.path, each.version)
+            dropped.append(each.path)
+    return dropped
+
+
+async def _purge(files: AsyncFiles, path: str, version: int) -> None:
+    """Delete a file with its history. Retention is set per folder, so it moves to one that keeps nothing."""
+    folder = f"{SCRATCH_PREFIX}{secrets.token_hex(8)}"
+    moved = f"{folder}/{path.rpartition('/')[2]}"
+    await files.mkdir(folder)
+    try:
+        await files.set(folder, keep_s=0)
+        await files.mv(path, moved)
+        try:
+            await files.rm(moved, expect_version=version)
+        except Conflict:
+            await files.mv(moved, path)
+            raise Conflict(f"{path!r} was written after the check and was not dropped; retry") from None
+    finally:
+        with suppress(Conflict, NotFound):  # Not empty: the error above is the one to report.
+            await files.rm(folder)

@@ -1,0 +1,122 @@
+"""Contents that no member has: never sent, or lost."""
+
+import time
+
+import pytest
+from structlog.testing import capture_logs
+
+from raftos.chunks.content import CHUNK_BYTES, name_of
+from raftos.client import AsyncClient
+from raftos.errors import Conflict, Unavailable
+from raftos.files import keeping, settling
+from raftos.services.verbs import MEMBER
+from raftos.state.domains import files
+from tests.unit.api import test_content
+from tests.unit.api.harness import TOKEN
+from tests.unit.api.test_content import LONG
+from tests.unit.files.test_transfers import until
+
+UPLOAD, WHOLE, SHA256 = b"u" * 16, b"w" * 16, "0" * 64
+TAIL = LONG[2 * CHUNK_BYTES :]
+CLAIM = files.Claim(UPLOAD, 0, 2, (name_of(b"abc"),), 3)
+COMMITS = {
+    "commit": (CLAIM, files.Commit(UPLOAD, "/f", 3, SHA256)),
+    "part": (CLAIM, files.Part(upload=UPLOAD, whole=WHOLE, number=1, size_bytes=3, sha256=SHA256)),
+    "bundle": (
+        files.ClaimMany(UPLOAD, 2, (name_of(b"unused"), name_of(b"abc")), (6, 3)),
+        files.CommitMany(UPLOAD, (files.Bundled("/f", 1, 3, SHA256),)),
+    ),
+}
+
+
+def run(directory, scenario):
+    async def connected(api):
+        endpoint = f"http://127.0.0.1:{api.port}"
+        await api.member.register()
+        async with AsyncClient([endpoint], token=TOKEN) as client:
+            await scenario(api, client.files)
+
+    test_content.run(directory, connected)
+
+
+def lose(api, *contents):
+    api.files.store.disk.remove([name_of(each) for each in contents])
+
+
+async def lost(fs):
+    return [(each.path, each.version, each.state) for each in (await fs.fsck()).lost]
+
+
+@pytest.mark.parametrize("kind", COMMITS)
+def test_commit_of_unsent_chunks_is_rejected(tmp_path, monkeypatch, kind):
+    monkeypatch.setattr(settling, "RECHECK_S", (0,))
+    claim, commit = COMMITS[kind]
+
+    async def scenario(api, _fs):
+        async def submit(*commands):
+            return (await api.member.submit(MEMBER, [(None, c) for c in commands], time.monotonic() + 10))[-1]
+
+        assert isinstance(await submit(files.Begin(WHOLE, "/f"), claim, commit), Conflict)
+        assert isinstance(await submit(commit), Conflict)
+        await api.files.spreading.keep_small(2, [b"abc"])
+        assert isinstance(await submit(commit), bytes)
+
+    run(tmp_path, scenario)
+
+
+def test_sync_resends_lost_contents_without_a_new_version(tmp_path):
+    local = tmp_path / "local"
+    local.mkdir()
+    for name, content in {"long": LONG, "short": b"short", "intact": b"intact", "empty": b""}.items():
+        (local / name).write_bytes(content)
+
+    async def scenario(api, fs):
+        await fs.sync(local, "/d")
+        lose(api, TAIL, b"short")
+        for path in ("/d/short", "/d/long"):
+            with pytest.raises(Unavailable, match=r"^the contents.*lost.*--contents-only"):
+                await fs.cat(path)
+        done = await fs.sync(local, "/d")
+        assert (done.sent, done.same, done.sent_bytes) == (2, 2, len(TAIL) + 5)
+        assert (await fs.cat("/d/long"), await fs.version("/d/long")) == (LONG, 1)
+        assert (await fs.fsck()).clean
+
+    run(tmp_path, scenario)
+
+
+def test_fsck_names_lost_versions_and_drop_spares_readable_ones(tmp_path):
+    async def scenario(api, fs):
+        history = {"/a/all": [b"x", b"y"], "/new": [b"ok", b"z"], "/old": [b"z", b"ok"], "/t/u/f": [b"z"]}
+        for path, contents in history.items():
+            for content in contents:
+                await fs.put(path, content)
+        await fs.rm("/t", recursive=True)
+        lose(api, b"x", b"y", b"z")
+        spared = [("/new", 2, "current"), ("/old", 1, "old"), ("/t/u/f", 1, "deleted")]
+        assert await lost(fs) == [("/a/all", 1, "old"), ("/a/all", 2, "current"), *spared]
+        assert await fs.drop_lost() == ["/a/all"]
+        for command in await api.member.due(api.consensus.cluster_time_ms()):
+            await api.member.submit_own(command, time.monotonic() + 10)
+        assert await lost(fs) == spared
+        assert [each.name async for each in fs.ls("/")] == ["new", "old"]
+        await fs.put("/z", b"z")
+        assert (await fs.fsck()).clean
+
+    run(tmp_path, scenario)
+
+
+def test_repair_backs_off_and_logs_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(keeping, "AGAIN_S", 0.01)
+
+    async def scenario(api, fs):
+        backoffs = api.files.keeping._backoffs
+        await fs.put("/f", LONG[:100_000])
+        with capture_logs() as logs:
+            lose(api, LONG[:100_000])
+            await fs.fsck()
+            await until(lambda: any(each.delay_s >= 0.08 for each in backoffs.values()))
+        assert [each["count"] for each in logs if each["log_level"] == "warning"] == [1]
+        await fs.put("/f", LONG[:100_000])
+        await until(lambda: not backoffs and not api.files.keeping.lacking)
+
+    run(tmp_path, scenario)
