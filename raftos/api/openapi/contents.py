@@ -106,7 +106,10 @@ def _chunks() -> dict[tuple[str, str], Schema]:
             "Read a chunk from the disk of the member that is asked. Members do this.",
             answered(_BYTES, media=OCTETS),
             _READ_ERRORS,
-            parameters=[name],
+            parameters=[
+                name,
+                _parameter("group", "query", "Fetch it from this group's replicas.", {"type": "integer"}),
+            ],
         ),
     }
 
