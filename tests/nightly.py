@@ -72,6 +72,11 @@ PARTS = {
             "tests/cluster/test_pause.py",
         ),
     ),
+    "freezes": Part("task leases through 30 freezes of the leader", ("tests/cluster/test_freezes.py",)),
+    "endurance": Part(
+        "resource leaks under a long mixed load: `tox -e endurance` at half scale",
+        modules=(("tests.endurance", "--scale", "0.5"),),
+    ),
     "faults": Part(
         "processes, disks and clocks that fail under load, in short and in long sequences",
         (
