@@ -12,10 +12,12 @@ from typing import Literal
 
 import msgspec
 
-from raftos.errors import StartupError
+from raftos.errors import InvalidInput, StartupError
+from raftos.textinput import read_text
 
 MIN_INTERVAL_MS = 1_000
 MAX_SNAPSHOT_KEEP = 100
+MAX_CONFIG_BYTES = 4 << 20
 MAX_PORT = 65_535
 API_PORT, PEER_PORT = 4001, 4002
 EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - these are compared, and listened on if asked for
@@ -189,8 +191,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 def load_agent(path: Path) -> AgentConfig | None:
     """Read the configuration of an agent; None if the file is that of a member, or cannot be read."""
     try:
-        return msgspec.json.decode(path.read_bytes(), type=AgentConfig)
-    except (OSError, msgspec.MsgspecError):
+        return msgspec.json.decode(read_text(path, MAX_CONFIG_BYTES), type=AgentConfig)
+    except (OSError, InvalidInput, msgspec.MsgspecError):
         return None
 
 
@@ -296,9 +298,11 @@ _NOT_IN_ITS_PLACE = {
 def load(path: Path) -> Config:
     """Read and validate a member's configuration. Raises StartupError."""
     try:
-        raw = path.read_bytes()
+        raw = read_text(path, MAX_CONFIG_BYTES)
     except OSError as error:
         raise StartupError(f"cannot read the configuration {path}: {error.strerror}") from error
+    except InvalidInput as error:
+        raise StartupError(f"cannot read the configuration: {error}") from error
     try:
         return validate(msgspec.json.decode(raw, type=Config))
     except msgspec.MsgspecError as error:

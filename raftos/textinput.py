@@ -8,7 +8,9 @@ but never quote it, since it may be a secret.
 from __future__ import annotations
 
 import codecs
+import io
 import os
+import re
 from collections.abc import Iterator
 from typing import IO
 
@@ -21,6 +23,7 @@ MAX_SECRET_BYTES = 64 << 10
 """The limit for a file that holds a token, password or key."""
 
 _BLOCK_BYTES = 1 << 20
+_LINE_END = re.compile(rb"[\r\n]")
 # UTF-32 comes first: its little-endian mark starts with that of UTF-16.
 _WIDE_ENCODINGS = {
     "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
@@ -77,39 +80,46 @@ def wide_encoding(content: bytes) -> str | None:
     return next((name for name, marks in _WIDE_ENCODINGS.items() if content.startswith(marks)), None)
 
 
-def read_lines(stream: IO[bytes], limit_bytes: int) -> Iterator[str]:
+def read_lines(stream: IO[bytes], limit_bytes: int, *, keep_bytes: bool = False) -> Iterator[str]:
     """Yield lines of at most `limit_bytes` without their ends, as they arrive. Raises like `read_text`.
 
     UTF-8 input is not read ahead, so another reader can continue after any line. UTF-16 and UTF-32 are
-    read whole, and the limit applies to the whole.
+    read whole, and the limit applies to the whole. With `keep_bytes` they are rejected instead, and bytes
+    that are not UTF-8 are kept as surrogates, as in command-line arguments.
     """
     name, number = name_of(stream), 0
     while line := _next_line(stream, limit_bytes):
         number += 1
         if len(line.rstrip(b"\r\n")) > limit_bytes:
             raise TooLarge(f"{name}, line {number}: longer than the limit of {limit_bytes:,} bytes")
-        if number == 1 and wide_encoding(line):
+        if number == 1 and (encoding := wide_encoding(line)):
+            if keep_bytes:
+                raise InvalidInput(f"{name} is {encoding}; save it as UTF-8")
             line += read_bytes(stream, limit_bytes)
-        yield from decode(line, name, first_line=number).removesuffix("\n").split("\n")
+        if keep_bytes and b"\0" not in line:
+            yield line.decode("utf-8-sig", "surrogateescape").rstrip("\r\n")
+        else:
+            yield from decode(line, name, first_line=number).removesuffix("\n").split("\n")
 
 
 def _next_line(stream: IO[bytes], limit_bytes: int) -> bytes:
     line = bytearray()
-    while len(line) <= limit_bytes and (byte := stream.read(1)):
-        line += byte
-        if byte == b"\r" and _peek(stream) == b"\n":
-            line += stream.read(1)
-        if byte in b"\r\n":
+    while len(line) <= limit_bytes and (ahead := _peek(stream)[: limit_bytes + 1 - len(line)]):
+        end = _LINE_END.search(ahead)
+        line += stream.read(end.end() if end else len(ahead))
+        if end:
+            if end[0] == b"\r" and _peek(stream).startswith(b"\n"):
+                line += stream.read(1)
             break
     return bytes(line)
 
 
 def _peek(stream: IO[bytes]) -> bytes:
     if hasattr(stream, "peek"):
-        return bytes(stream.peek(1)[:1])
-    byte = stream.read(1)
-    stream.seek(-len(byte), os.SEEK_CUR)
-    return byte
+        return bytes(stream.peek(1))
+    ahead = stream.read(io.DEFAULT_BUFFER_SIZE)
+    stream.seek(-len(ahead), os.SEEK_CUR)
+    return ahead
 
 
 def _with_lf(text: str) -> str:

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos_cli.common.base import Command, Duration, Invocation, pass_invocation
+from raftos_cli.common.base import Command, Invocation, Moment, pass_invocation
+from raftos_cli.common.sanitizer import one_line
 
 if TYPE_CHECKING:
     from raftos.state.domains.audit import Entry
@@ -26,16 +27,19 @@ LOOK_S = 0.5
     """,
 )
 @click.option(
-    "--since", type=Duration(), metavar="TIME", help="Only what was done in this time.  [default: 24h]"
+    "--since",
+    type=Moment(bare_seconds=True),
+    metavar="TIME",
+    help="Start at this date, or this long ago.  [default: 24h]",
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing what is added, until Ctrl-C.")
 @pass_invocation
-def audit(run: Invocation, since: float | None, follow: bool) -> None:
+def audit(run: Invocation, since: int | None, follow: bool) -> None:
     """Print what operators and admins did, and who logged in.
 
     Strangers who were refused are summed up once a minute.
     """
-    since_ms = int((time.time() - (since or 24 * 3600)) * 1000)
+    since_ms = int((time.time() - 24 * 3600) * 1000) if since is None else since
     found: list[Entry] = []
     after = 0
     with run.client() as client:
@@ -66,4 +70,6 @@ def _value(entry: Entry) -> dict[str, Any]:
 
 def _line(entry: Entry) -> str:
     at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.at_ms / 1000))
-    return f"{at}  {entry.who or '-'}  {entry.address or '-'}  {entry.action} {entry.subject}  {entry.result}"
+    return one_line(
+        f"{at}  {entry.who or '-'}  {entry.address or '-'}  {entry.action} {entry.subject}  {entry.result}"
+    )

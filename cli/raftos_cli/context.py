@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, TextIO
+from typing import Any, BinaryIO
 
 import click
 
+from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.base import Group, Invocation, Text, context_names, pass_invocation
 from raftos_cli.common.output import Column, print_table
 
@@ -65,13 +66,13 @@ def ls(run: Invocation) -> None:
 @click.argument("name", type=Text())
 @click.option(
     "--token-file",
-    type=click.File("r"),
+    type=click.File("rb"),
     required=True,
     metavar="FILE",
     help="The file with the cluster's token, as `raftos token show` prints it; - is stdin.",
 )
 @pass_invocation
-def add(run: Invocation, name: str, token_file: TextIO) -> None:
+def add(run: Invocation, name: str, token_file: BinaryIO) -> None:
     """Know the cluster at --endpoint as NAME.
 
     It becomes the current context only if there was none. A token that the cluster refuses is not kept.
@@ -80,7 +81,7 @@ def add(run: Invocation, name: str, token_file: TextIO) -> None:
     from raftos.client import Client, contexts
     from raftos.errors import Conflict, InvalidInput, Unavailable
 
-    token = token_file.read().strip()
+    token = read_text(token_file, MAX_SECRET_BYTES).strip()
     if not run.endpoints or not token:
         missing = "an address: --endpoint URL" if token else "a token: the output of `raftos token show`"
         raise InvalidInput(f"a context needs {missing}")
@@ -93,7 +94,7 @@ def add(run: Invocation, name: str, token_file: TextIO) -> None:
     except Unavailable:
         run.output.say("Nobody answers there at the moment, so the token could not be tried.")
     contexts.put(name, contexts.Context(run.endpoints, token, cluster), use=False)
-    run.output.data(_value(name, contexts.load()), lambda: None)
+    run.output.record(_value(name, contexts.load()), name, lambda: None)
     run.output.say(f"{name} is known; `raftos context use {name}` makes it the current context.")
 
 
@@ -106,7 +107,7 @@ def rm(run: Invocation, name: str) -> None:
 
     value = _value(name, contexts.load()) if _find(name) else {}
     contexts.remove(name)
-    run.output.data(value, lambda: None)
+    run.output.record(value, name, lambda: None)
     run.output.say(f"{name} is forgotten.")
 
 
@@ -147,7 +148,7 @@ def use(run: Invocation, name: str) -> None:
     from raftos.client import contexts
 
     contexts.put(name, _find(name))
-    run.output.data(_value(name, contexts.load()), lambda: None)
+    run.output.record(_value(name, contexts.load()), name, lambda: None)
     run.output.say(f"{name} is the current context.")
 
 
@@ -171,7 +172,9 @@ def show(run: Invocation, name: str | None) -> None:
         raise NotFound("no context is current; `raftos dev start` makes one, `raftos context add` another")
     _find(chosen)
     value = _value(chosen, known)
-    run.output.data(value, lambda: "\n".join([f"{chosen}  cluster {value['cluster']}", *value["endpoints"]]))
+    run.output.record(
+        value, chosen, lambda: "\n".join([f"{chosen}  cluster {value['cluster']}", *value["endpoints"]])
+    )
 
 
 def _find(name: str) -> Any:

@@ -16,11 +16,10 @@ from io import UnsupportedOperation
 import click
 
 from raftos.errors import RaftosError
-from raftos_cli.common.base import Invocation, Text, pass_invocation
+from raftos_cli.common.base import Invocation, Pair, Text, pass_invocation
 from raftos_cli.common.names import machines
-from raftos_cli.common.streams import write_piece
+from raftos_cli.common.streams import FAILED, write_piece
 from raftos_cli.common.wrapping import Wrapping, words_of
-from raftos_cli.task import FAILED, Pair
 
 READ_BYTES = 64 * 1024
 
@@ -64,7 +63,7 @@ async def _execute(
     from raftos.client import AsyncClient
 
     async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
-        pages = client.machines.execute(node, words, env=env, cwd=cwd, input=_input())
+        pages = client.machines.execute(node, words, env=env, cwd=cwd, input=_input(run))
         try:
             async for page in pages:
                 for piece in page.pieces:
@@ -78,14 +77,22 @@ async def _execute(
     return FAILED
 
 
-async def _input() -> AsyncIterator[bytes]:
+async def _input(run: Invocation) -> AsyncIterator[bytes]:
     """This command's input as it comes; none from a terminal, at which nobody would end it."""
     if sys.stdin is None or sys.stdin.isatty():
         return
     if not _can_be_waited_for():
+        is_script = run.shell is not None
         while data := await asyncio.to_thread(sys.stdin.buffer.read, READ_BYTES):
+            if is_script:
+                run.output.warn(
+                    "the rest of the script is input to `exec`; pipe the script in to run it instead"
+                )
+                is_script = False
             yield data
         return
+    if run.shell is not None:
+        return  # The pipe carries the shell's next commands.
     reader = asyncio.StreamReader()
     transport, _ = await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(reader), sys.stdin

@@ -12,7 +12,7 @@ import secrets
 import time
 import uuid
 from pathlib import Path
-from typing import TextIO
+from typing import BinaryIO
 
 import click
 
@@ -136,7 +136,7 @@ def join(
     run: Invocation,
     host: str | None,
     token: str | None,
-    token_file: TextIO | None,
+    token_file: BinaryIO | None,
     name: str | None,
     learner: bool,
     advertise: str | None,

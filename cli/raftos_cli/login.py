@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, TextIO
+import sys
+from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import urlsplit
 
 import click
 
 from raftos.errors import Denied, NotFound, Unreachable
 from raftos.security import keys
-from raftos_cli.common.asking import confirm, yes_option
+from raftos_cli.common.asking import confirm, read_line, yes_option
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 from raftos_cli.common.reaching import (
     endpoint_of,
@@ -50,7 +51,7 @@ def login(
     run: Invocation,
     host: str,
     token: str | None,
-    token_file: TextIO | None,
+    token_file: BinaryIO | None,
     user: str | None,
     name: str | None,
     yes: bool,
@@ -102,7 +103,8 @@ async def _context(access: Target, timeout_s: float) -> tuple[Myself, Context]:
 def _logged_in(endpoint: str, user: str, *, yes: bool) -> Target:
     """The way in with a name and a password, which nobody but the cluster is shown."""
     authority = _authority(endpoint, yes=yes) if endpoint.startswith("https://") else ""
-    password = str(click.prompt("Password", hide_input=True, err=True))
+    piped = None if sys.stdin.isatty() else read_line()
+    password = piped or str(click.prompt("Password", hide_input=True, err=True))
     token = asyncio.run(_token(_target(endpoint, "", authority), user, password))
     return _target(endpoint, token, authority)
 

@@ -86,7 +86,7 @@ def show(run: Invocation, name: str) -> None:
         names = ", ".join(each["name"] for each in value["nodes"])
         raise NotFound(f"the cluster has no member {name!r}; it has {names}")
     found = {**found, **_offer(run, found["name"])}
-    run.output.data(found, lambda: _description(found))
+    run.output.record(found, found["name"], lambda: _description(found))
     if found.get("admin_only"):
         run.output.say(ADMIN_ONLY.format(name=found["name"]))
     for sentence in skew(value):

@@ -26,6 +26,7 @@ from raftos.errors import NoQuorum, RaftosError, Unavailable
 from raftos.levels import FIRST_LEVEL
 from raftos_cli.common.base import Command, Duration, Invocation, pass_invocation
 from raftos_cli.common.output import Column, table_lines
+from raftos_cli.common.sanitizer import one_line
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -88,7 +89,7 @@ def status(run: Invocation, interval_s: float | None, check: bool) -> int:
     if interval_s is not None:
         _watch(run, interval_s)
     value, error = ask_status(run)
-    run.output.data(value, lambda: "\n".join(status_lines(value)))
+    run.output.data(value, lambda: click.echo("\n".join(status_lines(value))))
     if error is not None:
         raise error
     for sentence in remarks(value):
@@ -150,7 +151,7 @@ def status_lines(value: Value) -> list[str]:
         f"cluster {value['cluster']}, leader {value['leader'] or '-'}, "
         f"term {value['term']}, commit index {value['commit_index']}"
     )
-    above = [] if value["term"] is None else [title, ""]
+    above = [] if value["term"] is None else [one_line(title), ""]
     return [*above, *table_lines(COLUMNS, [_row(node) for node in value["nodes"]])]
 
 

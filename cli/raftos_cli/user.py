@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
+from raftos_cli.common.asking import read_line
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.output import Column, print_table
 
@@ -52,7 +53,7 @@ def put(run: Invocation, name: str, role: str, keep: bool) -> None:
 def _password() -> str:
     if sys.stdin.isatty():
         return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
-    return sys.stdin.readline().rstrip("\n")
+    return read_line() or ""
 
 
 @user.command("ls", examples="raftos user ls")

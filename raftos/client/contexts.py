@@ -39,7 +39,9 @@ from raftos.durable import write_json
 from raftos.errors import InvalidInput
 from raftos.home import home
 from raftos.security import keys
+from raftos.textinput import MAX_SECRET_BYTES, read_text
 
+MAX_CONTEXTS_BYTES = 64 << 20
 _TOKEN = re.compile("[A-Za-z0-9._-]+")
 _SCHEMES = {"http", "https"}
 NO_CLUSTER = "no cluster is known here; start one with `raftos dev start`, or name a member with --endpoint"
@@ -97,12 +99,12 @@ def load() -> Contexts:
     """All contexts; none where the file does not exist. Raises InvalidInput for a damaged file."""
     file = contexts_file()
     try:
-        return msgspec.json.decode(file.read_bytes(), type=Contexts)
+        return msgspec.json.decode(read_text(file, MAX_CONTEXTS_BYTES), type=Contexts)
     except FileNotFoundError:
         return Contexts()
     except OSError as error:
         raise InvalidInput(f"cannot read the contexts in {file}: {error.strerror}") from error
-    except msgspec.MsgspecError as error:
+    except (msgspec.MsgspecError, InvalidInput) as error:
         raise InvalidInput(
             f"the contexts in {file} are damaged ({error}); correct or remove the file"
         ) from error
@@ -217,8 +219,8 @@ def environment_token() -> str:
     if not file:
         return ""
     try:
-        token = Path(file).read_text(encoding="utf-8").strip()
-    except (OSError, ValueError) as error:
+        token = read_text(file, MAX_SECRET_BYTES).strip()
+    except (OSError, InvalidInput) as error:
         raise InvalidInput(f"cannot read the token in {file} (RAFTOS_TOKEN_FILE): {error}") from error
     if not token:
         raise InvalidInput(

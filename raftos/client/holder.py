@@ -7,11 +7,11 @@ Certificate and token follow from the secret, so nobody logs in and nothing is s
 from __future__ import annotations
 
 import os
-from pathlib import Path
 
 from raftos.config import API_PORT, EVERYWHERE, split_address, with_port
 from raftos.errors import InvalidInput
 from raftos.security.keys import PLAIN, administrator, pin_of
+from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 SECRET_FILE = "RAFTOS_SECRET_FILE"  # noqa: S105 - the name of a variable
 
@@ -31,8 +31,8 @@ def credential(*, tls: bool) -> tuple[str, str]:
     """The administrator's token and the cluster's certificate, of the secret. Raises InvalidInput."""
     file = os.environ[SECRET_FILE]
     try:
-        secret = bytes.fromhex(Path(file).read_text(encoding="ascii").split()[0])
-    except (OSError, ValueError, IndexError) as error:
+        secret = bytes.fromhex(read_text(file, MAX_SECRET_BYTES).split()[0])
+    except (OSError, ValueError, IndexError, InvalidInput) as error:
         raise InvalidInput(f"cannot read the cluster's secret in {file} ({SECRET_FILE}): {error}") from error
     if not tls:
         return str(administrator(secret, PLAIN)), ""

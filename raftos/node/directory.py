@@ -22,8 +22,9 @@ import msgspec
 from raftos.config import Config
 from raftos.consensus.base import Expelled
 from raftos.durable import make_folder, write_file
-from raftos.errors import UNDECODABLE, StartupError
+from raftos.errors import UNDECODABLE, InvalidInput, StartupError
 from raftos.levels import FORMAT, unreadable
+from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 SECRET_BYTES = 32
 MAX_SECRETS = 2
@@ -37,8 +38,8 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
     """
     try:
         status = path.stat()
-        lines = path.read_text(encoding="ascii").split()
-    except (OSError, UnicodeDecodeError) as error:
+        lines = read_text(path, MAX_SECRET_BYTES).split()
+    except (OSError, InvalidInput) as error:
         raise StartupError(f"cannot read the secret file {path}: {error}") from error
     # A file that somebody else provides, as Kubernetes does, may be read by way of a group.
     private = stat.S_IRWXG | stat.S_IRWXO if status.st_uid == os.geteuid() else stat.S_IWGRP | stat.S_IRWXO

@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from raftos.textinput import read_text
 from raftos_cli.common.base import (
     Duration,
     Group,
     Invocation,
+    Moment,
     Text,
     WholeNumber,
     pass_invocation,
@@ -54,22 +56,6 @@ chat = Group(
 @from_cluster
 def room_names(client: Client, _typed: str) -> list[str]:
     return [room.room for room in client.chat.rooms(stale=True)]
-
-
-class Moment(click.ParamType[int]):
-    """A time such as 2026-11-21 or 2026-11-21T14:03, of the time zone here; milliseconds since 1970."""
-
-    name = "time"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        try:
-            return max(0, int(datetime.fromisoformat(str(value)).timestamp() * 1000))
-        except (ValueError, OverflowError, OSError):
-            self.fail(
-                f"{value!r} is no time; write a date like 2026-11-21, or with a time, 2026-11-21T14:03",
-                param,
-                ctx,
-            )
 
 
 room_argument = click.argument("room", type=Text(), shell_complete=room_names)
@@ -233,9 +219,13 @@ def redact(run: Invocation, room: str, sequence: int, name: str | None) -> None:
 
 def _content(text: str) -> str:
     """The text to send: as it was given, or from stdin (-) without the newline at its end."""
+    from raftos.state.domains.chat import MAX_TEXT_BYTES
+
+    if text == "-":
+        # CRLF and UTF-16 input shrinks when it is decoded; the exact limit is checked on sending.
+        return read_text(sys.stdin.buffer, 4 * MAX_TEXT_BYTES).removesuffix("\n")
     try:
-        content = sys.stdin.buffer.read() if text == "-" else text.encode(errors="surrogateescape")
-        return content.decode().removesuffix("\n") if text == "-" else content.decode()
+        return text.encode(errors="surrogateescape").decode().replace("\r\n", "\n")
     except UnicodeDecodeError as error:
         raise click.UsageError("The text is not valid UTF-8.") from error
 
@@ -254,7 +244,9 @@ def _content(text: str) -> str:
 )
 @room_argument
 @click.option("--since", type=WholeNumber(0), metavar="N", help="Only after message number N.")
-@click.option("--from", "since_ms", type=Moment(), metavar="TIME", help="Only from this time on.")
+@click.option(
+    "--from", "since_ms", type=Moment(), metavar="TIME", help="Start at this date, or this long ago."
+)
 @click.option("--last", type=WholeNumber(1), metavar="N", help="Only the newest, so many.")
 @click.option("--limit", type=WholeNumber(1), metavar="N", help="At most so many.  [default: all]")
 @stale_option
@@ -328,7 +320,8 @@ def search(run: Invocation, text: str, room: str | None, limit: int, stale: bool
     """Print the newest messages with certain words.
 
     TEXT is words that all have to occur, "phrases", begin* for words that begin so, and -word for
-    those that must not occur. Case and accents do not matter.
+    those that must not occur. Case and accents do not matter. Chinese, Japanese and Thai text is not
+    split into words: only the start of an unspaced run can be found, with begin*.
     """
     with run.client() as client:
         page = client.chat.search(text, room=room, limit=limit, stale=stale)

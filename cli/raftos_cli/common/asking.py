@@ -11,6 +11,8 @@ import sys
 import click
 
 from raftos.errors import InvalidInput, RaftosError
+from raftos.textinput import MAX_SECRET_BYTES, read_lines
+from raftos_cli.common.sanitizer import sanitize
 
 YES, NO = {"y", "yes"}, {"n", "no"}
 
@@ -27,16 +29,21 @@ def confirm(question: str, *, yes: bool) -> None:
 def _answer(question: str) -> str:
     """A yes or a no; at a terminal the question is asked until there is one, and no answer is a no."""
     while True:
-        click.echo(f"{question} [y/N]: ", nl=False, err=True)
+        click.echo(f"{sanitize(question)} [y/N]: ", nl=False, err=True)
         # From the buffer, as `raftos shell` reads its script: what follows the answer is left for others.
-        line = sys.stdin.buffer.readline()
-        answer = line.decode(errors="replace").strip().lower()
+        line = read_line()
+        answer = (line or "").strip().lower()
         if sys.stdin.isatty():
             if answer in YES | NO or not answer:
                 return answer
             continue
         click.echo(err=True)
         if answer not in YES | NO:
-            said = f"{answer!r} is neither yes nor no" if line else "nobody is there to answer"
+            said = f"{answer!r} is neither yes nor no" if line is not None else "nobody is there to answer"
             raise InvalidInput(f"{said}, so nothing was changed; say --yes to go on without a question")
         return answer
+
+
+def read_line() -> str | None:
+    """The next line of stdin, such as an answer or a password; None at its end. Raises InvalidInput."""
+    return next(read_lines(sys.stdin.buffer, MAX_SECRET_BYTES), None)

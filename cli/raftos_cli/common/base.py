@@ -13,6 +13,7 @@ from __future__ import annotations
 import importlib
 import math
 import re
+import time
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -50,7 +51,8 @@ class Invocation:
     def endpoints(self) -> tuple[str, ...]:
         # A context named here stands for its own endpoints, not for those the shell was given.
         here: Mapping[str, Any] = self.given.maps[0]
-        return tuple((here if "context" in here else self.given).get("endpoints", ()))
+        given = (here if "context" in here else self.given).get("endpoints", ())
+        return tuple(each.strip() for listed in given for each in listed.rstrip(", ").split(","))
 
     @property
     def context(self) -> str | None:
@@ -94,14 +96,26 @@ stale_option = click.option("--stale", is_flag=True, help="Read one member's own
 
 
 UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0}
-_DURATION = re.compile(r"(?:[0-9]+(?:\.[0-9]+)?(?:ms|s|m|h|d))+")
-_PART = re.compile(r"([0-9.]+)([a-z]+)")
+_SPELLINGS_S = {
+    **UNITS_S,
+    **dict.fromkeys(("sec", "secs", "second", "seconds"), UNITS_S["s"]),
+    **dict.fromkeys(("min", "mins", "minute", "minutes"), UNITS_S["m"]),
+    **dict.fromkeys(("hr", "hrs", "hour", "hours"), UNITS_S["h"]),
+    **dict.fromkeys(("day", "days"), UNITS_S["d"]),
+    **dict.fromkeys(("w", "week", "weeks"), 7 * UNITS_S["d"]),
+}
+_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?([a-z]+) ?")
+_DURATION = re.compile(f"(?:{_PART.pattern})+")
+_CLOCK = re.compile("(?:([0-9]+)-)?([0-9]+):([0-5][0-9]):([0-5][0-9])")
+"""[DAYS-]HH:MM:SS. `01:30` is rejected, since it could mean hours or minutes."""
+_MAX_DURATION_S = 1e15
+"""In milliseconds, this still fits a 64-bit integer."""
 
 
 class Duration(click.ParamType[float]):
     """A duration in seconds, above zero; with `or_none`, zero as well.
 
-    Written as a number of seconds (`5`, `0.5`), or with units as Go has them: `30s`, `1h30m`, `24h`.
+    Written as a number of seconds (`5`, `0.5`), with units (`1h30m`, `5min`, `1w`), or as `01:30:00`.
     """
 
     name = "duration"
@@ -111,7 +125,7 @@ class Duration(click.ParamType[float]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         seconds = _seconds_of(str(value))
-        if not (0 < seconds < math.inf or (self.or_none and seconds == 0)):
+        if not (0 < seconds < _MAX_DURATION_S or (self.or_none and seconds == 0)):
             allowed = "a duration" if self.or_none else "a duration above zero"
             self.fail(
                 f"{str(value)!r} is not {allowed}; write it like 30s, 5m or 24h; a bare number is seconds",
@@ -130,11 +144,59 @@ def duration_text(time_ms: int) -> str:
 def _seconds_of(text: str) -> float:
     """The seconds that a text stands for; not a number if it stands for none."""
     if _DURATION.fullmatch(text):
-        return sum(float(number) * UNITS_S[unit] for number, unit in _PART.findall(text))
+        return sum(float(number) * _SPELLINGS_S.get(unit, math.nan) for number, unit in _PART.findall(text))
+    if clock := _CLOCK.fullmatch(text):
+        return sum(
+            float(number) * UNITS_S[unit] for number, unit in zip(clock.groups("0"), "dhms", strict=True)
+        )
     try:
         return float(text)
     except ValueError:
         return math.nan
+
+
+class Moment(click.ParamType[int]):
+    """A point in time, in milliseconds since 1970: an ISO 8601 date or time, or a duration before now.
+
+    A time without an offset is local. A bare number counts as seconds only with `bare_seconds`.
+    """
+
+    name = "time"
+
+    def __init__(self, *, bare_seconds: bool = False) -> None:
+        self.bare_seconds = bare_seconds
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        from datetime import datetime
+
+        text = str(value)
+        is_duration = _DURATION.fullmatch(text) or (self.bare_seconds and ":" not in text)
+        if is_duration and 0 < (seconds := _seconds_of(text)) < math.inf:
+            return int(max(0, time.time() - seconds) * 1000)
+        try:
+            return max(0, int(datetime.fromisoformat(text).timestamp() * 1000))
+        except (ValueError, OverflowError, OSError):
+            self.fail(
+                f"{text!r} is not a time; write it like 2026-11-21, 2026-11-21T14:03, or 1h for an hour ago",
+                param,
+                ctx,
+            )
+
+
+class Pair(click.ParamType[tuple[str, str]]):
+    """`NAME=VALUE`."""
+
+    name = "pair"
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> tuple[str, str]:
+        if isinstance(value, tuple):
+            return value
+        name, sign, text = str(value).partition("=")
+        if not (name and sign):
+            self.fail(f"{value!r} is not NAME=VALUE", param, ctx)
+        return name, text
 
 
 class WholeNumber(click.ParamType[int]):
@@ -191,7 +253,7 @@ def common_options() -> list[click.Option]:
             metavar="URL",
             expose_value=False,
             callback=_remember("endpoints"),
-            help="A member to ask (or RAFTOS_ENDPOINTS); repeatable.",
+            help="Members to ask, as A,B or repeated (or RAFTOS_ENDPOINTS).",
         ),
         click.Option(
             ["--context"],

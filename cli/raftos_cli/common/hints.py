@@ -125,6 +125,7 @@ VERBS = {
     "unlock": ("release",),
     "tail": ("logs", "follow"),
 }
+TAKE_FREE_TEXT = {"raftos kv put", "raftos chat send", "raftos chat edit", "raftos chat search"}
 # An option that a command has not -> what does it.
 OPTIONS = {
     ("raftos kv get", "--prefix"): "`raftos kv ls PREFIX` shows keys with their values",
@@ -147,6 +148,8 @@ def hint_for(error: RaftosError, command: str) -> str | None:
 
 def hint_for_usage(command: str, option: str | None = None) -> str:
     """The hint for a command line that could not be understood, perhaps for an option there is not."""
+    if option and (option[1:2].isdigit() or (command in TAKE_FREE_TEXT and not option.startswith("--"))):
+        return f"put -- before arguments that start with a dash: `{command} -- ARGUMENTS`"
     return OPTIONS.get((command, option or "")) or HINTS["invalid"]["raftos"].format(command=command)
 
 

@@ -41,6 +41,7 @@ from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_ag
 from raftos.durable import make_folder, write_file, write_json
 from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, StartupError
 from raftos.security import keys
+from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.ports import LOOPBACK, hold_port
 
 if TYPE_CHECKING:
@@ -221,7 +222,7 @@ class Home:
         config = self.config()
         if config is None:
             raise InvalidInput(f"{self.folder} holds no member")
-        secret = bytes.fromhex(self.secret_file.read_text().split()[0])
+        secret = bytes.fromhex(read_text(self.secret_file, MAX_SECRET_BYTES).split()[0])
         authority = ""
         if config.tls:
             from raftos.security.certificates import Authority

@@ -16,6 +16,9 @@ from typing import Any, TextIO
 import click
 import msgspec
 
+from raftos_cli.common.sanitizer import one_line as one_line  # noqa: PLC0414 - commands import it from here
+from raftos_cli.common.sanitizer import sanitize, sanitize_json
+
 # The colour of a state says how much attention it needs.
 STYLES = {
     "alive": "green",
@@ -59,16 +62,20 @@ class Output:
             click.echo(to_json(value))
         elif self.form != "table":
             for item in _items(msgspec.to_builtins(value)):
-                click.echo(msgspec.json.encode(item) if self.as_json else _name(item))
+                click.echo(json_line(item) if self.as_json else _name(item))
         elif (line := text()) is not None:
-            click.echo(line)
+            echo(line)
+
+    def record(self, value: Any, name: str, text: Callable[[], str | None]) -> None:
+        """Like `data`, for a single item that may contain lists."""
+        self.data({"jsonl": [value], "name": [name]}.get(self.form, value), text)
 
     def line(self, value: Any, text: Callable[[], str]) -> None:
         """Print one item of what has no end: one line, written at once, `text()` or another format."""
         if self.as_json:
-            click.echo(msgspec.json.encode(value))
+            click.echo(json_line(value))
         else:
-            click.echo(text() if self.form == "table" else _name(msgspec.to_builtins(value)))
+            echo(text() if self.form == "table" else _name(msgspec.to_builtins(value)))
 
     def remark(self, message: str) -> None:
         """One line about what happens meanwhile, only for people who are watching it."""
@@ -78,7 +85,13 @@ class Output:
     def say(self, message: str) -> None:
         """One line for people, on stderr; silent in JSON, where only data and errors matter."""
         if not self.as_json:
-            click.echo(message, err=True)
+            click.echo(sanitize(message), err=True)
+
+    def warn(self, message: str) -> None:
+        """Print a warning on stderr, in every format."""
+        click.echo(
+            json_line({"warning": message}) if self.as_json else f"Warning: {one_line(message)}", err=True
+        )
 
 
 def _items(value: Any) -> list[Any]:
@@ -97,13 +110,19 @@ def _name(item: Any) -> str:
 
 def to_json(value: Any) -> str:
     """JSON on one line for programs, indented for people at a terminal."""
-    encoded = msgspec.json.encode(value)
-    return (msgspec.json.format(encoded, indent=2) if sys.stdout.isatty() else encoded).decode()
+    encoded = json_line(value)
+    return msgspec.json.format(encoded, indent=2) if sys.stdout.isatty() else encoded
 
 
-def one_line(text: str) -> str:
-    """Text of others, which may hold anything, as part of a line."""
-    return "".join(character if character.isprintable() else "\ufffd" for character in text)
+def json_line(value: Any) -> str:
+    """JSON on one line."""
+    encoded = msgspec.json.encode(value).decode()
+    return sanitize_json(encoded) if sys.stdout.isatty() else encoded
+
+
+def echo(text: str) -> None:
+    """Print text on stdout: sanitized on a terminal, while a pipe gets names as they are."""
+    click.echo(sanitize(text) if sys.stdout.isatty() else text)
 
 
 def check_reader() -> None:
@@ -125,10 +144,10 @@ def coloured(stream: TextIO) -> bool:
 def report_error(body: msgspec.Struct, *, as_json: bool, hint: str | None = None) -> None:
     """The error on stderr; under it, for people, what to do next."""
     if as_json:
-        click.echo(msgspec.json.encode({"error": body}), err=True)
+        click.echo(sanitize_json(json_line({"error": body})), err=True)
         return
     label = _styled("Error:", fg="red", bold=True)
-    click.echo(f"{label} {msgspec.structs.asdict(body)['message']}", err=True)
+    click.echo(f"{label} {sanitize(msgspec.structs.asdict(body)['message'])}", err=True)
     if hint is not None:
         click.echo(_styled(f"Hint: {hint}", dim=True), err=True)
 

@@ -6,7 +6,7 @@ A token may stand in a file, as arguments show in `ps`.
 from __future__ import annotations
 
 import socket
-from typing import TYPE_CHECKING, TextIO
+from typing import TYPE_CHECKING, BinaryIO
 from urllib.parse import urlsplit
 
 import click
@@ -15,6 +15,7 @@ from msgspec import structs
 from raftos.config import API_PORT, PEER_PORT, is_loopback, with_port
 from raftos.errors import Conflict, Unauthorized, Unreachable
 from raftos.security import keys
+from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.ports import LOOPBACK
 
 if TYPE_CHECKING:
@@ -23,19 +24,19 @@ if TYPE_CHECKING:
 
 token_option = click.option("--token", metavar="T", help="The token to show.")
 token_file_option = click.option(
-    "--token-file", type=click.File("r"), metavar="FILE", help="The file that has the token; - is stdin."
+    "--token-file", type=click.File("rb"), metavar="FILE", help="The file that has the token; - is stdin."
 )
 _ELSEWHERE = "192.0.2.1"
 """An address that nobody has (RFC 5737): asking for the way there sends nothing."""
 
 
-def given_token(token: str | None, file: TextIO | None) -> keys.Credential:
+def given_token(token: str | None, file: BinaryIO | None) -> keys.Credential:
     """The token of either option. Raises Unauthorized, without repeating it."""
     if (token is None) == (file is None):
         raise Unauthorized("give the token with --token T, or with --token-file FILE; - is stdin")
     if file is not None and file.isatty():
         token = click.prompt("Token", hide_input=True, err=True)
-    found = keys.read((token or (file.read() if file else "")).strip())
+    found = keys.read((token or (read_text(file, MAX_SECRET_BYTES) if file else "")).strip())
     if found is None:
         raise Unauthorized("this is no token of raftos; one looks like raftos_PIN_ID_SECRET, in one line")
     return found
@@ -99,7 +100,7 @@ def renew(home: Home) -> None:
     from raftos.client import contexts
 
     try:
-        former = [bytes.fromhex(line) for line in home.secret_file.read_text().split()[1:]]
+        former = [bytes.fromhex(line) for line in read_text(home.secret_file, MAX_SECRET_BYTES).split()[1:]]
     except (OSError, ValueError):  # It is elsewhere, or the daemon says what is wrong with it.
         return
     outdated = {keys.administrator(secret).secret for secret in former}

@@ -45,12 +45,13 @@ def counted(number: int, thing: str) -> str:
 
 
 class Size(click.ParamType[int]):
-    """A number of bytes, with a unit: 512MiB, 100GB."""
+    """A number of bytes, with a unit: 512MiB, 100GB. As in Docker and Slurm, 4G is 4GiB."""
 
     name = "size"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        size_bytes = size_from(str(value))
+        text = str(value)
+        size_bytes = size_from(f"{text}i" if text.lower().endswith(tuple("kmgt")) else text)
         if size_bytes is None:
             self.fail(f"{str(value)!r} is no size; write it like 512MiB or 100GB", param, ctx)
         return size_bytes

@@ -8,6 +8,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from raftos.services.machines import Piece
 
+FAILED = 125
+"""The exit code when a command never ran, its end is unknown, or its output is incomplete."""
+
 
 def write_piece(piece: Piece) -> None:
     """Write some output to the stream it came on, at once; a gap is named on stderr."""

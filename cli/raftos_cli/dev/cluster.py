@@ -38,6 +38,7 @@ from raftos.client import contexts
 from raftos.durable import DRAFT, write_file, write_json
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
 from raftos.security.keys import administrator, pin_of
+from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.home import Home, Seat, make_private_folder
 from raftos_cli.common.ports import hold_port
 
@@ -162,7 +163,7 @@ class DevCluster:
         return self.directory / "secret"
 
     def secret(self) -> bytes:
-        return bytes.fromhex(self.secret_file.read_text().split()[0])
+        return bytes.fromhex(read_text(self.secret_file, MAX_SECRET_BYTES).split()[0])
 
     @property
     def etcd_endpoints(self) -> list[str]:

@@ -17,7 +17,7 @@ import click
 
 from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
-from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.output import Column, echo, print_table
 from raftos_cli.dev.place import Place, changing, refuse_running
 
 if TYPE_CHECKING:
@@ -273,9 +273,9 @@ def logs(run: Invocation, number: int, follow: bool, lines: int) -> None:
     follower = logs.Follower(file)
     printed = (lambda line: line) if run.output.as_json else logs.readable
     for line in logs.last_lines(file, lines):
-        click.echo(printed(line))
+        echo(printed(line))
     for line in logs.follow(follower) if follow else ():
-        click.echo(printed(line))
+        echo(printed(line))
 
 
 @dev.command(

@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 
+from raftos.textinput import read_bytes
 from raftos_cli.common.base import (
     Duration,
     Group,
@@ -183,9 +184,10 @@ def ls(run: Invocation, prefix: str, keys_only: bool, limit: int | None, stale: 
 
 def _content(value: str | None, file: Any) -> bytes:
     """The bytes to write: from the argument, from stdin (-) or from a file, exactly one of them."""
+    from raftos.state.domains.kv import MAX_VALUE_BYTES
+
     if (value is None) == (file is None):
         raise click.UsageError("Give either VALUE, which may be - for stdin, or --file.")
     if value is None:
-        content: bytes = file.read()
-        return content
-    return sys.stdin.buffer.read() if value == "-" else os.fsencode(value)
+        return read_bytes(file, MAX_VALUE_BYTES)
+    return read_bytes(sys.stdin.buffer, MAX_VALUE_BYTES) if value == "-" else os.fsencode(value)

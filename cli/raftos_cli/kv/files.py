@@ -1,4 +1,4 @@
-"""`raftos kv import` and `raftos kv export`: a folder of text files, each the value of one key.
+"""`raftos kv import` and `raftos kv export`: a directory with one file per key, or one JSON Lines file.
 
     DIR/app.yaml, DIR/db/host   <->   PREFIXapp.yaml, PREFIXdb/host
 
@@ -7,21 +7,36 @@ Both look at everything first. What cannot be done is named, and then nothing is
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import sys
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from raftos.errors import Conflict, InvalidInput
+from raftos.durable import write_file
+from raftos.errors import Conflict, InvalidInput, TooLarge
+from raftos.textinput import read_bytes
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 from raftos_cli.common.names import keys
+from raftos_cli.kv import jsonl
 
 if TYPE_CHECKING:
     from raftos.client.kv import Item
     from raftos.state.domains.kv import TxnPut
 
-folder_argument = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
+MAX_IMPORT_BYTES = 1 << 30
+"""An import is held in memory, so that all of it is validated before any of it is written."""
+USE_JSONL = "nothing was exported (--format jsonl can hold every key)"
+
+format_option = click.option(
+    "--format",
+    "form",
+    type=click.Choice(["dir", "jsonl"]),
+    default="dir",
+    help="A file per key, or one JSON Lines file (- is stdin or stdout).  [default: dir]",
+)
+folder_argument = click.argument("folder", metavar="PATH", type=click.Path(path_type=Path))
 prefix_option = click.option(
     "--prefix", type=Text(), default="", shell_complete=keys, metavar="P", help="What the keys begin with."
 )
@@ -32,25 +47,38 @@ prefix_option = click.option(
     cls=Command,
     examples="""
         raftos kv import config/ --prefix config/
+        raftos kv import keys.jsonl --format jsonl
     """,
 )
 @folder_argument
 @prefix_option
+@format_option
 @pass_invocation
-def import_(run: Invocation, folder: Path, prefix: str) -> None:
-    """Write each text file below DIR under a key.
+def import_(run: Invocation, folder: Path, prefix: str, form: str) -> None:
+    """Import keys from a directory or a JSON Lines file.
 
-    The key is P and the file's path. Keys that have the value already are not written again, and no key is
-    deleted. Up to 128 files of 1 MiB together are written at once, more in several steps. A link, a file that
-    is too large or no text is named, and nothing is written then.
+    Each key is P followed by the file's path. Unchanged keys are not rewritten, and no key is deleted. Up to
+    128 keys of 1 MiB together are written atomically, more in several steps, 1 GiB at most. Nothing is
+    written if any input is invalid, such as a link or a value that is too large.
     """
-    values = dict(_values(folder, prefix))
-    if not values:
-        raise InvalidInput(f"there is no file in {folder}, so there is nothing to import")
+    if form == "jsonl":
+        with click.open_file(folder, "rb") as stream:
+            values = _validated(jsonl.decode(stream, prefix))
+    else:
+        values = _validated(_values(folder, prefix))
+        if not values:
+            raise InvalidInput(f"there is no file in {folder}, so there is nothing to import")
+        if prefix[-1:].isalnum():
+            run.output.warn(
+                f"the prefix has no trailing slash, so keys look like {next(iter(values))!r}; "
+                f"did you mean --prefix {prefix}/ ?"
+            )
     with run.client() as client:
-        present = {item.key: item.value for item in client.kv.list(prefix) if item.key in values}
-        changed = {key: value for key, value in values.items() if present.get(key) != value}
-        for step in _steps(changed):
+        changed = dict(values)
+        for item in client.kv.list(prefix):
+            if (put := values.get(item.key)) and put.value == item.value and put.ttl_ms is None:
+                del changed[item.key]
+        for step in _steps(changed.values()):
             client.kv.txn(writes=step)
     unchanged = len(values) - len(changed)
     run.output.data(
@@ -66,20 +94,27 @@ def import_(run: Invocation, folder: Path, prefix: str) -> None:
     examples="""
         raftos kv export config/ --prefix config/
         raftos kv export config/ --prefix config/ --overwrite
+        raftos kv export keys.jsonl --format jsonl
     """,
 )
 @folder_argument
 @prefix_option
+@format_option
 @click.option("--overwrite", is_flag=True, help="Replace files that have another content.")
 @pass_invocation
-def export(run: Invocation, folder: Path, prefix: str, overwrite: bool) -> None:
-    """Write the value of each key into a file below DIR.
+def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: bool) -> None:
+    """Export keys to a directory or a JSON Lines file.
 
-    Those of the keys that begin with P, without it. `raftos kv import` is the way back. Other files in DIR
-    stay. A key that can be no file is named, and nothing is written then.
+    Exports the keys that start with P, without P; `raftos kv import` reads them back. Other files in the
+    directory are kept. If a key is not a valid file name, nothing is written: use --format jsonl, which
+    holds every key and its remaining time to live.
     """
     with run.client() as client:
         items = list(client.kv.list(prefix))
+    if form == "jsonl":
+        _export_jsonl(run, folder, b"".join(jsonl.encode(items, prefix)), overwrite=overwrite)
+        run.output.say(f"{len(items)} exported.")
+        return
     files = _files(folder, prefix, items)
     changed = {file: value for file, value in files.items() if not _holds(file, value)}
     if not overwrite and (taken := next((file for file in changed if file.exists()), None)):
@@ -91,23 +126,49 @@ def export(run: Invocation, folder: Path, prefix: str, overwrite: bool) -> None:
     run.output.say(f"{len(changed)} written, {len(files) - len(changed)} unchanged.")
 
 
-def _values(folder: Path, prefix: str) -> Iterator[tuple[str, bytes]]:
-    """Key and content of each file. Raises InvalidInput, TooLarge for the first that can be no value."""
-    from raftos.state.domains.kv import Put
+def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: bool) -> None:
+    if str(file) == "-":
+        sys.stdout.buffer.write(content)
+        return
+    if not _holds(file, content):
+        if file.exists() and not overwrite:
+            raise Conflict(f"{file} exists with different content; --overwrite replaces it")
+        write_file(file, content)
+    run.output.data({"files": [str(file)]}, lambda: str(file))
 
+
+def _values(folder: Path, prefix: str) -> Iterator[tuple[str, TxnPut]]:
+    """The path and the write of each file. Raises InvalidInput."""
+    from raftos.state.domains.kv import MAX_VALUE_BYTES, TxnPut
+
+    if folder.is_file():
+        raise InvalidInput(f"{folder} is not a directory; for a JSON Lines file add --format jsonl")
     for file in _walk(folder):
         if file.is_symlink() or not file.is_file():
-            raise InvalidInput(f"{file} is no ordinary file; nothing was imported")
-        content = file.read_bytes()
-        key = prefix + file.relative_to(folder).as_posix()
+            raise InvalidInput(f"{file} is no ordinary file")
+        yield (
+            str(file),
+            TxnPut(prefix + file.relative_to(folder).as_posix(), read_bytes(file, MAX_VALUE_BYTES)),
+        )
+
+
+def _validated(located: Iterable[tuple[str, TxnPut]]) -> dict[str, TxnPut]:
+    """All writes by key. Raises InvalidInput with the location of the first invalid one."""
+    from raftos.state.domains.kv import Txn
+
+    puts: dict[str, TxnPut] = {}
+    size_bytes = 0
+    for where, put in located:
         try:
-            content.decode()
-            Put(key, content).validate()
-        except UnicodeError:
-            raise InvalidInput(f"{file} is no text; nothing was imported") from None
+            Txn(writes=(put,)).validate()
         except InvalidInput as error:
-            raise type(error)(f"{file}: {error.message}; nothing was imported") from error
-        yield key, content
+            raise type(error)(f"{where}: {error.message}; nothing was imported") from error
+        if puts.setdefault(put.key, put) is not put:
+            raise InvalidInput(f"{where}: the key {put.key!r} appears twice; nothing was imported")
+        size_bytes += len(put.key) + len(put.value)
+        if size_bytes > MAX_IMPORT_BYTES:
+            raise TooLarge(f"{where}: the import exceeds {MAX_IMPORT_BYTES:,} bytes; split it")
+    return puts
 
 
 def _walk(folder: Path) -> Iterator[Path]:
@@ -123,18 +184,18 @@ def _walk(folder: Path) -> Iterator[Path]:
             yield entry
 
 
-def _steps(values: dict[str, bytes]) -> Iterator[list[TxnPut]]:
+def _steps(puts: Iterable[TxnPut]) -> Iterator[list[TxnPut]]:
     """As many writes at a time as one transaction may have."""
-    from raftos.state.domains.kv import MAX_TXN_BYTES, MAX_TXN_ITEMS, TxnPut
+    from raftos.state.domains.kv import MAX_TXN_BYTES, MAX_TXN_ITEMS
 
     step: list[TxnPut] = []
     size_bytes = 0
-    for key, value in values.items():
-        if step and (len(step) == MAX_TXN_ITEMS or size_bytes + len(value) > MAX_TXN_BYTES):
+    for put in puts:
+        if step and (len(step) == MAX_TXN_ITEMS or size_bytes + len(put.value) > MAX_TXN_BYTES):
             yield step
             step, size_bytes = [], 0
-        step.append(TxnPut(key, value))
-        size_bytes += len(value)
+        step.append(put)
+        size_bytes += len(put.value)
     if step:
         yield step
 
@@ -144,12 +205,16 @@ def _files(folder: Path, prefix: str, items: Sequence[Item]) -> dict[Path, bytes
     names = {item.key.removeprefix(prefix): item for item in items}
     for name, item in names.items():
         parts = name.split("/")
+        if name.startswith("/") and not prefix.endswith("/"):
+            raise InvalidInput(
+                f"key {item.key!r} has a slash after the prefix: use --prefix {prefix}/ instead; {USE_JSONL}"
+            )
         if any(part in {"", ".", ".."} or len(part.encode()) > 255 for part in parts):
-            raise InvalidInput(f"key {item.key!r} can be no file name; nothing was exported")
+            raise InvalidInput(f"key {item.key!r} is not a valid file name; {USE_JSONL}")
         above = ("/".join(parts[:length]) for length in range(1, len(parts)))
         if both := next((each for each in above if each in names), None):
             raise InvalidInput(
-                f"{prefix + both!r} would be a file and, for {item.key!r}, a folder; nothing was exported"
+                f"{prefix + both!r} would be a file and, for {item.key!r}, a folder; {USE_JSONL}"
             )
     return {folder / name: item.value for name, item in names.items()}
 
@@ -158,4 +223,4 @@ def _holds(file: Path, value: bytes) -> bool:
     """Whether a file has this very content. Raises InvalidInput for what is no ordinary file."""
     if file.is_symlink() or (file.exists() and not file.is_file()):
         raise InvalidInput(f"{file} is no ordinary file; nothing was exported")
-    return file.exists() and file.read_bytes() == value
+    return file.exists() and file.stat().st_size == len(value) and file.read_bytes() == value

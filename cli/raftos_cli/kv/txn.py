@@ -6,14 +6,16 @@ Given as options, or as a JSON document for what options cannot say.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 import msgspec
 
 from raftos.errors import InvalidInput
+from raftos.textinput import name_of, read_text
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.names import keys
+from raftos_cli.kv.documents import MAX_DOCUMENT_BYTES, decode_document
 
 if TYPE_CHECKING:
     from raftos.state.domains.kv import Compare, TxnDelete, TxnDeleted, TxnPut, TxnWritten
@@ -70,7 +72,7 @@ def txn(
     if (document is None) == (not given):
         raise click.UsageError("Give either a DOCUMENT, or options such as --if-version, --put and --del.")
     if document:
-        compare, writes = _from_document(document.read())
+        compare, writes = _from_document(document)
     else:
         compare, writes = _compared(versions, revisions, values), _written(puts, deletes)
     with run.client() as client:
@@ -125,11 +127,9 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     compare: list[DocumentCompare] = []
 
 
-def _from_document(content: bytes) -> tuple[list[Compare], list[TxnPut | TxnDelete]]:
-    try:
-        document = msgspec.json.decode(content, type=Document)
-    except msgspec.MsgspecError as error:
-        raise InvalidInput(f"the document is no transaction: {error}") from error
+def _from_document(file: IO[bytes]) -> tuple[list[Compare], list[TxnPut | TxnDelete]]:
+    text = read_text(file, MAX_DOCUMENT_BYTES)
+    document = decode_document(text, Document, f"{name_of(file)} is not a valid transaction")
     return [each.compare() for each in document.compare], [write.write() for write in document.writes]
 
 

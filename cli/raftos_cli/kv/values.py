@@ -6,6 +6,8 @@ import base64
 import codecs
 from typing import TYPE_CHECKING, Any
 
+from raftos_cli.common.sanitizer import one_line
+
 if TYPE_CHECKING:
     from raftos.client.kv import Item
 
@@ -39,5 +41,5 @@ def preview(value: bytes) -> str:
     if "\0" in text:
         return f"<{len(value)} bytes>"
     lines = text.replace("\r\n", "\n").replace("\n", LINE_END).replace("\t", " ")
-    shown = "".join(character if character.isprintable() else "\ufffd" for character in lines)
+    shown = one_line(lines)
     return shown if len(shown) <= PREVIEW_CHARACTERS else shown[: PREVIEW_CHARACTERS - 1] + "\u2026"

@@ -3,7 +3,7 @@
 At a terminal it is a prompt with history and completion; an error never ends it, and Ctrl-C ends only
 the command that runs. Where stdin is not a terminal its lines are a script: it goes on after an error
 too, and exits with the last code that was not 0. A command that reads stdin gets the rest of the script,
-as in every shell.
+as in every shell; `exec` gets it only if the script is a file, not a pipe.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import click
 
 from raftos.errors import ErrorBody
+from raftos.textinput import read_lines
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.output import report_error
 
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 
 GREETING = "A command a line; `help` lists them, Tab completes, Ctrl-D leaves."
 LEAVING = (["exit"], ["quit"])
+MAX_LINE_BYTES = 8 << 20
 BAD_USAGE = 2
 INTERRUPTED = 130
 
@@ -78,9 +80,9 @@ def _obey(run: Invocation) -> int:
     """Do what stdin says; the last exit code that was not 0."""
     last = 0
     # Line by line from the buffer: what follows is left for a command that reads stdin itself.
-    for line in iter(sys.stdin.buffer.readline, b""):
+    for line in read_lines(sys.stdin.buffer, MAX_LINE_BYTES, keep_bytes=True):
         try:
-            words = parsed(line.decode(errors="surrogateescape"))
+            words = parsed(line)
         except ValueError as error:
             last = _misread(run, error)
             continue

@@ -18,6 +18,7 @@ from raftos_cli.chat.tui import model as models
 from raftos_cli.chat.tui import text as looks
 from raftos_cli.chat.tui.blocks import blocks, wrapped
 from raftos_cli.chat.tui.model import Model
+from raftos_cli.common.sanitizer import is_safe
 
 ROOM = "general"
 
@@ -341,7 +342,7 @@ def test_marks_and_fates_are_to_be_seen() -> None:
         ("\x9b31m", "\ufffd31m"),
         ("[bold red]x[/] [link=x]y[/link]", "[bold red]x[/] [link=x]y[/link]"),
         ("a\u202eb\u200bc\u2066d", "abcd"),
-        ("a\tb\u00a0c\nd\u2028e", "a    b c\nd\ne"),
+        ("a\tb\u00a0c\nd\u2028e", "a    b\xa0c\nd\ne"),
         ("\r\b\x7f\x00", "\ufffd" * 4),
         ("日本語 👍 é", "日本語 👍 é"),
     ],
@@ -359,7 +360,7 @@ def test_every_line_fits_whatever_the_text(text: str, width: int) -> None:
     model.append([said(2, text or "x", sender=text[:128] or "y", reply_to=1), said(3, reply_to=2)], 3)
     for block in blocks(model, width):
         for line in block.lines:
-            assert line.plain.isprintable()
+            assert all(map(is_safe, line.plain))
             assert line.cell_len <= width
 
 

@@ -50,12 +50,11 @@ def test_a_folder_comes_back_as_it_was_imported(raftos: Raftos, folder: Path, tm
 @pytest.mark.parametrize(
     ("spoil", "why"),
     [
-        (lambda file: file.write_bytes(b"x" * (1024 * 1024 + 1)), "1048577 bytes"),
+        (lambda file: file.write_bytes(b"x" * (1024 * 1024 + 1)), "1,048,576 bytes"),
         (lambda file: file.symlink_to("app.yaml"), "no ordinary file"),
-        (lambda file: file.write_bytes(b"\xff\xfe"), "no text"),
         (os.mkfifo, "no ordinary file"),
     ],
-    ids=["too large", "link", "binary", "pipe"],
+    ids=["too large", "link", "pipe"],
 )
 def test_an_import_that_cannot_be_whole_imports_nothing(
     raftos: Raftos, folder: Path, spoil: Spoil, why: str

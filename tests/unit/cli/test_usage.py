@@ -262,7 +262,7 @@ def test_a_duration_is_written_as_other_tools_take_it(written: str, seconds: flo
     assert Duration().convert(written, None, None) == seconds
 
 
-@pytest.mark.parametrize("written", ["0", "0s", "-1", "5 s", "s", "1h-5m", "nan", "inf", "1w", ""])
+@pytest.mark.parametrize("written", ["0", "0s", "-1", "01:30", "s", "1h-5m", "nan", "inf", "1y", ""])
 def test_what_is_no_duration_is_refused_with_an_example(written: str) -> None:
     """Zero too, unless it means not to wait at all."""
     with pytest.raises(click.BadParameter, match="write it like 30s"):

@@ -105,7 +105,7 @@ def test_a_directory_that_cannot_be_made_is_one_sentence(tmp_path: Path) -> None
         (SECRET, 0o640, "chmod 600"),
         (SECRET[:-2], 0o600, "32 bytes"),
         ("not hex", 0o600, "32 bytes"),
-        ("ü" * 64, 0o600, "cannot read"),
+        ("ü" * 64, 0o600, "as hex"),
         ("", 0o600, "32 bytes"),
         (f"{SECRET}\n{SECRET[:-2]}", 0o600, "32 bytes"),
         (f"{SECRET}\n" * 3, 0o600, "32 bytes"),

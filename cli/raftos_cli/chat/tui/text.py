@@ -13,7 +13,8 @@ from functools import lru_cache
 
 from rich.text import Text
 
-REPLACEMENT = "\ufffd"
+from raftos_cli.common.sanitizer import REPLACEMENT, is_safe
+
 TAB = "    "
 
 # The colours of the terminal chat, on a dark ground. Under NO_COLOR only bold, dim and italic are left.
@@ -55,13 +56,11 @@ def one_line(text: str) -> str:
 
 @lru_cache(maxsize=4096)
 def _shown(character: str) -> str:
-    if character == "\n" or character.isprintable():
+    if character == "\n" or is_safe(character):
         return character
     if character == "\t":
         return TAB
     match unicodedata.category(character):
-        case "Zs":
-            return " "
         case "Zl" | "Zp":
             return "\n"
         case "Cf":

@@ -1,0 +1,45 @@
+"""The JSON Lines format of `kv export` and `kv import`, which can hold every key and value.
+
+{"key": "app.yaml", "value": "text"}
+{"key": "logo", "value_base64": "/w==", "ttl_ms": 30000}
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from typing import IO, TYPE_CHECKING, Any
+
+import msgspec
+
+from raftos.errors import InvalidInput
+from raftos.textinput import name_of, read_lines
+from raftos_cli.kv.documents import MAX_DOCUMENT_BYTES, decode_document
+from raftos_cli.kv.txn import DocumentPut
+from raftos_cli.kv.values import text_or_base64
+
+if TYPE_CHECKING:
+    from raftos.client.kv import Item
+    from raftos.state.domains.kv import TxnPut
+
+
+def encode(items: Iterable[Item], prefix: str) -> Iterator[bytes]:
+    """One line for each key, without the prefix, and with its remaining time to live if it has one."""
+    for item in items:
+        record: dict[str, Any] = {"key": item.key.removeprefix(prefix), **text_or_base64(item.value)}
+        if item.expires_ms is not None:
+            record["ttl_ms"] = max(1, item.expires_ms - int(time.time() * 1000))
+        yield msgspec.json.encode(record) + b"\n"
+
+
+def decode(stream: IO[bytes], prefix: str) -> Iterator[tuple[str, TxnPut]]:
+    """The location and the write of each line. Raises InvalidInput."""
+    for number, line in enumerate(read_lines(stream, MAX_DOCUMENT_BYTES), 1):
+        if not line.strip():
+            continue
+        where = f"{name_of(stream)}, line {number}"
+        record = decode_document(line, DocumentPut, where)
+        try:
+            yield where, msgspec.structs.replace(record, key=prefix + record.key).write()
+        except InvalidInput as error:
+            raise InvalidInput(f"{where}: {error.message}") from error
