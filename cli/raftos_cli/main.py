@@ -48,7 +48,7 @@ FILES = {
     "lock": "raftos_cli.lock",
     "fs": "raftos_cli.fs.commands",
     "chat": "raftos_cli.chat.commands",
-    "task": "raftos_cli.task",
+    "task": "raftos_cli.task.commands",
     "exec": "raftos_cli.exec",
     "ps": "raftos_cli.ps",
     "top": "raftos_cli.ps",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping, Sequence
+from pathlib import Path
 
 import msgspec
 
@@ -78,10 +79,15 @@ class AsyncMachines:
     ) -> AsyncGenerator[Execution, None]:
         """Run a command on one machine; yields its output in pages, of which the last has `exit_code`.
 
-        It ends when the iterator is left. Raises NotFound, LimitReached, Unavailable.
+        It ends when the iterator is left. A relative `cwd` is resolved at the client.
+        Raises NotFound, LimitReached, Unavailable.
         """
         wanted = Execute(
-            node=node, argv=tuple(argv), env=dict(env or {}), cwd=cwd, session=secrets.token_hex(16)
+            node=node,
+            argv=tuple(argv),
+            env=dict(env or {}),
+            cwd=absolute_cwd(cwd),
+            session=secrets.token_hex(16),
         )
         session = (await self._core.ask(EXECUTE, wanted)).session
         writing = asyncio.create_task(self._write(node, session, input))
@@ -145,6 +151,11 @@ class Ran(msgspec.Struct, frozen=True):
     stdout: bytes
     stderr: bytes
     reason: str
+
+
+def absolute_cwd(cwd: str | None) -> str | None:
+    """Resolve a working directory here; a node would resolve it against its own state directory."""
+    return cwd and str(Path(cwd).absolute())
 
 
 def _after(items: Sequence[Agent]) -> List:

@@ -12,7 +12,6 @@ that it writes to the file `$RAFTOS_RESULT` is its `result`.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 
@@ -22,9 +21,12 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark
-from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound, Unavailable
+from raftos.client.machines import absolute_cwd
+from raftos.client.task_output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
+from raftos.client.task_template import Quote, compile_command
+from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound, RaftosError
 from raftos.services.machines import LOGS, MAX_WAIT_MS, Piece, ReadLogs
-from raftos.state.domains.tasks.spec import MAX_COUNT, MAX_ITEMS_BYTES, Spec
+from raftos.state.domains.tasks.spec import MAX_ARRAY, MAX_COUNT, MAX_ITEMS_BYTES, Spec, check_argument_size
 from raftos.state.domains.tasks.vocabulary import (
     Cancel,
     Cancelled,
@@ -41,10 +43,7 @@ from raftos.state.domains.tasks.vocabulary import (
     TaskDetail,
 )
 
-ENDED = frozenset({"succeeded", "failed", "cancelled"})
 MAX_PAGE = 1_000
-SHORTEST_PAUSE_S = 0.01
-LONGEST_PAUSE_S = 0.5
 
 _decode_submitted = msgspec.msgpack.Decoder(Submitted).decode
 _decode_detail = msgspec.msgpack.Decoder(TaskDetail).decode
@@ -79,17 +78,27 @@ class AsyncTasks:
         retries: int = 0,
         losses: int = 3,
         lost_after_s: float | None = None,
+        quote: Quote = "auto",
+        placeholders: bool = False,
+        replace: str = "{}",
     ) -> Submitted:
         """Have a command run, once, `count` times, or once for each of `items` (`{}` in `argv` is the item).
 
         `needs` is what has to be free by name: `cpu` in thousandths of a core, `memory` in bytes, others in
         pieces; `where` the labels of the machine (`node` is its name). With a `key` that is taken the answer
-        is the submission that has it. Raises InvalidInput, NotFound (`after`), LimitReached.
+        is the submission that has it. A relative `cwd` is resolved at the client.
+
+        In a script of `sh -c`, items with shell syntax are quoted, unless `quote` is `always` or `never`.
+        `placeholders` adds `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`; `replace` is used instead of `{}`. All
+        items are validated before any is sent. Raises InvalidInput, NotFound (`after`), LimitReached.
         """
+        _check_array(count, items, together)
+        if items is not None:
+            argv = compile_command(argv, items, quote=quote, placeholders=placeholders, replace=replace)
         spec = Spec(
             argv=tuple(argv),
             env=dict(env or {}),
-            cwd=cwd,
+            cwd=absolute_cwd(cwd),
             needs=dict(needs or {}),
             where=dict(where or {}),
             ports=tuple(ports),
@@ -98,11 +107,6 @@ class AsyncTasks:
             losses=losses,
             lost_after_ms=_ms(lost_after_s),
         )
-        if items is not None and not items:
-            raise InvalidInput("there is no item, so there would be no task")
-        total = count if items is None else len(items)
-        if together and (total or 1) % together:
-            raise InvalidInput(f"{together} are placed together, so the count has to be a multiple of that")
         parts = _parts(count, items, together or 1)
         first = parts[0]
         command = Submit(
@@ -116,15 +120,25 @@ class AsyncTasks:
             together=together,
             after=tuple(after),
         )
+        return await self._send(command, parts)
+
+    async def _send(self, command: Submit, parts: Sequence[_Part]) -> Submitted:
         done = await self._core.command(command, _decode_submitted)
-        if len(parts) > 1:
-            try:
-                done = await self._extend(done, parts, total or 1)
-            except LimitReached:
-                if key is None:  # Nobody would complete it, and it would never end.
+        if len(parts) == 1:
+            return done
+        if command.key is not None and (await self.show(done.id)).argv != command.spec.argv:
+            return done  # The key belongs to another command, which must not get these items.
+        try:
+            return await self._extend(done, parts, sum(len(items) or count or 0 for count, items in parts))
+        except RaftosError as error:
+            remedy = "cancel it" if command.key is None else "submit it again with the same key"
+            if command.key is None:  # It cannot be completed, so it would never end.
+                with suppress(RaftosError):
                     await self.cancel(done.id)
-                raise
-        return done
+                    remedy = "it was cancelled"
+            raise type(error)(
+                f"{error.message}; array {done.id} was only partly submitted: {remedy}"
+            ) from error
 
     async def _extend(self, done: Submitted, parts: Sequence[_Part], total: int) -> Submitted:
         """Send the rest of a long array; of one that was there already, what it lacks."""
@@ -146,6 +160,19 @@ class AsyncTasks:
     async def show(self, task: str, *, stale: bool = False) -> TaskDetail:
         """Show a task, or a submission as a whole. Raises NotFound."""
         return await self._core.query(Show(task), _decode_detail, stale=stale)
+
+    async def show_many(self, tasks: Sequence[str]) -> Sequence[TaskDetail]:
+        """Show several tasks with few round trips, in order. Tasks that do not exist are left out."""
+
+        async def find(task: str) -> TaskDetail | None:
+            with suppress(NotFound):
+                return await self.show(task)
+            return None
+
+        found: list[TaskDetail] = []
+        for at in range(0, len(tasks), WINDOW):
+            found += filter(None, await gather(map(find, tasks[at : at + WINDOW])))
+        return found
 
     async def pages(
         self,
@@ -206,13 +233,14 @@ class AsyncTasks:
         where: Mapping[str, str] | None = None,
         env: Mapping[str, str] | None = None,
         retries: int = 0,
+        quote: Quote = "auto",
     ) -> AsyncIterator[TaskDetail]:
         """Run a command for each item, and yield the tasks as they end, in the order of the items.
 
         `{}` in `argv` stands for the item. A task that failed is yielded too: look at its `state`.
         """
         async for page in self.map_pages(
-            argv, items, parallel=parallel, needs=needs, where=where, env=env, retries=retries
+            argv, items, parallel=parallel, needs=needs, where=where, env=env, retries=retries, quote=quote
         ):
             for task in page:
                 yield task
@@ -227,12 +255,20 @@ class AsyncTasks:
         where: Mapping[str, str] | None = None,
         env: Mapping[str, str] | None = None,
         retries: int = 0,
+        quote: Quote = "auto",
     ) -> AsyncIterator[Sequence[TaskDetail]]:
         """The same, as many at once as have ended."""
         if not items:
             return
         submitted = await self.submit(
-            argv, items=items, parallel=parallel, needs=needs, where=where, env=env, retries=retries
+            argv,
+            items=items,
+            parallel=parallel,
+            needs=needs,
+            where=where,
+            env=env,
+            retries=retries,
+            quote=quote,
         )
         ended: set[int] = set()
         place = 1
@@ -312,46 +348,21 @@ class AsyncTasks:
 
         Ends with the task in its last state. Output that is out of reach is left out. Raises NotFound.
         """
-        read, pause_s = 0, SHORTEST_PAUSE_S
-        before: TaskDetail | None = None
-        while True:
-            shown = await self.show(task)
-            if before is None or _moved(before, shown):
-                yield [shown]
-                before, pause_s = shown, SHORTEST_PAUSE_S
-            if shown.attempt > read and shown.state not in {"pending", "assigned"}:
-                read = shown.attempt
-                async for page in self._output_of(shown):
-                    yield page
-            elif shown.state in ENDED:
-                return
-            else:
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+        async for events in OutputReader(self._core, self.show).follow(task):
+            if kept := [event for event in events if not isinstance(event, MissingOutput)]:
+                yield kept
 
-    async def _output_of(self, running: TaskDetail) -> AsyncIterator[Sequence[Piece]]:
-        """The output of the attempt that runs, until it ends or the task goes on without it."""
-        after, ended = 0, False
-        while not ended:
-            wanted = ReadLogs(id=running.id, attempt=running.attempt, after=after, wait_ms=MAX_WAIT_MS)
-            try:
-                page = await self._core.ask(LOGS, wanted)
-            except (Unavailable, NotFound):
-                ended = await self._left(running)
-                continue
-            if page.pieces:
-                yield page.pieces
-            after, ended = page.next, page.ended or (not page.pieces and await self._left(running))
+    async def collect(
+        self, task: str, *, follow: bool = True, tail: int | None = None
+    ) -> AsyncIterator[Sequence[OutputEvent]]:
+        """Read the output of a task, or of every task of an array in order; with `follow` until all end.
 
-    async def _left(self, running: TaskDetail) -> bool:
-        now = await self.show(running.id)
-        return now.attempt != running.attempt or now.state in ENDED
-
-
-def _moved(before: TaskDetail, now: TaskDetail) -> bool:
-    return any(
-        getattr(before, name) != getattr(now, name) for name in ("state", "attempt", "node", "waits_for")
-    )
+        Yields a `TaskDetail` whenever a task changes, then each `Piece` of the attempt that it names. A later
+        attempt replaces an earlier one. Output that cannot be read is a `MissingOutput` with a `reason`, or a
+        piece whose stream is `gap`. `tail` limits each attempt to its last lines. Raises NotFound.
+        """
+        async for events in OutputReader(self._core, self.show, tail).read(task, follow=follow):
+            yield events
 
 
 class BlockingTasks(Blocking):
@@ -359,6 +370,7 @@ class BlockingTasks(Blocking):
 
     submit = blocking(AsyncTasks.submit)
     show = blocking(AsyncTasks.show)
+    show_many = blocking(AsyncTasks.show_many)
     list = blocking_pages(AsyncTasks.pages)
     wait = blocking(AsyncTasks.wait)
     map = blocking_pages(AsyncTasks.map_pages)
@@ -366,10 +378,29 @@ class BlockingTasks(Blocking):
     retry = blocking(AsyncTasks.retry)
     logs = blocking_pages(AsyncTasks.output)
     attend = blocking_pages(AsyncTasks.attend)
+    collect = blocking_pages(AsyncTasks.collect)
 
 
 _Part = tuple[int | None, tuple[str, ...]]
 """The number of tasks, or their items, that one command brings."""
+
+
+def _check_array(count: int | None, items: Sequence[str] | None, together: int | None) -> None:
+    if items is not None and not items:
+        raise InvalidInput("there is no item, so there would be no task")
+    total = count if items is None else len(items)
+    if together and (total or 1) % together:
+        raise InvalidInput(f"{together} are placed together, so the count has to be a multiple of that")
+    if (total or 1) > MAX_ARRAY:
+        raise LimitReached(f"an array has at most {MAX_ARRAY} tasks; submit several arrays")
+    for number, item in enumerate(items or (), 1):
+        try:
+            check_argument_size(item)
+            item.encode()
+        except UnicodeError:
+            raise InvalidInput(f"item {number} is not valid UTF-8; nothing was submitted") from None
+        except InvalidInput as error:
+            raise type(error)(f"item {number}: {error.message}; nothing was submitted") from error
 
 
 def _parts(count: int | None, items: Sequence[str] | None, together: int = 1) -> list[_Part]:

@@ -1,0 +1,182 @@
+"""`raftos task`: the group, and the commands that inspect and change existing tasks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.names import from_cluster, nodes
+from raftos_cli.task.display import description, print_tasks, state_text
+from raftos_cli.task.submit import submit
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+
+_ID = re.compile("[0-9]{1,13}([.][0-9]{1,7})?")
+STATES = ("pending", "assigned", "running", "succeeded", "failed", "cancelled")
+
+task = Group(
+    "task",
+    help="Commands that run on the machine that suits them.",
+    examples="""
+        raftos task submit -- /opt/train.sh --epochs 3
+        raftos task submit --wait -- make test
+        raftos task ls
+        raftos task logs -f 812
+    """,
+)
+task.add_command(submit)
+
+
+@from_cluster
+def task_ids(client: Client, _typed: str) -> list[str]:
+    return [each.id for each in client.tasks.list(limit=100, stale=True)]
+
+
+class TaskId(click.ParamType[str]):
+    """The id of a submission, or of one task of an array."""
+
+    name = "id"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        text = str(value)
+        if not _ID.fullmatch(text):
+            self.fail(
+                f"{text!r} is not the id of a task; write it like 812, or 812.17 of an array", param, ctx
+            )
+        return text
+
+
+task_argument = click.argument("id", metavar="ID", type=TaskId(), shell_complete=task_ids)
+
+
+@task.command(
+    "wait",
+    examples="""
+        raftos task wait 812
+        raftos task wait 812 813 && echo both succeeded
+    """,
+)
+@click.argument("ids", metavar="ID...", type=TaskId(), nargs=-1, required=True, shell_complete=task_ids)
+@pass_invocation
+def wait(run: Invocation, ids: Sequence[str]) -> int:
+    """Wait until the tasks have ended. Exits 0 if all succeeded, else 1."""
+    with run.client() as client:
+        ended = [client.tasks.wait(each) for each in ids]
+    run.output.data(
+        {"items": [each.id for each in ended] if run.format == "name" else ended},
+        lambda: "\n".join(f"{each.id}: {state_text(each)}" for each in ended),
+    )
+    return 0 if all(each.state == "succeeded" for each in ended) else 1
+
+
+@task.command(
+    "ls",
+    examples="""
+        raftos task ls
+        raftos task ls 812 --state failed
+        raftos task ls --node n2 --limit 1000 -o json
+    """,
+)
+@click.argument("id", metavar="[ID]", type=TaskId(), required=False, shell_complete=task_ids)
+@click.option("--state", type=click.Choice(STATES), help="Only those in this state.")
+@click.option("--node", type=Text(), shell_complete=nodes, metavar="NODE", help="Only those on this machine.")
+@click.option(
+    "--limit", type=WholeNumber(1), default=50, metavar="N", help="The most to list.  [default: 50]"
+)
+@pass_invocation
+def ls(run: Invocation, id: str | None, state: str | None, node: str | None, limit: int) -> None:
+    """List tasks, the latest first; with ID those of one array."""
+    with run.client() as client:
+        chosen: Any = state
+        found = list(client.tasks.list(state=chosen, node=node, submission=id, limit=limit + 1))
+        tasks = found[:limit]
+        in_arrays = [each.id for each in tasks if "." in each.id and run.format != "name"]
+        items = {each.id: each.item for each in client.tasks.show_many(in_arrays)}
+    values = [{**msgspec.structs.asdict(each), "item": items.get(each.id)} for each in tasks]
+    run.output.data({"items": values}, lambda: print_tasks(tasks, items))
+    if len(found) > limit:
+        run.output.say(f"There are more; --limit {10 * limit} shows them.")
+
+
+@task.command(
+    "show",
+    examples="""
+        raftos task show 812
+        raftos task show 812.17 -o json | jq .attempts
+    """,
+)
+@task_argument
+@pass_invocation
+def show(run: Invocation, id: str) -> None:
+    """Show a task: where it ran, how it ended, or why it waits."""
+    with run.client() as client:
+        found = client.tasks.show(id)
+    run.output.record(found, found.id, lambda: description(found))
+
+
+@task.command(
+    "logs",
+    examples="""
+        raftos task logs 812
+        raftos task logs -f --tail 20 812.17
+    """,
+)
+@task_argument
+@click.option("-f", "--follow", is_flag=True, help="Go on until it ends.")
+@click.option("--tail", type=WholeNumber(0), metavar="N", help="Begin with the last N lines.")
+@click.option("--attempt", type=WholeNumber(1), metavar="N", help="Of this attempt.  [default: the latest]")
+@pass_invocation
+def logs(run: Invocation, id: str, follow: bool, tail: int | None, attempt: int | None) -> int:
+    """Print the output of a task, or of each task of an array.
+
+    Stdout and stderr stay separate. Exits 1 if part of the output is missing.
+    """
+    from raftos_cli.task.printer import AttemptFilter, Printer
+
+    printer = Printer(run)
+    with run.client() as client:
+        if "." in id or attempt is not None or not client.tasks.show(id).states:
+            for piece in client.tasks.logs(id, attempt=attempt, tail=tail, follow=follow):
+                printer.write(id, piece)
+        else:
+            with AttemptFilter.open(printer, hold=follow) as attempts:
+                for event in client.tasks.collect(id, follow=follow, tail=tail):
+                    attempts.feed(event)
+    return 0 if printer.is_complete else 1
+
+
+@task.command(
+    "cancel",
+    examples="""
+        raftos task cancel 812
+        raftos task cancel 812.17
+    """,
+)
+@task_argument
+@pass_invocation
+def cancel(run: Invocation, id: str) -> None:
+    """End a task, or all that is left of an array. Exits 4 if it has ended already."""
+    with run.client() as client:
+        done = client.tasks.cancel(id)
+
+    def told() -> str:
+        stopping = f", {done.stopping} told to stop" if done.stopping else ""
+        return f"{id}: {done.cancelled} cancelled{stopping}" + (" and more to follow" if done.more else "")
+
+    run.output.data(done, told)
+
+
+@task.command("retry", examples="raftos task retry 812")
+@task_argument
+@pass_invocation
+def retry(run: Invocation, id: str) -> None:
+    """Run again what failed or was cancelled. Exits 4 if nothing was."""
+    with run.client() as client:
+        done = client.tasks.retry(id)
+    run.output.data(done, lambda: f"{id}: {done.count} to run again")

@@ -1,0 +1,169 @@
+"""Print task output, and keep track of whether it is complete.
+
+A program that reads stdout must get the accepted attempt's output once. So either stdout is held in a
+temporary file until the attempt is accepted, or it is streamed and a later attempt skips what it repeats.
+If a later attempt printed something else, the output counts as incomplete. Stderr is always streamed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import IO
+
+import click
+import msgspec
+
+from raftos.client.task_output import ENDED, MissingOutput, OutputEvent
+from raftos.errors import RaftosError
+from raftos.services.machines import Piece
+from raftos.state.domains.tasks.vocabulary import TaskDetail
+from raftos_cli.common.base import Invocation
+from raftos_cli.common.output import json_line
+from raftos_cli.common.streams import write_piece
+
+SPOOL_MEMORY_BYTES = 1 << 20
+
+
+class Printer:
+    """Writes pieces as raw bytes or as JSON lines, and reports missing output."""
+
+    def __init__(self, run: Invocation) -> None:
+        self.run = run
+        self.is_complete = True
+        self._separator: str | None = None
+        """Precedes the next piece inside a JSON document; None outside one."""
+
+    def write(self, task: str, piece: Piece | MissingOutput) -> None:
+        if isinstance(piece, MissingOutput):
+            self.fail(f"the output of {task} is incomplete: {piece.reason}")
+            return
+        if self.run.output.as_json:
+            line = json_line({"id": task, **msgspec.to_builtins(piece)})
+            click.echo((self._separator or "") + line)
+            self._separator = None if self._separator is None else ","
+        elif piece.stream != "gap":
+            write_piece(piece)
+        if piece.stream == "gap":
+            self.fail(
+                f"the output of {task} is incomplete: {piece.missing_bytes} bytes were not kept (a node "
+                "keeps the first MiB and the last 15); store large output with `raftos fs put`"
+            )
+
+    def fail(self, message: str) -> None:
+        self.is_complete = False
+        self.run.report(RaftosError(message))
+
+    @contextmanager
+    def document(self) -> Iterator[dict[str, object]]:
+        """With `-o json`, stream one object: the pieces as `output`, then the fields added to the dict."""
+        fields: dict[str, object] = {}
+        if self.run.format == "json":
+            click.echo('{"output":[', nl=False)
+            self._separator = ""
+        try:
+            yield fields
+        finally:
+            if self.run.format == "json":
+                click.echo("]," + json_line(fields)[1:] if fields else "]}")
+            elif self.run.output.as_json and fields:
+                click.echo(json_line(fields))
+
+
+class AttemptFilter:
+    """Passes each task's stdout to a Printer once, however many attempts the task takes."""
+
+    def __init__(self, printer: Printer, spool: IO[bytes], *, hold: bool) -> None:
+        self._printer = printer
+        self._spool = spool
+        self._is_terminal = sys.stdout.isatty()
+        self._hold = hold and not self._is_terminal
+        self._id, self._attempt, self._has_ended = "", 0, False
+        self._printed, self._printed_bytes = hashlib.sha256(), 0
+        self._repeated, self._unmatched_bytes = hashlib.sha256(), 0
+
+    @classmethod
+    @contextmanager
+    def open(cls, printer: Printer, *, hold: bool) -> Iterator[AttemptFilter]:
+        """With `hold`, stdout that goes to a program is printed only when its task has ended."""
+        with tempfile.SpooledTemporaryFile(SPOOL_MEMORY_BYTES) as spool:
+            attempts = cls(printer, spool, hold=hold)
+            yield attempts
+            attempts.finish_task()
+
+    def feed(self, event: OutputEvent) -> None:
+        if isinstance(event, TaskDetail):
+            self._update(event)
+        elif isinstance(event, MissingOutput) or event.stream == "stderr" or self._is_terminal:
+            self._printer.write(self._id, event)
+        elif self._unmatched_bytes:
+            self._match(event)
+        elif self._hold and not self._has_ended:
+            self._store(event)
+        else:
+            self._print(event)
+
+    def finish_task(self) -> None:
+        if self._unmatched_bytes:
+            self._diverge()
+        self._printed, self._printed_bytes, self._attempt = hashlib.sha256(), 0, 0
+
+    def _update(self, task: TaskDetail) -> None:
+        if task.id != self._id:
+            self.finish_task()
+        self._id, self._has_ended = task.id, task.state in ENDED
+        if task.attempt != self._attempt and task.state not in {"pending", "assigned"}:
+            if self._attempt:
+                self._printer.run.output.say(
+                    f"Attempt {self._attempt} did not succeed; this is attempt {task.attempt} of {task.id}."
+                )
+            self._attempt = task.attempt
+            self._repeated, self._unmatched_bytes = hashlib.sha256(), self._printed_bytes
+            self._discard()
+        if self._has_ended and not self._unmatched_bytes:
+            self._release()
+
+    def _match(self, piece: Piece) -> None:
+        """Compare a new attempt's output with the bytes that earlier ones printed."""
+        self._store(piece)
+        head, rest = piece.data[: self._unmatched_bytes], piece.data[self._unmatched_bytes :]
+        self._repeated.update(head)
+        self._unmatched_bytes -= len(head)
+        if piece.stream == "gap" or (
+            not self._unmatched_bytes and self._repeated.digest() != self._printed.digest()
+        ):
+            self._diverge()
+        elif not self._unmatched_bytes:
+            self._discard()
+            if rest:
+                self._print(msgspec.structs.replace(piece, data=rest))
+
+    def _diverge(self) -> None:
+        self._printer.fail(
+            f"the first {self._printed_bytes} bytes on stdout are from an attempt that was not accepted; "
+            f"`raftos task logs {self._id}` prints only the last attempt"
+        )
+        self._unmatched_bytes = 0
+        self._release()
+
+    def _print(self, piece: Piece) -> None:
+        self._printed.update(piece.data)
+        self._printed_bytes += len(piece.data)
+        self._printer.write(self._id, piece)
+
+    def _store(self, piece: Piece) -> None:
+        encoded = msgspec.msgpack.encode(piece)
+        self._spool.write(len(encoded).to_bytes(4) + encoded)
+
+    def _release(self) -> None:
+        self._spool.seek(0)
+        while length := self._spool.read(4):
+            self._print(msgspec.msgpack.decode(self._spool.read(int.from_bytes(length)), type=Piece))
+        self._discard()
+
+    def _discard(self) -> None:
+        self._spool.seek(0)
+        self._spool.truncate()

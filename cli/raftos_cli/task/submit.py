@@ -1,0 +1,110 @@
+"""`raftos task submit`, with warnings for a submission that may not do what was meant."""
+
+from __future__ import annotations
+
+import fcntl
+import sys
+import termios
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftos.errors import RaftosError
+from raftos_cli.common.base import Invocation, pass_invocation
+from raftos_cli.common.streams import FAILED
+from raftos_cli.common.wrapping import Wrapping, words_of
+from raftos_cli.task.items import placeholder_warnings
+from raftos_cli.task.options import TEMPLATE_OPTIONS, submit_arguments, submit_options
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+
+COMPARED_ITEMS = 1_000
+"""With --key, about this many evenly spaced items are compared with the stored ones."""
+
+
+@click.command(
+    "submit",
+    cls=Wrapping,
+    examples="""
+        raftos task submit -- /opt/train.sh --epochs 3
+        raftos task submit --count 100 --cpu 0.5 -- /opt/simulate.sh
+        ls *.wav | raftos task submit --each - --parallel 4 -- lame {} {}.mp3
+        raftos task submit --after 812 --wait -- /opt/report.sh
+    """,
+)
+@submit_options
+@click.option("--wait", is_flag=True, help="Print what it prints, and exit as it does.")
+@pass_invocation
+@click.pass_context
+def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -> int:
+    """Run CMD on a machine of the cluster.
+
+    Prints the id of the task. The program must exist on the node; no file is sent. `$RAFTOS_RESULT` names
+    a file: the JSON that CMD writes there becomes the task's result.
+    """
+    words = words_of(ctx)
+    if not words:
+        raise click.UsageError("Write the command after --, like: raftos task submit -- /opt/job.sh", ctx)
+    arguments = submit_arguments(options)
+    if arguments["items"] and not options["placeholders"]:
+        for warning in placeholder_warnings(words, options["replace"]):
+            run.output.warn(warning)
+    try:
+        with run.client() as client:
+            submitted = client.tasks.submit(words, **arguments)
+            if options["key"] is not None and _differs(client, submitted.id, words, arguments):
+                run.output.warn(
+                    f"the key {options['key']!r} belongs to task {submitted.id}, which has a different "
+                    "command or different items; nothing new was submitted"
+                )
+            if wait:
+                return _wait(run, client, submitted.id, may_retry=options["retries"] > 0)
+            run.output.data(submitted, lambda: submitted.id)
+            return 0
+    except RaftosError as error:
+        if not wait:
+            raise
+        run.report(error)
+        return FAILED
+
+
+def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str, Any]) -> bool:
+    """Whether the submission that holds a key is not the one that was asked for."""
+    from raftos.client.task_template import compile_command
+
+    stored, items = client.tasks.show(id), arguments["items"]
+    if not items:
+        return (stored.argv, stored.count) != (tuple(words), arguments["count"] or 1)
+    argv = compile_command(words, items, **{name: arguments[name] for name in TEMPLATE_OPTIONS})
+    if (stored.argv, stored.count) != (argv, len(items)) or not stored.states:
+        return True
+    numbers = range(len(items), 0, -max(1, len(items) // COMPARED_ITEMS))
+    tasks = client.tasks.show_many([f"{id}.{number}" for number in numbers])
+    return [task.item for task in tasks] != [items[number - 1] for number in numbers]
+
+
+def _wait(run: Invocation, client: Client, id: str, *, may_retry: bool) -> int:
+    from raftos_cli.task.waiter import wait_and_print
+
+    warned = _warn_of_input(run)
+    code = wait_and_print(run, client, id, may_retry=may_retry)
+    if not warned:
+        _warn_of_input(run)  # A slow producer may have written only now.
+    return code
+
+
+def _warn_of_input(run: Invocation) -> bool:
+    """Warn if stdin has unread data, without consuming it. Returns whether it warned."""
+    if run.shell is not None or sys.stdin is None or sys.stdin.isatty():
+        return False
+    try:
+        has_data = any(fcntl.ioctl(sys.stdin, termios.FIONREAD, bytes(4)))
+    except OSError:  # Neither a pipe nor a file, such as /dev/null.
+        return False
+    if has_data:
+        run.output.warn(
+            "stdin is ignored: tasks have no input; use `raftos exec`, or --each - for a task per line"
+        )
+    return has_data

@@ -1,0 +1,82 @@
+"""`task submit --wait`, `task logs` and `exec` on real daemons: complete output, or an error."""
+
+import base64
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.timeout(180), pytest.mark.nightly]
+
+WAIT = ("task", "submit", "--wait")
+
+
+def test_long_array_prints_every_line(shared):
+    lines = "".join(f"it's {number}\n" for number in range(1001))
+    ran = shared.cli(*WAIT, "--each", "-", "--", "sh", "-c", "echo {}", stdin=lines.encode())
+    assert (ran.exit_code, ran.stdout) == (0, lines)
+
+
+@pytest.mark.parametrize("array", [(), ("--count", "2")])
+def test_only_accepted_attempts_are_printed(shared, array):
+    script = "echo $RAFTOS_TASK_ATTEMPT; [ $RAFTOS_TASK_ATTEMPT -gt 1 ] || { sleep 1.5; false; }"
+    ran = shared.cli(*WAIT, *array, "--retries", "1", "--", "sh", "-c", script)
+    assert (ran.exit_code, ran.stdout) == (0, "2\n2\n" if array else "2\n")
+
+
+def test_large_output_is_whole_or_an_error(shared):
+    ran = shared.cli(*WAIT, "--count", "2", "--", "head", "-c", "5000000", "/dev/zero")
+    assert (ran.exit_code, len(ran.stdout)) == (0, 10_000_000)
+    line = (*WAIT, "--key", "large", "--", "head", "-c", "30000000", "/dev/zero")
+    live = shared.cli(*line)
+    assert (live.exit_code == 0) == (len(live.stdout) == 30_000_000)
+    assert shared.cli(*line).exit_code == 125
+
+
+def test_output_on_a_dead_node_is_an_error(cluster):
+    line = (*WAIT, "--key", "z", "--count", "6", "--node", cluster.members[1].name, "--", "echo", "x")
+    assert cluster.cli(*line).stdout == "x\n" * 6
+    cluster.kill(cluster.members[1])
+    ran = cluster.cli(*line)
+    assert (ran.exit_code, ran.stderr.count(cluster.members[1].name)) == (125, 6)
+
+
+def test_failures_name_item_and_cause(shared):
+    script = r"echo {}; printf 'no\033[2J luck' >&2; false"
+    ran = shared.cli(*WAIT, "-o", "json", "--each", "-", "--", "sh", "-c", script, stdin=b"one\ntwo")
+    task = json.loads(ran.stdout)
+    printed = [base64.b64decode(each["data"]) for each in task["output"] if each["stream"] == "stdout"]
+    assert (ran.exit_code, printed) == (1, [b"one\n", b"two\n"])
+    assert shared.cli("task", "logs", task["id"]).stdout == "one\ntwo\n"
+    for text in (
+        ran.stderr,
+        *(shared.cli("task", verb, f"{task['id']}.2").stdout for verb in ("ls", "show")),
+    ):
+        assert "two" in text
+        assert "no\ufffd[2J luck" in text
+
+
+def test_result_is_shown_as_json(shared):
+    result = '{"a":true,"b":1234567.891}'
+    ran = shared.cli(*WAIT, "-o", "jsonl", "--", "sh", "-c", f"echo '{result}' >$RAFTOS_RESULT")
+    shown = shared.cli("task", "show", json.loads(ran.stdout)["id"]).stdout
+    assert ["result", result] in [line.split() for line in shown.splitlines()]
+
+
+def test_relative_directory_is_resolved_at_the_client(shared, monkeypatch):
+    monkeypatch.chdir("/usr")
+    for words in (WAIT, ("exec", "n1")):
+        assert Path(shared.cli(*words, "--cwd", ".", "--", "pwd").stdout.strip()) == Path.cwd()
+
+
+def test_piped_stdin(shared):
+    def run(*words, stdin):
+        program = [sys.executable, "-c", "from raftos_cli.main import main; main()"]
+        with shared.environment():
+            return subprocess.run([*program, *words], input=stdin, capture_output=True, text=True, check=True)
+
+    assert run("shell", stdin="exec n1 -- true\nexec n1 -- echo next\n").stdout == "next\n"
+    assert "stdin is ignored" in run(*WAIT, "--", "true", stdin="data").stderr
+    assert run(*WAIT, "--", "true", stdin="").stderr == ""

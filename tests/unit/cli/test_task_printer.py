@@ -1,0 +1,37 @@
+"""Stdout has the accepted attempt once, or the output is reported as incomplete."""
+
+import pytest
+
+from raftos.services.machines import Piece
+from raftos.state.domains.tasks.vocabulary import TaskDetail
+from raftos_cli.common.base import Invocation
+from raftos_cli.task.printer import AttemptFilter, Printer
+
+
+def task(state, attempt):
+    return TaskDetail(
+        id="7", state=state, attempt=attempt, argv=("x",), needs={}, priority=50, created_ms=0, since_ms=0
+    )
+
+
+@pytest.mark.parametrize(
+    ("hold", "outputs", "printed", "is_complete"),
+    [
+        (True, ["a b", "x y"], "xy", True),
+        (True, ["a GAP", "x"], "x", True),
+        (True, ["a GAP b"], "ab", False),
+        (False, ["ab", "a", "a bc d"], "abcd", True),
+        (False, ["a b", "x yz"], "abxyz", False),
+        (False, ["a b", "a"], "aba", False),
+    ],
+)
+def test_attempts(capsys, hold, outputs, printed, is_complete):
+    printer = Printer(Invocation())
+    with AttemptFilter.open(printer, hold=hold) as attempts:
+        for attempt, output in enumerate(outputs, 1):
+            attempts.feed(task("running", attempt))
+            for word in output.split():
+                attempts.feed(Piece(0, "gap", b"", 9) if word == "GAP" else Piece(0, "stdout", word.encode()))
+        attempts.feed(task("succeeded", len(outputs)))
+    out, err = capsys.readouterr()
+    assert (out, printer.is_complete, "Error" not in err) == (printed, is_complete, is_complete)
