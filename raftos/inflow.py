@@ -21,7 +21,7 @@ class Inflow(asyncio.BufferedProtocol):
     def __init__(
         self, transport: asyncio.Transport, owner: asyncio.Protocol, first: bytes, size_bytes: int
     ) -> None:
-        self._transport = transport
+        self._transport: asyncio.Transport | None = transport
         self._owner = owner
         self._first = memoryview(first)
         self.left_bytes = size_bytes
@@ -44,17 +44,18 @@ class Inflow(asyncio.BufferedProtocol):
         return wanted
 
     async def _read(self, target: memoryview, at: int, patience_s: float) -> None:
-        if self._transport.is_closing():
+        transport = self._transport
+        if transport is None or transport.is_closing():
             raise ConnectionResetError("the connection was closed in the middle of a message")
         self._target, self._at = target, at
         self._full = asyncio.get_running_loop().create_future()
-        self._transport.set_protocol(self)
-        self._transport.resume_reading()
+        transport.set_protocol(self)
+        transport.resume_reading()
         try:
             seen = -1
             while not self._full.done():
                 if seen == self._at:
-                    self._transport.abort()
+                    transport.abort()
                     raise ConnectionResetError(f"nothing more came for {patience_s:g} s")
                 seen = self._at
                 await asyncio.wait([self._full], timeout=patience_s)
@@ -63,8 +64,8 @@ class Inflow(asyncio.BufferedProtocol):
             if self._full.done():
                 self._full.exception()  # Whoever was cancelled meanwhile does not ask for it.
             self._full = None
-            if not self._transport.is_closing():  # Also if the reader was cancelled.
-                self._transport.pause_reading()
+            if not transport.is_closing():  # Also if the reader was cancelled.
+                transport.pause_reading()
 
     # What asyncio calls.
 
@@ -73,7 +74,7 @@ class Inflow(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._at += nbytes
-        if self._at == len(self._target):
+        if self._at == len(self._target) and self._transport is not None:
             self._transport.pause_reading()
             if self._full is not None and not self._full.done():
                 self._full.set_result(None)
@@ -85,6 +86,8 @@ class Inflow(asyncio.BufferedProtocol):
         if self._full is not None and not self._full.done():
             self._full.set_exception(ConnectionResetError("the other side left in the middle of a message"))
         self._owner.connection_lost(exc)
+        # uvloop's TLS layer still refers to this object, and a cycle would keep its buffers alive.
+        self._transport, self._owner = None, asyncio.Protocol()
 
     def pause_writing(self) -> None:
         self._owner.pause_writing()

@@ -106,6 +106,8 @@ class Receiver:
                 except BaseException:
                     abandon(filling)
                     raise
+                finally:
+                    del filling  # Its error refers to this frame; the cycle would keep the piece alive.
                 waited_s += time.monotonic() - began
                 if spool is not None:
                     await spool.append(self._piece[:got])

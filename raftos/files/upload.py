@@ -339,6 +339,7 @@ class _Upload:
                 loan.close()
         except BaseException:
             loan.close_after(receiving)
+            del receiving  # Its error refers to this frame; the cycle would keep the connection alive.
             raise
         return size_bytes == CHUNK_BYTES
 

@@ -131,6 +131,10 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.discard(self)
         self._task.cancel()
+        # Break the reference cycles: TLS buffers and bodies would stay until the next full collection.
+        self._ending, self._at_hand, self._intake = True, None, None
+        self._queue.clear()
+        self._parser = httptools.HttpRequestParser(None)
 
     def data_received(self, data: bytes) -> None:
         if self._ending:
@@ -367,6 +371,8 @@ class Connection(asyncio.Protocol):
     def _served(self, task: asyncio.Task[None]) -> None:
         """Whatever went wrong, nobody waits for what will not come, or takes a part for the whole."""
         if task.cancelled():
+            with suppress(asyncio.CancelledError):
+                task.result()  # Makes the task drop the traceback, which refers to this connection.
             self._transport.abort()
         elif error := task.exception():
             _log.error("a connection ended in a bug", exc_info=error)
