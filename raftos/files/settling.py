@@ -15,9 +15,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from raftos.chunks.disk import SMALL_BYTES
-from raftos.errors import Conflict, NotReady, RaftosError
+from raftos.errors import Conflict, NotFound, NotReady, RaftosError
 from raftos.files.download import Downloads
-from raftos.files.peers import PATIENCE_S, Peers
+from raftos.files.peers import Peers
 from raftos.files.pools import abandon
 from raftos.files.spreading import Spreading
 from raftos.files.store import Store
@@ -28,8 +28,6 @@ from raftos.state.domains import files
 from raftos.state.domains.files.queries import claimed_chunks, moved_chunks
 
 AT_ONCE = 3
-RECHECK_S = (0.0, 0.1, 0.4)
-"""Pauses before each search: a member hides a chunk while garbage collection decides about it."""
 MOST_RESUMABLE = 256
 
 
@@ -72,37 +70,45 @@ class Settling:
                 if upload not in self._verified and len(self._verified) >= MOST_RESUMABLE:
                     del self._verified[next(iter(self._verified))]
                 self._verified[upload] = start
-            absent = set(names[start : start + files.MAX_CHUNKS])
-            for pause_s in RECHECK_S:
-                await asyncio.sleep(pause_s)
-                if not (absent := await self._absent(absent)):
-                    break
-            else:
-                raise Conflict(f"chunk {min(absent).hex()} was claimed but not sent; send it, then commit")
+            for name in await self._unconfirmed(set(names[start : start + files.MAX_CHUNKS])):
+                await self._require_readable(name)
         self._verified.pop(upload, None)
 
-    async def _absent(self, names: set[bytes]) -> set[bytes]:
-        """The chunks that no member has. Raises NotReady if a member that does not answer may have them."""
-        with suppress(RaftosError):  # Usually this disk has them all, and no request is needed.
-            names = names - await self._store.has(names)
+    async def _require_readable(self, name: bytes) -> None:
+        """Raises Conflict, or NotReady if a member that does not answer may have the chunk.
+
+        `stores.has` hides a chunk while garbage collection examines it; a read does not.
+        """
+        failure = ""
+        async with self._store.from_clients.buffer() as buffer:
+            for member in self._peers.ranked(await self._peers.everyone()):
+                try:
+                    await self._peers.read(member, name, buffer)
+                except RaftosError as error:
+                    failure = failure if isinstance(error, NotFound) else error.message
+                else:
+                    return
+        if failure:
+            raise NotReady(f"no reachable member has chunk {name.hex()} of this upload ({failure})")
+        raise Conflict(f"chunk {name.hex()} was claimed but not sent; send it, then commit")
+
+    async def _unconfirmed(self, names: set[bytes]) -> set[bytes]:
+        """The chunks that no member reports having."""
+        with suppress(OSError):  # Usually this disk has them all, and no request is needed.
+            names = names - await self._store.run(self._store.disk.has, names)
         if not names:
             return names
         members = await self._peers.everyone()
-        asked = [asyncio.ensure_future(self._peers.has(each, names, PATIENCE_S)) for each in members]
-        failure = ""
+        asked = [asyncio.ensure_future(self._peers.has(each, names)) for each in members]
         try:
             for answer in asyncio.as_completed(asked):
-                try:
+                with suppress(RaftosError):
                     names = names - await answer
-                except RaftosError as error:
-                    failure = error.message
                 if not names:
                     return names
         finally:
             for task in asked:
                 abandon(task)
-        if failure:
-            raise NotReady(f"no reachable member has chunk {min(names).hex()} of this upload ({failure})")
         return names
 
     async def _copy_lacking(self, moved: Mapping[int, Sequence[bytes]]) -> None:

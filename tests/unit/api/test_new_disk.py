@@ -77,13 +77,14 @@ def test_chunks_that_are_lost_keep_no_others_from_being_copied(tmp_path: Path) -
         async with Api(tmp_path, names=["n1", "n2"], keeps_files=True) as api:
             await register(api)
             await place(api, "id-n1")
-            await api.files.store.keep_small(list(there.items()))
+            await api.files.store.keep_small([(name_of(content), content) for content in contents])
             for number, content in enumerate(contents):
                 upload = number.to_bytes(files.UPLOAD_BYTES, "big")
                 claim = files.Claim(upload, 0, 2, (name_of(content),), len(content))
                 await api.member.submit_own(claim, 1e9)
                 commit = files.Commit(upload, f"/{number}", len(content), "0" * 64)
                 await api.member.submit_own(commit, 1e9)
+            api.files.store.disk.remove([name_of(content) for content in contents[:55]])
             disk = begin(api, tmp_path / "new")
             await place(api, "id-n1", "id-n2")
             await _wait_for(disk, there)
@@ -105,8 +106,8 @@ def test_a_chunk_is_copied_whatever_size_was_claimed_for_it(
             await place(api, "id-n1")
             upload = bytes(files.UPLOAD_BYTES)
             await api.member.submit_own(files.Claim(upload, 0, 2, (name_of(content),), claimed_bytes), 1e9)
-            await api.member.submit_own(files.Commit(upload, "/lie", claimed_bytes, "0" * 64), 1e9)
             assert (await api.request("PUT", f"{URL}/truth", content)).status == 200
+            await api.member.submit_own(files.Commit(upload, "/lie", claimed_bytes, "0" * 64), 1e9)
             disk = begin(api, tmp_path / "new")
             await place(api, "id-n1", "id-n2")
             await _wait_for(disk, {name_of(content)})

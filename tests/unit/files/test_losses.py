@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.client import AsyncClient
 from raftos.errors import Conflict, Unavailable
-from raftos.files import keeping, settling
+from raftos.files import keeping
 from raftos.services.verbs import MEMBER
 from raftos.state.domains import files
 from tests.unit.api import test_content
@@ -48,8 +48,7 @@ async def lost(fs):
 
 
 @pytest.mark.parametrize("kind", COMMITS)
-def test_commit_of_unsent_chunks_is_rejected(tmp_path, monkeypatch, kind):
-    monkeypatch.setattr(settling, "RECHECK_S", (0,))
+def test_commit_of_unsent_chunks_is_rejected(tmp_path, kind):
     claim, commit = COMMITS[kind]
 
     async def scenario(api, _fs):
