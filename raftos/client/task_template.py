@@ -110,22 +110,24 @@ def _protect_script(
     splits = not always and any(
         re.search(r"[ \t]|\A\Z", item) and not _NOT_PLAIN.search(item) for item in items
     )
-    classify = ""
+    classify: list[str] = []
     for index, (variable, context) in enumerate(zip(variables, contexts, strict=True)):
         if context not in _REFERENCES or (context == "command" and variable == _ITEM and not always):
             reference = _slot(variable)
         elif context == "bare" and variable == _ITEM and splits:
             split = "${=_words}" if words[shell].endswith("zsh") else "${_words}"
-            reference, classify = split + '${_whole:+"$_whole"}', _CLASSIFY
+            reference, classify = split + '${_whole:+"$_whole"}', [_CLASSIFY]
         else:
             reference = _REFERENCES[context] % variable
         parts[2 * index + 1] = reference
     if "".join(parts) == words[at]:
         return words
     passed = list(dict.fromkeys(variables))
-    script = "".join([*(f"{variable}=$1; shift; " for variable in passed), classify, *parts])
+    # The long test goes into an argument, so that listings still show the user's script.
+    prelude = 'eval "$1"; shift; ' if classify else ""
+    script = "".join([*(f"{variable}=$1; shift; " for variable in passed), prelude, *parts])
     name, *arguments = words[at + 1 :] or [words[shell]]
-    return [*words[:at], script, name, *map(_slot, passed), *arguments]
+    return [*words[:at], script, name, *map(_slot, passed), *classify, *arguments]
 
 
 def _is_quoted(item: str) -> bool:

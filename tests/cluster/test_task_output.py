@@ -80,3 +80,8 @@ def test_piped_stdin(shared):
     assert run("shell", stdin="exec n1 -- true\nexec n1 -- echo next\n").stdout == "next\n"
     assert "stdin is ignored" in run(*WAIT, "--", "true", stdin="data").stderr
     assert run(*WAIT, "--", "true", stdin="").stderr == ""
+
+
+def test_null_separated_items_are_not_split(shared):
+    ran = shared.cli(*WAIT, "-0", "--each", "-", "--", "sh", "-c", "printf '<%s>' {}", stdin=b"a b\0c\nd\0")
+    assert ran.stdout == "<a b><c\nd>"

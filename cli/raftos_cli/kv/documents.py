@@ -20,6 +20,8 @@ def decode_document(text: str, kind: type[Document], context: str) -> Document:
     try:
         json.loads(text, object_pairs_hook=_reject_repeats)  # msgspec would silently keep the last one.
         return msgspec.json.decode(text, type=kind)
+    except json.JSONDecodeError as error:
+        raise InvalidInput(f"{context}: malformed JSON: {error}") from error
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidInput(f"{context}: {error}") from error
 

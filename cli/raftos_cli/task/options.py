@@ -68,8 +68,7 @@ _OPTIONS = (
     click.option(
         "--quote",
         type=click.Choice(["auto", "always", "never"]),
-        default="auto",
-        help="Quote items in a script of sh -c.  [default: auto]",
+        help="Quote items in a script of sh -c.  [default: auto; always with --null]",
     ),
     click.option(
         "--placeholders",
@@ -144,7 +143,9 @@ def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
     return {
         "count": options["count"],
         "items": _items(options),
-        **{name: options[name] for name in TEMPLATE_OPTIONS},
+        "quote": options["quote"] or ("always" if options["null"] else "auto"),
+        "placeholders": options["placeholders"],
+        "replace": options["replace"],
         "key": options["key"],
         "after": options["after"],
         "priority": options["priority"],
@@ -177,7 +178,7 @@ def _items(options: dict[str, Any]) -> list[str] | None:
         if (
             options["null"]
             or options["placeholders"]
-            or (options["quote"], options["replace"]) != ("auto", "{}")
+            or (options["quote"], options["replace"]) != (None, "{}")
         ):
             raise InvalidInput("--null, --quote, --placeholders and --replace need --each")
         return None

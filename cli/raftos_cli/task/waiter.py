@@ -55,8 +55,6 @@ def _report(run: Invocation, task: TaskDetail, reasons: set[str], *, is_array: b
             (run.output.warn if run.output.as_json else run.output.say)(
                 f"{task.id} waits for {task.waits_for}"
             )
-    elif task.state == "succeeded" and task.reason:
-        run.output.warn(outcome_line(task))
     elif task.state == "failed" and is_array:
         run.report(RaftosError(outcome_line(task)))
 
