@@ -1,6 +1,6 @@
 # The image of members and agents. From the root of the repository:
 #
-#   docker build -f deploy/Dockerfile -t raftos:0.1.0 .
+#   docker build -f deploy/Dockerfile -t raftos:0.2.0 .
 #
 # Debian's own Python gets its security updates with everything else. Versions of libraries are those that raftos is
 # tested with. BASE may name a copy in your registry, or one digest.

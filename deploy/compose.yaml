@@ -7,7 +7,7 @@
 name: raftos
 
 x-member: &member
-  image: raftos:0.1.0
+  image: raftos:0.2.0
   build: &build
     context: ..
     dockerfile: deploy/Dockerfile
@@ -35,7 +35,7 @@ x-member: &member
 services:
   # Makes the cluster's secret, once, in a volume that only members see.
   secret:
-    image: raftos:0.1.0
+    image: raftos:0.2.0
     build: *build
     entrypoint: [sh, -euc]
     command:

@@ -1,34 +1,33 @@
-"""What a version of raftos understands, as two numbers: its feature level, and the format of what it stores.
+"""The feature level and the storage format of this version.
 
-Members of two versions run side by side while a cluster is upgraded, so nothing may enter the log that the
-older one cannot read. Each version therefore has a **level**, and the cluster an *enabled* level, which is
-part of the agreed state. A cluster begins at the level of the first member that registers; later it rises to
-the highest that every member has registered. What came with a level is used once that level is enabled, and
-refused as `not_enabled` before. Enabled levels never go down, and a version that knows only lower ones does
-not start.
+Members of two versions run side by side during an upgrade, so nothing may enter the log that the older one
+would apply differently. Each version has a **level**, and the replicated state has an *enabled* level: at
+first that of the first member to register, later the highest that every member has registered. A feature is
+rejected as `not_enabled` until its level is enabled. The enabled level never falls.
 
-| level | what came with it                                                          |
-|-------|----------------------------------------------------------------------------|
-| 1     | all that names no other                                                    |
-| 2     | the next one: until the first release, everything new shares it            |
+| level | version | adds                                                                              |
+|-------|---------|-----------------------------------------------------------------------------------|
+| 1     |         | keys, chat, members, quotas                                                       |
+| 2     | 0.1.0   | tasks, files, access control, the etcd key space                                  |
+| 3     | 0.2.0   | kv writes under `lock/`; the state hash covers an error's code instead of its text |
 
-The **format** is one number for all that a member keeps: its folder, its state, the snapshots. A release
-reads what the release before it wrote. Between commits nothing is converted: one that stores something in
-another way raises FORMAT and OLDEST_FORMAT together, and what was written before is refused.
-
-docs/decisions/upgrades.md has the whole rule.
+A level on main never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
+released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-LEVEL = 2
+LEVEL = 3
 """The level of this version."""
 
 FIRST_LEVEL = 1
 
 FORMAT = 10
-"""The format in which this version stores."""
+"""The format of a state in which this version's level is enabled."""
 
-OLDEST_FORMAT = 10
-"""The oldest format that this version reads."""
+BASE_FORMAT = 10
+"""The format of a new state, and of the data directory's layout."""
+
+OLDEST_FORMAT = 3
+"""The format of the first release. Those between it and BASE_FORMAT were never released."""
 
 
 TASKS_SINCE = 2
@@ -42,6 +41,12 @@ FILES_SINCE = 2
 
 ETCD_SINCE = 2
 """From this level on there is a key space for software that speaks etcd's protocol."""
+
+LOCK_KEYS_SINCE = 3
+"""From this level on the ordinary kv commands may write under `lock/`."""
+
+ERROR_CODES_SINCE = 3
+"""From this level on the state hash covers the code of an error, not its text."""
 
 
 def unknown(level: int) -> str:
@@ -58,9 +63,6 @@ def unreadable(found: int) -> str:
     """Why a file of the format `found` is of no use here, as the rest of a sentence; empty if it is."""
     if found > FORMAT:
         return f"has format {found}, and this version of raftos knows {FORMAT}; run the newer one"
-    if found < OLDEST_FORMAT:
-        return (
-            "was made by an earlier development version of raftos, and nothing is converted before the first "
-            "release; run the version that made it, or begin anew"
-        )
+    if found < BASE_FORMAT and found != OLDEST_FORMAT:
+        return f"was made by an earlier development version (format {found}); run the version that made it"
     return ""

@@ -46,6 +46,7 @@ from raftos.errors import (
     StartupError,
     Unreachable,
 )
+from raftos.levels import FIRST_LEVEL
 from raftos.security.tls import Links
 from raftos.state.machine import CannotApply
 
@@ -72,6 +73,7 @@ class Driver:
         secrets: tuple[bytes, ...],
         opened: Opened,
         *,
+        min_peer_level: int = FIRST_LEVEL,
         links: Links | None = None,
         refused: Callable[[], None] = lambda: None,
         addresses: Mapping[str, str] | None = None,
@@ -85,6 +87,7 @@ class Driver:
         known = (addresses or {}).items()
         self._addresses = {peer: address for peer, address in known if _can_be_dialled(peer, address)}
         self._secrets, self._links, self._refused = secrets, links, refused
+        self._min_peer_level = min_peer_level
         self._version = version
         self._journal, self._snapshots, self._machine = opened.journal, opened.snapshots, opened.machine
         self._timings = Timings(config.heartbeat_ms / 1000, config.election_timeout_ms / 1000)
@@ -136,6 +139,7 @@ class Driver:
             peers=self._peers(),
             listener=self,
             advertise_address=config.advertised_peer_address,
+            min_peer_level=self._min_peer_level,
             build=self._version,
             contexts=self._links,
             refused=self._refused,

@@ -17,7 +17,7 @@ step that concerns two of them can be cut short, and is finished here:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -31,7 +31,7 @@ from raftos.consensus.snapshots import CorruptSnapshot, SnapshotFailed, Snapshot
 from raftos.errors import UNDECODABLE, StartupError
 from raftos.state import place
 from raftos.state.machine import Machine
-from raftos.state.storage import StateIncomplete
+from raftos.state.storage import StateIncomplete, stored_format
 
 log = structlog.get_logger("raftos.consensus")
 
@@ -50,6 +50,8 @@ def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = Fa
 
     One that has `begun` has had a journal, and is refused without.
     """
+    with suppress(StateIncomplete):  # A snapshot replaces it, below.
+        stored_format(folder / "state", cluster_id)  # Reject newer data before recovery touches the journal.
     journal = Journal.open(_storage(folder / "journal"), Identity(cluster_id, member_id))
     if begun and journal.is_new:
         journal.close()

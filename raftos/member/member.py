@@ -34,7 +34,6 @@ from raftos.errors import (
     Denied,
     InvalidInput,
     NoQuorum,
-    NotEnabled,
     NotFound,
     NotReady,
     RaftosError,
@@ -44,6 +43,7 @@ from raftos.errors import (
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.member import beacons, desk, errands, history, ownership
 from raftos.member.credentials import Credentials
+from raftos.member.feature_gate import BOOTSTRAPPING, not_enabled
 from raftos.member.gathering import Gathering
 from raftos.member.overview import ASK_REPORT, TELL_VERDICT, Overview, wall_ms
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
@@ -58,6 +58,7 @@ from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
 from raftos.state.domains import access, agents, files, members
 from raftos.state.domains.access.domain import find
+from raftos.state.features import required_level
 from raftos.state.machine import Machine, Reader
 
 Given = TypeVarTuple("Given")
@@ -73,8 +74,6 @@ _SUBJECTS = ("user", "target", "node", "name", "id")
 
 APPLY_LAG_ENTRIES = 1_000
 """A member further than this behind what it knows to be committed does not call itself ready."""
-
-_BEGINNING = "the cluster has just begun, and no member has registered yet; try again in a moment"
 
 
 class Member:
@@ -218,6 +217,8 @@ class Member:
         for place, query in enumerate(queries):
             try:
                 self.allow(who, tag_of(type(query)))
+                if query.min_level > FIRST_LEVEL and query.min_level > (level := self.machine.level):
+                    raise not_enabled(tag_of(type(query)), query.min_level, level, self.records().values())
                 admitted.append(query)
             except RaftosError as error:
                 refused[place] = error
@@ -287,14 +288,9 @@ class Member:
         tag = tag_of(type(command))
         self.allow(who, tag, internal=command.internal)
         self._require_trust()
-        if command.since > FIRST_LEVEL and command.since > self.machine.level:
-            if not self.machine.level:
-                raise NotReady(_BEGINNING)
-            behind = [record.name for record in self.records().values() if record.level < command.since]
-            raise NotEnabled(
-                f"{tag} can be used once every member knows level {command.since}; these do not yet: "
-                f"{', '.join(sorted(behind)) or 'some'}; upgrade them"
-            )
+        level = self.machine.level
+        if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):
+            raise not_enabled(tag, needed, level, self.records().values())
         command = command if who is MEMBER else roles.signed(command, who)
         command.validate()
         return command
@@ -371,7 +367,7 @@ class Member:
         if self.config.member_id in status.joining:
             return "this member has joined, and gets its vote once it has caught up"
         if not self.machine.level:
-            return _BEGINNING
+            return BOOTSTRAPPING
         behind = status.commit_index - status.applied_index
         if behind > APPLY_LAG_ENTRIES:
             return f"this member is catching up: {behind} entries are not applied yet"

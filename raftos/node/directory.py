@@ -23,12 +23,14 @@ from raftos.config import Config
 from raftos.consensus.base import Expelled
 from raftos.durable import make_folder, write_file
 from raftos.errors import UNDECODABLE, InvalidInput, StartupError
-from raftos.levels import FORMAT, unreadable
+from raftos.levels import BASE_FORMAT, FIRST_LEVEL, unreadable
 from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 SECRET_BYTES = 32
 MAX_SECRETS = 2
 REMOVED = "removed.json"
+FIRST_RELEASE_FORMAT = 1
+FIRST_RELEASE_LEVEL = 2
 
 
 def read_secrets(path: Path) -> tuple[bytes, ...]:
@@ -61,7 +63,8 @@ class Identity(msgspec.Struct, frozen=True):
 
     cluster_id: str
     member_id: str
-    format: int = FORMAT
+    format: int = BASE_FORMAT
+    from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class DataDirectory:
@@ -77,8 +80,21 @@ class DataDirectory:
             self.close()
             raise
 
+    @property
+    def min_peer_level(self) -> int:
+        """The first release cannot read today's log, and announces the same level as the second.
+
+        The second cannot open its data, so in a cluster that it created, that level means the first.
+        """
+        return FIRST_RELEASE_LEVEL + 1 if self._identity.from_first_release is True else FIRST_LEVEL
+
     def claim(self) -> None:
-        """Write whose directory it is, and of which format, durably, before anything else is written."""
+        """Record durably whose directory it is, before anything else is written to a new one."""
+        if self._read_identity() is None:
+            self.record_format()
+
+    def record_format(self) -> None:
+        """Record the current format. Call it last, so that the old version starts if a migration fails."""
         if self._read_identity() != self._identity:
             self._write(self.path / "identity.json", msgspec.json.encode(self._identity))
 
@@ -127,7 +143,9 @@ class DataDirectory:
         found = self._read_identity()
         if found is None:
             return
-        if why := unreadable(found.format):
+        if found.format == FIRST_RELEASE_FORMAT or found.from_first_release is True:
+            self._identity = msgspec.structs.replace(self._identity, from_first_release=True)
+        if found.format != FIRST_RELEASE_FORMAT and (why := unreadable(found.format)):
             raise StartupError(f"the data directory {self.path} {why}")
         if (found.cluster_id, found.member_id) != (self._identity.cluster_id, self._identity.member_id):
             raise StartupError(

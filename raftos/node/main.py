@@ -147,7 +147,7 @@ async def run(config: Config, begun: Begun, belongs: Callable[[], None] | None =
     user_of(config)  # It may refuse the configuration, and nothing has been written yet.
     with DataDirectory(config) as directory, listen(config.api_address) as listener:
         directory.claim()
-        async with running(config, secrets, directory.path, listener, begun) as driver:
+        async with running(config, secrets, directory, listener, begun) as driver:
             gc.freeze()  # What the start made stays; the collector need not look at it again.
             _log.info("serving", api=config.api_address, peers=config.peer_address)
             belonging = asyncio.create_task(_note_belonging(driver, belongs)) if belongs else None
@@ -172,21 +172,27 @@ def _open_files(member: Member, folder: Path, access: Target) -> Files:
 
 @asynccontextmanager
 async def running(
-    config: Config, secrets: tuple[bytes, ...], path: Path, listener: socket.socket, begun: Begun
+    config: Config,
+    secrets: tuple[bytes, ...],
+    directory: DataDirectory,
+    listener: socket.socket,
+    begun: Begun,
 ) -> AsyncIterator[Driver]:
     """All parts of one member, started in order and stopped in reverse."""
-    host, port = listener.getsockname()[:2]
+    path, (host, port) = directory.path, listener.getsockname()[:2]
     foreign = etcd.listener_of(config)
     certificates, refusals = _certificates(config, secrets), Refusals()
     async with AsyncExitStack() as stack:
         opened = open_data(path, config.cluster_id, config.member_id, begun=begun.is_remembered())
         machine = opened.machine
         stack.callback(machine.close)
+        directory.record_format()
         begun.remember()
         driver = Driver(
             config,
             secrets,
             opened,
+            min_peer_level=directory.min_peer_level,
             links=certificates.links if certificates else None,
             refused=refusals.count_peer,
             addresses=_addresses(machine),
@@ -210,20 +216,12 @@ async def running(
         stack.push_async_callback(driver.stop)
         authority = certificates.authorities_pem if certificates else ""
         token = str(administrator(secrets[0], pin_of(authority)))
-        own = OwnMachine(
-            config, path, Target((member.endpoint,), token, authority=authority), probe, member.errands.run
-        )
+        access = Target((member.endpoint,), token, authority=authority)
+        own = OwnMachine(config, path, access, probe, member.errands.run)
         gate = Gate(host, port, tls=config.tls)
-        files = _open_files(member, path / "files", Target((member.endpoint,), token, authority=authority))
-        app = App(
-            member,
-            gate,
-            own.served,
-            authority=authority,
-            refusals=refusals,
-            files=files,
-            foreign=Gateway(member, files, refusals),
-        )
+        files = _open_files(member, path / "files", access)
+        s3 = Gateway(member, files, refusals)
+        app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)
         server = Server(app, listener, certificates.api if certificates else None)
         server.start()
         stack.push_async_callback(server.close)

@@ -53,12 +53,18 @@ class Command(msgspec.Struct, frozen=True, gc=False, tag_field="type", forbid_un
     def validate(self) -> None:
         """Hold the fields to their limits. Raises InvalidInput, TooLarge."""
 
+    def value_level(self) -> int:
+        """The level that its values need. Override it if a later level accepts more of them."""
+        return FIRST_LEVEL
+
 
 class Query(msgspec.Struct, frozen=True, tag_field="type", forbid_unknown_fields=True):
     """Base of every query. Subclasses set `tag="domain.name"`; fields are the URL parameters."""
 
     point: ClassVar[bool] = False
     """Whether it reads one row by its key: then it is answered on the event loop, without a thread."""
+    min_level: ClassVar[int] = FIRST_LEVEL
+    """The feature level whose tables it reads; rejected as `not_enabled` below it."""
 
     def validate(self) -> None:
         """Hold the fields to their limits. Raises InvalidInput, TooLarge."""

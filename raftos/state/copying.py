@@ -25,13 +25,9 @@ from raftos.levels import unknown, unreadable
 from raftos.state import place
 from raftos.state.clock import wall_of
 from raftos.state.storage import connect_reader
-from raftos.state.tally import CLUSTER_LEVEL
+from raftos.state.tally import enabled_level
 
-_STAMP = (
-    f"SELECT applied_index, {wall_of('time_ms')}, revision, state_hash, format, cluster_id "  # noqa: S608 - ours
-    "FROM machine"
-)
-_LEVEL = "SELECT value FROM tallies WHERE name = ?"
+_STAMP = "SELECT applied_index, {}, revision, state_hash, format, cluster_id FROM machine"
 _SYNC_BYTES = 8 * 2**20
 """So much is written between syncs: one large sync at the end would hold up those of the journal."""
 
@@ -52,7 +48,9 @@ class Copied(NamedTuple):
 def copied(path: Path) -> Copied:
     """Where a state file stands that nobody has open. Raises sqlite3.Error, OSError."""
     with closing(_connect_closed(path)) as db:
-        row = db.execute(_STAMP).fetchone()
+        # The first release has no table `clock`.
+        has_clock = db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'clock'").fetchone()
+        row = db.execute(_STAMP.format(wall_of("time_ms") if has_clock else "time_ms")).fetchone()
     if row is None:
         raise sqlite3.DatabaseError("it holds no state")
     applied_index, time_ms, revision, state_hash, state_format, cluster_id = row
@@ -76,7 +74,7 @@ def copy_state(source: Path, target: Path) -> Copied:
             copy.execute("PRAGMA journal_mode = OFF")
             copy.execute("PRAGMA synchronous = OFF")
             state.execute("BEGIN")
-            state.execute(_STAMP).fetchone()
+            state.execute("SELECT 1 FROM machine").fetchone()
             state.backup(copy, pages=-1)
         return copied(target)
     except BaseException:  # Whatever it is, half a copy takes no space.
@@ -154,6 +152,6 @@ def _refuse_unreadable(path: Path, state_format: int) -> None:
     if why := unreadable(state_format):
         raise StartupError(f"the state in {path} {why}")
     with closing(_connect_closed(path)) as db:
-        (level,) = db.execute(_LEVEL, (CLUSTER_LEVEL,)).fetchone()
+        level = enabled_level(db)
     if why := unknown(level):
         raise StartupError(f"the state in {path} cannot be used: {why}")

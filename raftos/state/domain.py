@@ -30,6 +30,7 @@ import msgspec
 
 from raftos import levels
 from raftos.state.command import Answers, Command, Event, Query, Rejected, Result
+from raftos.state.migrations import migrate
 from raftos.state.storage import CannotApply
 from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies, Tally
 
@@ -37,7 +38,7 @@ from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies
 class Context:
     """What an apply function may know and use besides its command and the tables."""
 
-    __slots__ = ("contents", "counts", "events", "most", "noted", "revision", "run", "time_ms")
+    __slots__ = ("_db", "contents", "counts", "events", "most", "noted", "revision", "run", "time_ms")
 
     def __init__(
         self,
@@ -48,6 +49,7 @@ class Context:
         revision: int,
         contents: list[bytes | None] | None = None,
     ) -> None:
+        self._db = db
         self.time_ms = time_ms
         """Cluster time of the entry, in milliseconds."""
         self.revision = revision
@@ -65,10 +67,16 @@ class Context:
         self.contents = contents
         """Beside each event what it is about, while a watcher wants that; never kept."""
 
+    @property
+    def level(self) -> int:
+        """The enabled feature level."""
+        return self.counts[CLUSTER_LEVEL]
+
     def enable(self, level: int) -> None:
-        """Raise the feature level of the cluster. Raises CannotApply where this version does not know it."""
+        """Raise the feature level and run its migrations. Raises CannotApply for an unknown level."""
         if why := levels.unknown(level):
             raise CannotApply(why)  # Not a refusal: the others enable it here and now.
+        migrate(self._db, level)
         self.counts[CLUSTER_LEVEL] = level
 
     def wall_of(self, time_ms: int) -> int:
@@ -103,7 +111,9 @@ class Domain:
     name: str
     """Its tags begin with it, and its folder has it too."""
     schema: str
-    """SQL statements that create what is missing (`IF NOT EXISTS`)."""
+    """SQL statements that create what is missing (`IF NOT EXISTS`). Frozen: changes are migrations."""
+    since: int = levels.FIRST_LEVEL
+    """The level whose migration creates its tables; below it `due`, `check` and `kept_bytes` are skipped."""
     commands: Mapping[type[Command], Apply]
     queries: Mapping[type[Query], Ask]
     """Each is one SELECT, so that it sees one state; raises NotFound or InvalidInput."""
@@ -122,7 +132,7 @@ class Domain:
     due: Due | None = None
     """What has to be proposed because time passed: `due(db, now_ms)` only reads, and names what it saw."""
     upgrades: Mapping[int, str] = field(default_factory=dict)
-    """By format of the state (`levels.FORMAT`), the SQL that turns its tables into those of the next one."""
+    """For domains defined outside raftos: by format below 10, the SQL that leads to the next one."""
     check: Callable[[sqlite3.Connection], Iterable[str]]
     """The invariants: one sentence for each that does not hold."""
 

@@ -30,8 +30,6 @@ from typing import TypeVar
 import msgspec
 
 from raftos.durable import sync_folder
-from raftos.errors import StartupError
-from raftos.levels import unknown
 from raftos.state import clock, copying, events, requests, storage, tally
 from raftos.state.copying import Copied
 from raftos.state.domain import Domain, upgrades_of
@@ -97,7 +95,6 @@ class Machine:
         self._place = Place(path, current_file(path))
         try:
             self._load(self._place.path)
-            self._refuse_level()
         except BaseException:  # Whatever it is, nobody else can close what this one has opened.
             self._db.close()
             raise
@@ -111,10 +108,6 @@ class Machine:
             self._memory = requests.RequestMemory(self._db, self._position.horizon_ms, self._max_requests)
             declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
             self._tallies = tally.Tallies(self._db, declared)
-
-    def _refuse_level(self) -> None:
-        if why := unknown(self.level):
-            raise StartupError(why)
 
     @property
     def folder(self) -> Path:
@@ -377,9 +370,10 @@ class Machine:
     def check(self) -> None:
         """Raise AssertionError with one sentence for each invariant that does not hold."""
         wrong = [*self._memory.check(), *events.check(self._db, self.revision)]
-        for domain in self._domains:
+        domains = [domain for domain in self._domains if domain.since <= tally.enabled_level(self._db)]
+        for domain in domains:
             wrong += [f"{domain.name}: {sentence}" for sentence in domain.check(self._db)]
-        kept_bytes = sum(domain.kept_bytes(self._db) for domain in self._domains if domain.kept_bytes)
+        kept_bytes = sum(domain.kept_bytes(self._db) for domain in domains if domain.kept_bytes)
         if kept_bytes != self.tallies[tally.STATE_BYTES]:
             wrong.append(f"{self.tallies[tally.STATE_BYTES]} bytes are counted, {kept_bytes} are kept")
         if wrong:

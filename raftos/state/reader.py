@@ -23,6 +23,7 @@ from raftos.state import events, storage
 from raftos.state.command import Command, Query
 from raftos.state.domain import Ask, ContentOf, Domain, Due
 from raftos.state.place import Place
+from raftos.state.tally import enabled_level
 
 Seen = TypeVar("Seen")
 
@@ -38,7 +39,7 @@ class Reader:
         self._ask: dict[type, Ask] = {}
         for domain in domains:
             self._ask.update(domain.queries)
-        self._due: list[Due] = [domain.due for domain in domains if domain.due]
+        self._due: list[tuple[int, Due]] = [(domain.since, domain.due) for domain in domains if domain.due]
         self._contents: dict[str, ContentOf] = {}
         for domain in domains:
             self._contents.update(
@@ -79,7 +80,10 @@ class Reader:
         self._ticks = 0
         try:
             self._follow()
-            return [command for due in self._due for command in due(self._db, now_ms)]
+            level = enabled_level(self._db)
+            return [
+                command for since, due in self._due if since <= level for command in due(self._db, now_ms)
+            ]
         except sqlite3.Error as error:
             raise NotReady(f"this member cannot read its state: {error}") from error
 

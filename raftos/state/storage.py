@@ -29,7 +29,8 @@ from types import MappingProxyType
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state import place
+from raftos.state import migrations, place
+from raftos.state.tally import enabled_level
 
 FILE_NAME = place.FIRST_NAME
 CACHE_KIB = 8_192
@@ -153,36 +154,41 @@ def startup_sentences(path: Path) -> Iterator[None]:
 def open_state(
     directory: Path, cluster_id: str, schema: str, upgrades: Mapping[int, str] = MappingProxyType({})
 ) -> sqlite3.Connection:
-    """Open or create the state of `cluster_id`. Raises StartupError and leaves a foreign file as it was.
-
-    A file of an older format is upgraded: `upgrades[n]` is the SQL that leads from format n to the next.
-    One transaction does it all, so a crash in the middle leaves the old format behind, whole.
-    """
+    """Open or create the state of `cluster_id`. Raises StartupError and leaves a foreign file as it was."""
+    migrations.check_sequence()
     with startup_sentences(directory):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         path = place.current_file(directory)
-        _forget_cached_log(path)
-        found = _refuse_foreign(path, cluster_id) if path.exists() else levels.FORMAT
+        found = stored_format(directory, cluster_id)
         place.clean(directory, path)
         return open_file(path, cluster_id, schema, upgrades, found)
+
+
+def stored_format(directory: Path, cluster_id: str) -> int:
+    """The format of a state, without changing it. Raises StartupError if this member must not open it."""
+    with startup_sentences(directory):
+        if not directory.is_dir() or not (path := place.current_file(directory)).exists():
+            return levels.BASE_FORMAT
+        _forget_cached_log(path)
+        return _refuse_foreign(path, cluster_id)
 
 
 def open_file(
     path: Path, cluster_id: str, schema: str, upgrades: Mapping[int, str], found: int
 ) -> sqlite3.Connection:
-    """Open one state file, which has the format `found`, and make of it what this version needs.
+    """Open a state file of the format `found`. Raises StartupError.
 
-    Raises StartupError.
+    That of the first release is migrated in one transaction, so a crash leaves the old format, whole.
     """
-    steps = [upgrades.get(number, "") for number in range(found, levels.FORMAT)]
-    seal = f"UPDATE machine SET format = {levels.FORMAT};"  # noqa: S608 - a number of ours, nobody's input
+    migration = migrations.FROM_FIRST_RELEASE if found == levels.OLDEST_FORMAT else ""
+    external = " ".join(upgrades.get(number, "") for number in range(found, levels.BASE_FORMAT))
     with startup_sentences(path):
         db = connect(path)
         try:
-            db.executescript(f"BEGIN IMMEDIATE; {SCHEMA} {schema} {' '.join(steps)} {seal} COMMIT;")
+            db.executescript(f"BEGIN IMMEDIATE; {migration} {SCHEMA} {schema} {external} COMMIT;")
             db.execute(
                 "INSERT OR IGNORE INTO machine VALUES (1, ?, ?, 0, 0, 0, 0, zeroblob(16))",
-                (levels.FORMAT, cluster_id),
+                (levels.BASE_FORMAT, cluster_id),
             )
         except BaseException:  # Nobody has the connection yet who could close it.
             db.close()
@@ -200,6 +206,8 @@ def _refuse_foreign(path: Path, cluster_id: str) -> int:
         row = None
         if db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'machine'").fetchone():
             row = db.execute("SELECT format, cluster_id FROM machine").fetchone()
+        if row and not levels.unreadable(row[0]) and (why := levels.unknown(enabled_level(db))):
+            raise StartupError(why)
     except sqlite3.DatabaseError as error:
         if not place.generation(path):
             raise
@@ -209,7 +217,7 @@ def _refuse_foreign(path: Path, cluster_id: str) -> int:
     if row is None:
         if place.generation(path):
             raise _incomplete(path, "it is empty")
-        return levels.FORMAT
+        return levels.BASE_FORMAT
     if why := levels.unreadable(row[0]):
         raise StartupError(f"{path} {why}")
     if row[1] != cluster_id:

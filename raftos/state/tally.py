@@ -76,6 +76,12 @@ _ADD = "INSERT OR IGNORE INTO tallies VALUES (?, 0, ?, ?)"
 _SAVE = "UPDATE tallies SET value = ?, most = ? WHERE name = ?"
 
 
+def enabled_level(db: sqlite3.Connection) -> int:
+    """The enabled feature level, for queries; apply functions use `Context.level`."""
+    row = db.execute("SELECT value FROM tallies WHERE name = ?", (CLUSTER_LEVEL,)).fetchone()
+    return max(row[0] if row else 0, FIRST_LEVEL)
+
+
 class Tallies:
     """The tallies of one machine, in the middle of a turn and as they were saved."""
 

@@ -26,7 +26,7 @@ import msgspec
 import structlog
 
 from raftos.errors import InvalidInput
-from raftos.levels import FIRST_LEVEL
+from raftos.levels import ERROR_CODES_SINCE, FIRST_LEVEL, LOCK_KEYS_SINCE
 from raftos.state import clock, events
 from raftos.state.command import (
     ENTRY_VERSION,
@@ -35,8 +35,10 @@ from raftos.state.command import (
     Failed,
     Ok,
     Rejected,
+    decode_result,
     encode_result,
 )
+from raftos.state.compat import first_release, level2
 from raftos.state.domain import Apply, Context, Domain, decoder_of
 from raftos.state.events import Told
 from raftos.state.requests import RequestMemory, join_results
@@ -94,6 +96,7 @@ class Vocabulary:
         for domain in domains:
             self.grows.update(domain.grows)
         self.decode: Callable[[msgspec.Raw], Any] = decoder_of(self.apply).decode
+        self.first_release_apply = {**self.apply, **first_release.APPLY}
 
 
 class Turn:
@@ -112,7 +115,10 @@ class Turn:
         with_contents: bool = False,
     ) -> None:
         self._db = db
+        self._vocabulary = vocabulary
         self._apply = vocabulary.apply
+        self._precheck: Callable[[Command, int], Rejected | None] | None = None
+        """The additional rejections of the release that wrote the current entry."""
         self._grows = vocabulary.grows
         self._decode = vocabulary.decode
         self._memory = memory
@@ -154,6 +160,11 @@ class Turn:
     def _fill(self, payload: bytes) -> list[bytes]:
         context = self._context
         time_ms, wall_ms, requests = _read(self._index, payload)
+        if payload[0] == first_release.ENTRY_MARK:
+            self._apply, self._precheck = self._vocabulary.first_release_apply, first_release.precheck
+        else:
+            self._apply = self._vocabulary.apply
+            self._precheck = level2.precheck if context.level < LOCK_KEYS_SINCE else None
         if time_ms > context.time_ms:
             clock.note(self._db, context.counts, time_ms, wall_ms)
         context.time_ms = time_ms = max(time_ms, context.time_ms)
@@ -214,6 +225,8 @@ class Turn:
     def _plain(self, command: Command) -> bytes:
         """Apply one command; a bug in its domain raises, and leaves the tables half written."""
         kind, context, db = type(command), self._context, self._db
+        if self._precheck is not None and (rejected := self._precheck(command, context.level)):
+            return encode_result(rejected)
         try:
             command.validate()
         except InvalidInput as error:
@@ -276,9 +289,16 @@ class Turn:
     def _stamp(self, ids: bytes, answers: list[bytes], body: bytes) -> None:
         """Roll the hash on. Commands count by their id and checksum: hashing them whole cost 6 % more."""
         context = self._context
+        if context.counts[CLUSTER_LEVEL] >= ERROR_CODES_SINCE:
+            answers = [each if each[:4] == _OK_PREFIX else _error_code(each) for each in answers]
         head = struct.pack(">QQQQ", self._index, context.time_ms, context.revision, len(ids))
         parts = (self._hash, head, ids, join_results(answers), body)
         self._hash = blake2b(b"".join(parts), digest_size=HASH_BYTES).digest()
+
+
+def _error_code(answer: bytes) -> bytes:
+    result = decode_result(answer)
+    return _encode(result.code if isinstance(result, Rejected) else "fault")
 
 
 def _not_enabled(kind: type[Command]) -> Rejected:
@@ -291,7 +311,11 @@ def _not_enabled(kind: type[Command]) -> Rejected:
 
 def _read(index: int, payload: bytes) -> tuple[int, int, Requests]:
     try:
-        version, time_ms, wall_ms, requests = _decode_entry(payload)
+        if payload[0] == first_release.ENTRY_MARK:
+            version, time_ms, requests = first_release.decode_entry(payload)
+            wall_ms = time_ms
+        else:
+            version, time_ms, wall_ms, requests = _decode_entry(payload)
     except msgspec.MsgspecError as error:
         raise _unreadable(index, str(error)) from error
     if version != ENTRY_VERSION:

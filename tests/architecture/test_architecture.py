@@ -30,7 +30,7 @@ VAGUE_DOCSTRINGS = 315
 # What each part may import, in the order data flows, from the user to the disk. A dotted name is a part
 # within a folder: it answers for itself, and others may import it if they may import the folder.
 FOUNDATION = {"config", "durable", "inflow", "levels", "errors", "home", "textinput"}
-VOCABULARY = {"state.command", "state.domains", "state.limits"}
+VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
     "cli": {"package", "backup", "client", "services", "security", *VOCABULARY, *FOUNDATION},
     "node": {
@@ -108,7 +108,7 @@ DOMAIN_FILES = (
 )  # fmt: skip
 
 # Whoever is no member loads the words of the domains, and nothing that acts on them.
-LOADED_BY_CLIENTS = {"command", "domains", "limits", "searching", "tally"}
+LOADED_BY_CLIENTS = {"command", "domains", "features", "limits", "searching", "tally"}
 
 # State is a function of the log. Each exception stands here with its reason.
 NOT_DETERMINISTIC = {

@@ -22,7 +22,7 @@ from tests.network import namespaces
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 PAGE = ROOT / "docs" / "operations.md"
 REGISTRY = "registry.example/raftos"
-VERSIONS = (f"{REGISTRY}:0.1.0", f"{REGISTRY}:0.2.0")
+VERSIONS = (f"{REGISTRY}:0.2.0", f"{REGISTRY}:0.3.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
 IN_FLIGHT = 16
 MEMBERS = "app.kubernetes.io/component=member"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftos.levels import LEVEL
 from raftos.state.machine import Machine
+from raftos.state.migrations import migrate
 from raftos.state.tally import CLUSTER_LEVEL
 
 
@@ -11,6 +12,7 @@ def enabled(machine: Machine) -> Machine:
     """The same machine, without the entries that would have led there."""
     machine._tallies.values[CLUSTER_LEVEL] = LEVEL
     machine._db.execute("BEGIN")
+    migrate(machine._db, LEVEL)
     machine._tallies.save()
     machine._db.execute("COMMIT")
     machine._tallies.commit()

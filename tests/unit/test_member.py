@@ -486,7 +486,7 @@ def test_a_command_above_the_enabled_level_is_refused_at_the_edge(tmp_path: Path
         await api.member.submit(MEMBER, [(None, old)], soon())
         [refused] = await api.member.submit(MEMBER, writes[1:], soon())
         assert isinstance(refused, NotEnabled)
-        assert "do not yet: n2; upgrade" in refused.message
+        assert "upgrade n2" in refused.message
 
     run(tmp_path, scenario, young=True)
 

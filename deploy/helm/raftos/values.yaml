@@ -2,7 +2,7 @@
 # the same as overlays/production. The secret has to be there before (docs/operations.md):
 #   kubectl create secret generic raftos --from-literal=secret="$(openssl rand -hex 32)"
 
-image: raftos:0.1.0
+image: raftos:0.2.0
 
 # 1, 3 or 5. Before less, `raftos node remove`.
 replicas: 3

@@ -43,6 +43,8 @@ from zlib import crc32
 import msgspec
 
 FORMAT: Final = 1
+FIRST_RELEASE_FORMAT: Final = 2
+"""The same layout under the number that the first release gave it. The next format is 3."""
 
 SEGMENT: Final = 1
 ENTRY: Final = 2

@@ -27,6 +27,7 @@ from raftos.consensus.journal.records import (
     BASE,
     END,
     ENTRY,
+    FIRST_RELEASE_FORMAT,
     FORMAT,
     HARD_STATE,
     PREAMBLE_BYTES,
@@ -91,7 +92,7 @@ class Recovery:
 
     def _check_header(self, reader: SegmentReader, number: int) -> bool:
         version = reader.preamble()
-        if version not in {None, FORMAT}:
+        if version not in {None, FORMAT, FIRST_RELEASE_FORMAT}:
             raise NewerFormat(
                 f"the journal ({reader.name}) has format {version}, and this version of raftos reads format "
                 f"{FORMAT}; nothing was changed, so start the version that wrote it"

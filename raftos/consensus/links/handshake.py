@@ -55,7 +55,7 @@ from raftos.consensus.configuration import (
     check_port,
 )
 from raftos.errors import UNDECODABLE, StartupError
-from raftos.levels import LEVEL
+from raftos.levels import FIRST_LEVEL, LEVEL
 
 PROTOCOL_VERSION = 1
 MAX_BUILD_LENGTH = 64
@@ -131,6 +131,15 @@ class Identity:
     cluster_id: str
     secrets: tuple[bytes, ...] = field(repr=False)
     about: About = field(default_factory=About)
+    min_peer_level: int = FIRST_LEVEL
+
+    def check_peer(self, about: About) -> None:
+        """Raises Refused for a peer that could not read this member's log entries."""
+        if about.level < self.min_peer_level:
+            raise Refused(
+                "it runs the first release of raftos, which cannot share a cluster with this version; "
+                "stop all members, upgrade them, and start them again"
+            )
 
     def dials(self, peer: str) -> bool:
         """Whether this member normally dials `peer`: the lower id of a pair does, the other if it has to."""
@@ -164,6 +173,7 @@ class Dialling:
         self.peer = peer
         self.generation = 0
         self.about = About()
+        self._identity = identity
         self._secret = identity.secrets[0]
         self._last = last
         self._last_before = last(peer)
@@ -189,6 +199,7 @@ class Dialling:
 
     def _prove(self, frame: bytes) -> bytes:
         challenge = _expect(Challenge, frame)
+        self._identity.check_peer(challenge.about)
         if challenge.generation < self._offer:
             raise Refused("it answered with an older generation than it was offered")
         self._agreed = _still_rising(self._last, self.peer, challenge.generation)
@@ -243,6 +254,7 @@ class Accepting:
             raise Refused("it looks for another member at this address")
         if hello.dialler == self._identity.member_id:
             raise Refused("it claims the id of this member; no two members may run under one id")
+        self._identity.check_peer(hello.about)
         last = self._last(hello.dialler)
         if last is None:
             raise Refused("its id is not among the peers, and there is no room for more such links")

@@ -51,7 +51,7 @@ from raftos.consensus.links.handshake import (
 )
 from raftos.consensus.links.link import CLOSED_EARLY, DEFAULT_SETTINGS, Link, Settings, Traffic
 from raftos.errors import StartupError
-from raftos.levels import LEVEL
+from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.security import tls
 from raftos.security.arrivals import Arrivals, bind
 
@@ -102,6 +102,7 @@ class Transport:
         settings: Settings = DEFAULT_SETTINGS,
         advertise_address: str | None = None,
         level: int = LEVEL,
+        min_peer_level: int = FIRST_LEVEL,
         build: str = "",
         contexts: tls.Links | None = None,
         refused: Callable[[], None] = lambda: None,
@@ -115,7 +116,8 @@ class Transport:
         """
         told = _dialable(listen_address) if advertise_address is None else advertise_address
         self._tells_nothing = advertise_address == ""
-        self._identity = checked_identity(member_id, cluster_id, secrets, About(level, build, told))
+        identity = checked_identity(member_id, cluster_id, secrets, About(level, build, told))
+        self._identity = replace(identity, min_peer_level=min_peer_level)
         self._settings = settings
         self._listen_address = listen_address
         self._peers: dict[str, str] = {}

@@ -57,7 +57,7 @@ def test_a_second_daemon_is_refused(tmp_path: Path) -> None:
         (f'{{"cluster_id":"c","member_id":"id-n2","format":{FORMAT}}}', "belongs to member id-n2"),
         (f'{{"cluster_id":"x","member_id":"id-n1","format":{FORMAT}}}', "of cluster x"),
         (f'{{"cluster_id":"c","member_id":"id-n1","format":{FORMAT + 1}}}', "run the newer one"),
-        ('{"cluster_id":"c","member_id":"id-n1","format":1}', "made by an earlier development version"),
+        ('{"cluster_id":"c","member_id":"id-n1","format":9}', "made by an earlier development version"),
         ('{"cluster_id":', "cannot read"),
         ("{}", "cannot read"),
     ],

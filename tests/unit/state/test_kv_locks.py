@@ -1,13 +1,14 @@
-"""Locks in the state: taken, renewed and released by their own commands, and by no other."""
+"""Locks in the state: taken, renewed and released."""
 
 from __future__ import annotations
 
 import pytest
 
-from raftos.errors import InvalidInput
 from raftos.state.command import Command, Ok, Rejected
 from raftos.state.domains import kv, quota
+from raftos.state.features import required_level
 from raftos.state.tally import STATE_BYTES
+from tests.unit.enabling import enabled
 from tests.unit.state.feeder import START_MS, Feeder
 
 TTL_MS = 1_000
@@ -49,14 +50,24 @@ WRITES: list[Command] = [
 
 
 @pytest.mark.parametrize("command", WRITES, ids=repr)
-def test_no_other_command_writes_a_lock(feeder: Feeder, command: Command) -> None:
-    """Refused at the edge, and once more in the log."""
+def test_key_commands_write_locks_from_level_3(feeder: Feeder, command: Command) -> None:
     feeder.ok(lock())
-    with pytest.raises(InvalidInput, match="are locks"):
-        command.validate()
-    [refused] = feeder.do(command)
-    assert isinstance(refused, Rejected)
-    assert feeder.ask(kv.Get("lock/a")).revision == 1
+    assert required_level(command) == 3
+    assert feeder.do(command)[0].code == "invalid"
+    before = feeder.rows()["kv"]
+    enabled(feeder.machine)
+    feeder.ok(command)
+    assert feeder.rows()["kv"] != before
+
+
+def test_a_put_and_a_lock_exclude_each_other(feeder: Feeder) -> None:
+    enabled(feeder.machine)
+    put = kv.Put("lock/a", b"old client", expect_version=0, ttl_ms=TTL_MS)
+    token = feeder.ok(put)["revision"]
+    assert feeder.do(lock())[0].code == "conflict"
+    feeder.ok(kv.Delete("lock/a", expect_revision=token))
+    feeder.ok(lock())
+    assert feeder.do(put)[0].code == "conflict"
 
 
 @pytest.mark.parametrize("prefix", ["", "l", "lock"])

@@ -6,18 +6,14 @@ import hashlib
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from raftos import levels
 from raftos.errors import StartupError
 from raftos.levels import LEVEL
 from raftos.state import storage
 from raftos.state.command import Ok
-from raftos.state.domain import Domain
 from raftos.state.domains import kv
-from raftos.state.domains.table import DOMAINS
 from raftos.state.machine import Machine, StateIncomplete
 from tests.unit.damaging import overwrite
 from tests.unit.state.feeder import Feeder
@@ -130,41 +126,6 @@ def test_what_is_applied_while_the_state_is_synced_does_not_count_as_durable(
 
     monkeypatch.setattr(storage, "sync_log", sync_and_apply_more)
     assert feeder.machine.sync() == 1
-
-
-def with_notes(**changes: Any) -> Domain:
-    """A domain of one table, which nobody uses."""
-    return Domain(name="notes", commands={}, queries={}, answers={}, check=lambda _: (), **changes)
-
-
-SCHEMA = "CREATE TABLE IF NOT EXISTS notes (id INTEGER PRIMARY KEY{}) STRICT;"
-OLD = with_notes(schema=SCHEMA.format(""))
-NEW = with_notes(
-    schema=SCHEMA.format(", text TEXT NOT NULL"),
-    upgrades={levels.FORMAT: "ALTER TABLE notes ADD COLUMN text TEXT NOT NULL DEFAULT 'none';"},
-)
-HALF = with_notes(schema="", upgrades={levels.FORMAT: "DROP TABLE notes; SELECT * FROM nowhere;"})
-
-
-def test_a_state_of_the_format_before_is_upgraded_where_it_is_and_whole(
-    feeders: Callable[..., Feeder], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """In one transaction: what breaks off leaves the old format, and the next start upgrades it."""
-    feeder = feeders(domains=(*DOMAINS, OLD))
-    feeder.ok(kv.Put("a", b"1"))
-    feeder.machine.close()
-    monkeypatch.setattr(levels, "FORMAT", levels.FORMAT + 1)
-    with pytest.raises(StartupError, match="nowhere"):
-        Machine(feeder.folder, domains=(*DOMAINS, HALF))
-    for _ in range(2):
-        machine = Machine(feeder.folder, domains=(*DOMAINS, NEW))
-        assert machine.revision == 1
-        machine.close()
-    db = sqlite3.connect(feeder.folder / storage.FILE_NAME)
-    assert db.execute("SELECT format FROM machine").fetchone() == (levels.FORMAT,)
-    assert [row[1] for row in db.execute("PRAGMA table_info(notes)")] == ["id", "text"]
-    db.close()
-    feeder.reopen()
 
 
 def test_damage_on_the_disk_is_found_table_by_table(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ resources:
 images:
   - name: raftos
     newName: raftos
-    newTag: 0.1.0
+    newTag: 0.2.0
 # Before less, `raftos node remove`.
 replicas:
   - name: raftos

@@ -58,11 +58,10 @@ _TOUCH = "UPDATE kv SET expires_ms = ? WHERE key = ?"
 _DELETE = "DELETE FROM kv WHERE key = ?"
 _HAS_VALUE = "SELECT value = ? FROM kv WHERE key = ?"
 _DUE = "SELECT length(key) + length(value) FROM kv WHERE key = ? AND revision = ? AND expires_ms <= ?"
-_KEYS = f"""
-    SELECT key, length(key) + length(value) FROM kv WHERE key >= ? AND key < ? AND {NO_LOCK}
-    ORDER BY key LIMIT ?
-"""  # noqa: S608 - a constant
-_DELETE_RANGE = f"DELETE FROM kv WHERE key BETWEEN ? AND ? AND {NO_LOCK}"  # noqa: S608
+_KEYS = """
+    SELECT key, length(key) + length(value) FROM kv WHERE key >= ? AND key < ? AND {} ORDER BY key LIMIT ?
+"""
+_DELETE_RANGE = "DELETE FROM kv WHERE key BETWEEN ? AND ? AND {}"
 
 
 def after(prefix: str) -> str | bytes:
@@ -103,15 +102,16 @@ def _refusal(
 
 
 def _crowded(db: sqlite3.Connection, context: Context, keys: Sequence[str]) -> Rejected | None:
-    """Whether writing these keys would make too many."""
-    if context.counts[KEYS] + len(keys) <= context.most[KEYS]:
+    """Whether writing these keys would make too many. For a write under `lock/`, locks count as keys."""
+    count = context.counts[KEYS]
+    if any(key.startswith(LOCKED) for key in keys):
+        count += context.counts[LOCKS]
+    if count + len(keys) <= context.most[KEYS]:
         return None
     new = sum(db.execute(_SEEN, (key,)).fetchone() is None for key in keys)
-    if not new or context.counts[KEYS] + new <= context.most[KEYS]:
+    if not new or count + new <= context.most[KEYS]:
         return None
-    return Rejected(
-        "limit_reached", f"there are {context.counts[KEYS]} keys, as many as there may be; delete some"
-    )
+    return Rejected("limit_reached", f"there are {count} keys, as many as there may be; delete some")
 
 
 def _write(context: Context, put: Put | TxnPut) -> int:
@@ -124,8 +124,12 @@ def _write(context: Context, put: Put | TxnPut) -> int:
         context.counts[STATE_BYTES] += len(put.value) - (noted & 0x1F_FFFF)
     else:
         version = 1
-        context.counts[KEYS] += 1
         context.counts[STATE_BYTES] += ROW_BYTES + len(put.key) + len(put.value)
+        if put.key.startswith(LOCKED):
+            context.counts[LOCKS] += 1
+            context.emit(LockTaken(put.key.removeprefix(LOCKED)), put.value)
+            return version
+        context.counts[KEYS] += 1
     context.emit(KeyWritten(put.key, version), put.value)
     return version
 
@@ -144,7 +148,7 @@ def _gone(context: Context, key: str, size_bytes: int, *, expired: bool = False)
 def apply_put(db: sqlite3.Connection, command: Put, context: Context) -> Result:
     expected = command.expect_version
     refusal = None if expected is None else _refusal(db, command.key, expected)
-    if refusal is None and context.counts[KEYS] >= context.most[KEYS]:
+    if refusal is None and context.counts[KEYS] + context.counts[LOCKS] >= context.most[KEYS]:
         refusal = _crowded(db, context, [command.key])
     return refusal or Ok(Written(command.key, _write(context, command), context.revision))
 
@@ -173,12 +177,15 @@ def apply_touch(db: sqlite3.Connection, command: Touch, context: Context) -> Res
     return Ok(Touched(command.key, row[1], context.wall_of(expires_ms)))
 
 
-def apply_delete_prefix(db: sqlite3.Connection, command: DeletePrefix, context: Context) -> Result:
+def apply_delete_prefix(
+    db: sqlite3.Connection, command: DeletePrefix, context: Context, *, with_locks: bool = False
+) -> Result:
+    wanted = "TRUE" if with_locks or command.prefix.startswith(LOCKED) else NO_LOCK
     bounds = (command.prefix, after(command.prefix), command.limit + 1)
-    found = db.execute(_KEYS, bounds).fetchall()
+    found = db.execute(_KEYS.format(wanted), bounds).fetchall()
     taken = found[: command.limit]
     if taken:
-        db.execute(_DELETE_RANGE, (taken[0][0], taken[-1][0]))
+        db.execute(_DELETE_RANGE.format(wanted), (taken[0][0], taken[-1][0]))
     for key, size_bytes in taken:
         _gone(context, key, size_bytes)
     return Ok(DeletedMany(len(taken), more=len(found) > len(taken)))

@@ -17,8 +17,8 @@ Versions begin again with a key, revisions never do: who must not mistake a new 
 `expect_revision`.
 
 A **lock** NAME is the key `lock/NAME`. It exists while somebody holds the lock; the revision that wrote it is
-the holder's token. Keys there are written by `kv.lock`, `kv.renew` and `kv.unlock` alone, so that no other
-write or deletion takes a lock from its holder, and prefixes pass them over. Transactions may compare them.
+the holder's token. `kv.lock`, `kv.renew` and `kv.unlock` write these keys, and from level 3 on the ordinary
+commands can too. A prefix shorter than `lock/` skips them. Transactions may compare them.
 Locks are counted for themselves and taken also while the state is full, as whoever makes room may need one.
 """
 
@@ -29,6 +29,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
+from raftos.levels import FIRST_LEVEL, LOCK_KEYS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.limits import check_count, check_name, check_number, check_text
 
@@ -102,11 +103,8 @@ def check_key(key: str) -> None:
     check_name("key", key, MAX_KEY_BYTES)
 
 
-def _check_own_key(key: str) -> None:
-    """A key that is written as such, and is no lock."""
-    check_key(key)
-    if key.startswith(LOCKED):
-        raise InvalidInput(f"keys under {LOCKED} are locks, which `raftos lock` takes and releases")
+def _level_to_write(*keys: str) -> int:
+    return LOCK_KEYS_SINCE if any(key.startswith(LOCKED) for key in keys) else FIRST_LEVEL
 
 
 def _check_lock(name: str, ttl_ms: int) -> None:
@@ -122,7 +120,7 @@ def _check_expected(version: int | None, revision: int | None) -> None:
 
 
 def _check_write(put: Put | TxnPut) -> None:
-    _check_own_key(put.key)
+    check_key(put.key)
     if len(put.value) > MAX_VALUE_BYTES:
         raise TooLarge(
             f"the value has {len(put.value)} bytes, at most {MAX_VALUE_BYTES} are allowed; split it"
@@ -150,6 +148,9 @@ class Put(Command, frozen=True, tag="kv.put"):
     expect_version: ExpectVersion = None
     ttl_ms: TtlMs = None
 
+    def value_level(self) -> int:
+        return _level_to_write(self.key)
+
     def validate(self) -> None:
         _check_write(self)
         _check_expected(self.expect_version, None)
@@ -165,8 +166,11 @@ class Delete(Command, frozen=True, tag="kv.delete"):
     expect_version: ExpectVersion = None
     expect_revision: ExpectRevision = None
 
+    def value_level(self) -> int:
+        return _level_to_write(self.key)
+
     def validate(self) -> None:
-        _check_own_key(self.key)
+        check_key(self.key)
         _check_expected(self.expect_version, self.expect_revision)
 
 
@@ -182,8 +186,11 @@ class Touch(Command, frozen=True, tag="kv.touch"):
     ]
     expect_revision: ExpectRevision = None
 
+    def value_level(self) -> int:
+        return _level_to_write(self.key)
+
     def validate(self) -> None:
-        _check_own_key(self.key)
+        check_key(self.key)
         check_number("ttl_ms", self.ttl_ms, 1, MAX_TTL_MS)
         _check_expected(None, self.expect_revision)
 
@@ -197,10 +204,13 @@ class DeletePrefix(Command, frozen=True, tag="kv.delete_prefix"):
     prefix: Prefix
     limit: Limit = MAX_ROWS
 
+    def value_level(self) -> int:
+        return _level_to_write(self.prefix)
+
     def validate(self) -> None:
         _check_prefix(self)
         if self.prefix:
-            _check_own_key(self.prefix)
+            check_key(self.prefix)
 
 
 class Compare(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -240,6 +250,9 @@ class Txn(Command, frozen=True, tag="kv.txn"):
         tuple[Compare, ...], described("The conditions; all must hold.", maxItems=MAX_TXN_ITEMS)
     ] = ()
 
+    def value_level(self) -> int:
+        return _level_to_write(*(write.key for write in self.writes))
+
     def validate(self) -> None:
         check_count("writes", len(self.writes), 1, MAX_TXN_ITEMS)
         check_count("comparisons", len(self.compare), 0, MAX_TXN_ITEMS)
@@ -249,7 +262,7 @@ class Txn(Command, frozen=True, tag="kv.txn"):
             if (compare.version, compare.revision, compare.value) == (None, None, None):
                 raise InvalidInput("a comparison names a version, a revision or a value")
         for write in self.writes:
-            _check_write(write) if isinstance(write, TxnPut) else _check_own_key(write.key)
+            _check_write(write) if isinstance(write, TxnPut) else check_key(write.key)
         if len({write.key for write in self.writes}) < len(self.writes):
             raise InvalidInput("the transaction writes a key twice; write each key once")
         size_bytes = sum(len(write.value) for write in self.writes if isinstance(write, TxnPut))

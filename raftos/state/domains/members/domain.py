@@ -100,7 +100,9 @@ def apply_announce(db: sqlite3.Connection, command: Announce, context: Context) 
     return Ok(get(db, Get(command.id)))
 
 
-def apply_register(db: sqlite3.Connection, command: Register, context: Context) -> Result:
+def apply_register(
+    db: sqlite3.Connection, command: Register, context: Context, *, enables_level: bool = True
+) -> Result:
     if refusal := _refusal(db, command.id, command.name):
         return refusal
     if command.level < context.counts[CLUSTER_LEVEL]:
@@ -109,7 +111,7 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
             f"the cluster has enabled level {context.counts[CLUSTER_LEVEL]}, and the version of "
             f"{command.name!r} knows up to {command.level}; install the version that the other members run",
         )
-    if not context.counts[CLUSTER_LEVEL]:
+    if enables_level and not context.counts[CLUSTER_LEVEL]:
         context.enable(command.level)
     known = db.execute(_STATE, (command.id,)).fetchone()
     since_ms = known[1] if known and known[0] == "alive" else context.time_ms

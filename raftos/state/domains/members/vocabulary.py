@@ -107,7 +107,7 @@ class Register(Command, frozen=True, tag="members.register"):
     endpoint: Endpoint
     peer_address: PeerAddress
     version: Annotated[str, described("The version of raftos it runs.", maxLength=MAX_TEXT_CHARACTERS)]
-    level: Annotated[int, described("The feature level of that version.", minimum=FIRST_LEVEL)]
+    level: Annotated[int, described("The feature level of that version.", minimum=FIRST_LEVEL)] = FIRST_LEVEL
 
     def validate(self) -> None:
         _check_whereabouts(self)

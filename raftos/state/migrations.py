@@ -1,0 +1,93 @@
+"""Numbered steps from one format of the state to the next. A step on main never changes: add another.
+
+The `SCHEMA` of each domain is frozen as format 10, and every new state starts there. Each later step belongs
+to a feature level, and runs in the transaction of the log entry that enables that level. Therefore:
+
+* a crash or a full disk leaves the previous format, whole, and the entry is applied again;
+* all members migrate at the same index, and new and upgraded members run the same steps;
+* until the level is enabled, the previous release can open the state and its snapshots.
+
+Code for a level must not touch its new tables and columns below that level.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from raftos import levels
+from raftos.errors import StartupError
+
+Action = str | Callable[[sqlite3.Connection], None]
+"""One SQL statement, or a deterministic function."""
+
+
+class Migration(NamedTuple):
+    format: int
+    """The format that it produces, from the one before."""
+    level: int
+    actions: Sequence[Action]
+
+
+MIGRATIONS: Sequence[Migration] = ()
+
+FROM_FIRST_RELEASE = """
+CREATE TABLE old_tallies AS SELECT * FROM tallies;
+DROP TABLE tallies;
+CREATE TABLE tallies (
+    name TEXT PRIMARY KEY,
+    value INTEGER NOT NULL,
+    most INTEGER NOT NULL,
+    since INTEGER NOT NULL
+) STRICT, WITHOUT ROWID;
+INSERT INTO tallies SELECT *, 1 FROM old_tallies;
+DROP TABLE old_tallies;
+INSERT INTO tallies SELECT 'kv.locks', count(*), 10000, 1 FROM kv WHERE key >= 'lock/' AND key < 'lock0';
+UPDATE tallies SET value = value - (SELECT value FROM tallies WHERE name = 'kv.locks') WHERE name = 'kv.keys';
+
+CREATE TABLE old_members AS SELECT * FROM members;
+DROP TABLE members;
+CREATE TABLE members (
+    id TEXT PRIMARY KEY,
+    name TEXT NOT NULL UNIQUE,
+    endpoint TEXT NOT NULL,
+    peer_address TEXT NOT NULL,
+    version TEXT NOT NULL,
+    state TEXT NOT NULL,
+    since_ms INTEGER NOT NULL,
+    level INTEGER NOT NULL
+) STRICT, WITHOUT ROWID;
+INSERT INTO members SELECT * FROM old_members;
+DROP TABLE old_members;
+
+UPDATE machine SET format = 10;
+"""
+"""Format 3 to 10. This step runs when the state is opened, and the frozen schema adds the missing tables."""
+
+
+def check_sequence() -> None:
+    """Raises StartupError unless the steps lead to this version's format without a gap."""
+    formats, step_levels = [each.format for each in MIGRATIONS], [each.level for each in MIGRATIONS]
+    if (
+        formats != list(range(levels.BASE_FORMAT + 1, levels.FORMAT + 1))
+        or step_levels != sorted(step_levels)
+        or any(level > levels.LEVEL for level in step_levels)
+    ):
+        raise StartupError(
+            f"this build of raftos is broken: its migrations do not lead from format {levels.BASE_FORMAT} to "
+            f"{levels.FORMAT} at level {levels.LEVEL}; nothing was changed"
+        )
+
+
+def migrate(db: sqlite3.Connection, level: int) -> None:
+    """Run the missing steps up to a level, in the caller's transaction."""
+    [(found,)] = db.execute("SELECT format FROM machine")
+    for migration in MIGRATIONS:
+        if migration.format > found and migration.level <= level:
+            for action in migration.actions:
+                if isinstance(action, str):
+                    db.execute(action)
+                else:
+                    action(db)
+            db.execute("UPDATE machine SET format = ?", (migration.format,))
