@@ -15,5 +15,7 @@ def precheck(command: Command, level: int) -> Rejected | None:
         and isinstance(command, _KEY_WRITES)
         and command.value_level() == LOCK_KEYS_SINCE
     ):
-        return Rejected("invalid", "keys under lock/ are locks, which `raftos lock` takes and releases")
+        return Rejected(
+            "invalid", f"keys under {kv.LOCKED} are locks, which `raftos lock` takes and releases"
+        )
     return None
