@@ -212,4 +212,6 @@ async def _to_its_end(job: asyncio.Future[Value]) -> Value:
         while not job.done():
             with suppress(asyncio.CancelledError):
                 await asyncio.wait([job])
+        if not job.cancelled():
+            job.exception()  # The caller is gone; asyncio would log an unretrieved error.
         raise
