@@ -23,6 +23,8 @@ ZERO_WHEN_IDLE = {"child processes", "scratch files", "record bytes", *IDLE_GAUG
 POOL_GROWTH = {
     # Thread pools start their workers on demand: asyncio's default one, the chunk store's and the snapshots'.
     ("daemon", "threads"): min(32, os.cpu_count() + 4) + THREADS + 1,
+    # SQLite connections open some of their files on first use.
+    ("daemon", "descriptors"): 2,
     # Members keep as many connections to each other as they used at once.
     ("daemon", "connections between members"): 64,
 }
