@@ -1,0 +1,115 @@
+"""A dev cluster as a release left it: one member stopped, one killed, one behind, and a snapshot file."""
+
+import hashlib
+import json
+import tarfile
+import urllib.request
+from io import BytesIO
+
+PLACEHOLDER = b"@HOME@"
+TEXT_FILES = ("*.json", "current")
+BIG = bytes(range(256)) * 20_000
+QUERIES = (
+    "kv/list?prefix=app",
+    "kv/list?prefix=lock/",
+    "chat/history?room=room",
+    "chat/search?text=second",
+    "chat/rooms",
+)
+LEVEL_2_QUERIES = (
+    "files/log?path=/docs/note",
+    "files/content/docs/note?version=1",
+    "files/content/docs/note",
+    "files/content/docs/big",
+    "tasks/list",
+    "access/users",
+    "access/tokens",
+)
+
+
+class Api:
+    """Plain HTTP to one member of the dev cluster in a home; the same for every release."""
+
+    def __init__(self, home, member=0):
+        context = json.loads((home / "contexts.json").read_text())["contexts"]["dev"]
+        self._url, self._token = sorted(context["endpoints"])[member], context["token"]
+
+    def get(self, path):
+        request = urllib.request.Request(self._url + path, headers={"Authorization": f"Bearer {self._token}"})  # noqa: S310
+        with urllib.request.urlopen(request, timeout=30) as response:  # noqa: S310 - loopback
+            return response.read()
+
+    def query(self, query):
+        body = self.get(f"/v1/{query}")
+        if query.startswith("files/content/"):
+            return hashlib.sha256(body).hexdigest()
+        # A page's revision is the cluster's, and expiry dates move by the time the cluster was stopped.
+        value = json.loads(
+            body, object_hook=lambda fields: {k: v for k, v in fields.items() if k != "expires_ms"}
+        )
+        return {name: field for name, field in value.items() if name != "revision"}
+
+
+def write(release, home):
+    """Fill a running cluster and end it; returns the expected answer to each query."""
+
+    def cli(line, **options):
+        return release.cli(*line.split(), home=home, **options)
+
+    has_files = "/v1/files/log" in json.loads(Api(home).get("/openapi.json"))["paths"]
+    for line in ("kv put app/a 1", "kv put app/gone 1", "chat create room", "chat send room first"):
+        cli(line)
+    if has_files:
+        cli("fs put - /docs/note", stdin=b"first")
+        cli("fs put - /docs/big", stdin=BIG)
+        cli("task submit --wait -- echo done")
+        cli("user put reader --role viewer", stdin=b"a test password\n")
+        cli("token create --role user --name program")
+    cli("dev kill 3")
+    for line in (
+        "kv put app/a 2",
+        "kv del app/gone",
+        "kv put app/ttl 3 --ttl 250000000",
+        "chat send room second",
+    ):
+        cli(line)
+    cli("kv put app/binary -", stdin=bytes(range(256)))
+    for maybe_rejected in (
+        "kv put lock/plain 1",
+        "kv del app/gone",
+        "quota set unknown 1",
+        "quota set kv.keys 99",
+    ):
+        cli(maybe_rejected, check=False)
+    if has_files:
+        cli("fs put - /docs/note", stdin=b"second")
+    cli(f"snapshot save {home}/saved.snapshot")
+    endpoints = [node["endpoint"] for node in json.loads(cli("dev status -o json"))["nodes"]]
+    api = Api(home, sorted(endpoints).index(endpoints[0]))
+    expected = {query: api.query(query) for query in QUERIES + LEVEL_2_QUERIES * has_files}
+    cli("dev kill 2")
+    cli("dev stop")
+    return expected
+
+
+def pack(home, file):
+    with tarfile.open(file, "w:xz") as archive:
+        for path in sorted(home.rglob("*")):
+            if path.is_file() and (path.suffix != ".log" or path.parent.name == "journal"):
+                content = path.read_bytes()
+                if any(map(path.match, TEXT_FILES)):
+                    content = content.replace(bytes(home), PLACEHOLDER)
+                entry = tarfile.TarInfo(str(path.relative_to(home)))
+                entry.size = len(content)
+                archive.addfile(entry, BytesIO(content))
+
+
+def unpack(file, home):
+    with tarfile.open(file) as archive:
+        for entry in archive:
+            path, content = home / entry.name, archive.extractfile(entry).read()
+            for folder in reversed(path.parents):
+                folder.mkdir(mode=0o700, exist_ok=True)
+            path.touch(mode=0o600)
+            is_text = any(map(path.match, TEXT_FILES))
+            path.write_bytes(content.replace(PLACEHOLDER, bytes(home)) if is_text else content)

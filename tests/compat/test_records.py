@@ -1,0 +1,141 @@
+"""This version against the record of each release (`record.py`)."""
+
+import json
+import sqlite3
+from contextlib import closing, contextmanager
+
+import msgspec
+import pytest
+
+from raftos.levels import LEVEL
+from raftos.state import place
+from raftos.state.command import tag_of
+from raftos.state.domains.table import DOMAINS
+from raftos.state.machine import Machine
+from raftos.state.tally import enabled_level
+from tests.cluster.daemons import running_cluster, wait_until
+from tests.compat import logs, stored_data, surface
+from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, SECOND
+
+each_release = pytest.mark.parametrize("commit", RECORDED)
+
+
+@pytest.fixture
+def home(commit, tmp_path):
+    stored_data.unpack(RECORDS / commit / "home.tar.xz", tmp_path / "home")
+    return tmp_path / "home"
+
+
+@contextmanager
+def started(home, *command):
+    def is_settled():
+        status = json.loads(stored_data.Api(home).get("/v1/status"))
+        stamps = [node["state_hash"] for node in status["nodes"]]
+        assert "CORRUPT" not in str(status["alarms"])
+        return status["level"] == LEVEL and all(stamp == stamps[0] for stamp in stamps)
+
+    try:
+        CURRENT.cli(*command, "--detach", home=home)
+        wait_until("all members have the new level and one state hash", is_settled)
+        yield
+    finally:
+        CURRENT.cli("dev", "stop", home=home, check=False)
+
+
+def like(expected, found):
+    """`found` without the fields that were added since."""
+    if isinstance(expected, dict) and isinstance(found, dict):
+        return {name: like(expected[name], field) for name, field in found.items() if name in expected}
+    if isinstance(expected, list) and isinstance(found, list) and len(expected) == len(found):
+        return list(map(like, expected, found))
+    return found
+
+
+def assert_contents(commit, api, *, with_files=True):
+    for query, expected in json.loads((RECORDS / commit / "expected.json").read_text()).items():
+        if with_files or "files/content" not in query:
+            assert like(expected, api.query(query)) == expected, query
+
+
+@each_release
+def test_data_directories_open_by_a_plain_start(commit, home, tmp_path):
+    with started(home, "dev", "start"):
+        for member in range(3):
+            assert_contents(commit, stored_data.Api(home, member))
+    logs.machine_at(tmp_path / "fresh", LEVEL).close()
+    for number in (1, 2, 3):
+        data = home / "dev" / "data" / f"n{number}" / "data"
+        assert schema_in(data / "state") == schema_in(tmp_path / "fresh")
+        cluster_id = json.loads((data / "identity.json").read_text())["cluster_id"]
+        with closing(Machine(data / "state", cluster_id=cluster_id)) as machine:
+            machine.check()
+
+
+def schema_in(folder):
+    with closing(sqlite3.connect(place.current_file(folder))) as db:
+        return sorted(" ".join(sql.split()) for (sql,) in db.execute("SELECT sql FROM sqlite_schema") if sql)
+
+
+@each_release
+def test_snapshot_file_is_restored(commit, home, tmp_path):
+    with started(tmp_path / "new", "snapshot", "restore", home / "saved.snapshot", "--nodes", "1"):
+        assert_contents(commit, stored_data.Api(tmp_path / "new"), with_files=False)
+
+
+@pytest.mark.parametrize("commit", [each for each in RECORDED if each != FIRST])
+def test_schema_of_a_released_level_is_frozen(home, tmp_path):
+    state = home / "dev/data/n1/data/state"
+    with closing(sqlite3.connect(place.current_file(state))) as db:
+        logs.machine_at(tmp_path / "fresh", enabled_level(db)).close()
+    assert schema_in(tmp_path / "fresh") == schema_in(state), "put the change into a new migration"
+
+
+@each_release
+def test_logs_replay_to_the_recorded_hashes(commit, tmp_path):
+    """From index 1, and from a snapshot taken in the middle."""
+    for number, log in enumerate(logs.load(RECORDS / commit / "logs.msgpack.xz")):
+        machine = logs.machine_at(tmp_path / str(number), log.level)
+        try:
+            for index, (payload, expected) in enumerate(zip(log.entries, log.hashes, strict=True), 1):
+                results = machine.apply([(index, payload)])
+                assert machine.state_hash == expected, (log.name, index, payload[:300], results)
+                if index == len(log.entries) // 2 > 4:
+                    old, machine = machine, Machine(tmp_path / f"{number}-copy")
+                    with closing(old):
+                        old.copy_to(machine.folder / place.INCOMING_NAME)
+                    machine.replace(machine.folder / place.INCOMING_NAME)
+        finally:
+            machine.close()
+
+
+def test_logs_contain_every_command_of_level_2():
+    entries = [
+        each for log in logs.load(RECORDS / SECOND / "logs.msgpack.xz") for each in log.entries if each
+    ]
+    found = {command["type"] for each in entries for _, command in msgspec.msgpack.decode(each)[-1]}
+    assert {
+        tag_of(kind) for domain in DOMAINS for kind in domain.commands if kind.since <= 2
+    } - found == set()
+
+
+@pytest.fixture(scope="module")
+def current_surface(tmp_path_factory):
+    with running_cluster(tmp_path_factory.mktemp("surface"), 1) as cluster:
+        cluster.start()
+        bodies = [
+            cluster.request(cluster.members[0], path).body.decode() for path in ("/openapi.json", "/metrics")
+        ]
+    return {*surface.lines(*bodies), *surface.error_lines()}
+
+
+@each_release
+def test_public_surface_only_grows(commit, current_surface):
+    def holds(line):
+        if not line.startswith("python "):
+            return line in current_surface
+        _, name, *parameters = line.split()
+        value = surface.resolve(name)
+        return value is not surface.MISSING and surface.accepts(surface.signature(value), parameters)
+
+    broken = [line for line in (RECORDS / commit / "surface.txt").read_text().splitlines() if not holds(line)]
+    assert not broken, "\n".join(broken)
