@@ -19,6 +19,7 @@ from pathlib import Path
 
 import psutil
 
+from bench.figures import parse_when_idle
 from raftos.state.command import Command, encode_entry, encode_request, new_request_id
 from raftos.state.domains.kv import Put, Txn, TxnPut
 from raftos.state.machine import Machine
@@ -100,7 +101,7 @@ def run(folder: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--profile", action="store_true", help="where the time goes, instead of figures")
-    arguments = parser.parse_args()
+    arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory(prefix="raftos-bench-") as folder:
         if not arguments.profile:
             run(Path(folder))

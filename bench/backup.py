@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from bench.contents import made, processor_s
+from bench.figures import parse_when_idle
 from bench.raftos_cluster import Raftos
 
 FILE_BYTES = 10**9
@@ -43,7 +45,10 @@ def store(cluster: Raftos, file: Path, size_bytes: int) -> None:
 
 
 def main() -> None:
-    count = int(sys.argv[1]) if sys.argv[1:] else 1
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("gigabytes", type=int, nargs="?", default=1)
+    arguments = parse_when_idle(parser)
+    count = arguments.gigabytes
     with tempfile.TemporaryDirectory() as name, closing(Raftos(home := Path(name) / "home")) as cluster:
         cluster.start()
         for number in range(count):

@@ -23,7 +23,17 @@ import msgspec
 
 from bench import contents, s3
 from bench.etcd import Etcd
-from bench.figures import Footprint, Load, Row, footprint, machine, median, median_load, table
+from bench.figures import (
+    Footprint,
+    Load,
+    Row,
+    footprint,
+    machine,
+    median,
+    median_load,
+    parse_when_idle,
+    table,
+)
 from bench.raftos_cluster import Raftos
 from bench.tasks import measured
 
@@ -297,7 +307,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="one short round: does it run, roughly how fast")
     parser.add_argument("--only", choices=PARTS, action="append", help="only this part; may be repeated")
     parser.add_argument("--dir", default=DATA_DIR, help="where the data goes: a real disk (%(default)s)")
-    return parser.parse_args()
+    return parse_when_idle(parser)
 
 
 def main() -> int:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import argparse
 import math
 import os
 import platform
 import statistics
+import sys
 from collections.abc import Sequence
 
 import msgspec
 import psutil
+
+MAX_BUSY_CORES = 0.3
 
 
 class Load(msgspec.Struct, frozen=True):
@@ -121,3 +125,14 @@ def line(row: Row) -> str:
 def table(rows: Sequence[Row]) -> str:
     """The rows as a Markdown table."""
     return "\n".join([HEAD, *map(line, rows)])
+
+
+def parse_when_idle(parser: argparse.ArgumentParser) -> argparse.Namespace:
+    """Parse a benchmark's arguments, print the load, and exit on a busy machine unless `--force` is given."""
+    parser.add_argument("--force", action="store_true", help="run even if the machine is busy")
+    arguments = parser.parse_args()
+    busy_cores = sum(psutil.cpu_percent(2.0, percpu=True)) / 100  # The load average lags by a minute.
+    print(f"load average {os.getloadavg()[0]:.2f}, {busy_cores:.2f} cores busy", file=sys.stderr)
+    if busy_cores > MAX_BUSY_CORES and not arguments.force:
+        sys.exit("the machine is busy, so the figures would be wrong; stop other work, or pass --force")
+    return arguments

@@ -10,13 +10,14 @@ with zeros ahead; then the journal itself, encoding included. At last what a sta
 
 from __future__ import annotations
 
+import argparse
 import os
-import sys
 import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
 
+from bench.figures import parse_when_idle
 from raftos.consensus.journal import FileStorage, Identity, Journal
 
 STEP_BYTES = 1 << 20
@@ -103,7 +104,10 @@ def reading(folder: Path, size_bytes: int, count: int) -> None:
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory(dir=sys.argv[1] if sys.argv[1:] else None) as name:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory", nargs="?")
+    arguments = parse_when_idle(parser)
+    with tempfile.TemporaryDirectory(dir=arguments.directory) as name:
         folder = Path(name)
         for size_bytes, count in ((400, 2000), (80_000, 400)):
             for how in ("extended", "grown", "zeroed"):

@@ -19,7 +19,7 @@ import msgspec
 import uvloop
 
 from bench.client import KEYS, key, load_of
-from bench.figures import Load
+from bench.figures import Load, parse_when_idle
 from bench.raftos_cluster import Raftos
 from raftos import AsyncClient
 
@@ -63,7 +63,7 @@ def main() -> None:
     )
     parser.add_argument("--rate", type=int, default=1_000)
     parser.add_argument("--seconds", type=float, default=10.0)
-    arguments = parser.parse_args()
+    arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory() as folder:
         cluster = Raftos(Path(folder) / "home")
         try:

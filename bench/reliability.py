@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 
 from bench.compare import DATA_DIR, Folders, say
-from bench.figures import HEAD, Row, line, machine, median, percentile
+from bench.figures import HEAD, Row, line, machine, median, parse_when_idle, percentile
 from bench.members import Members, started, wait
 from bench.raftos_cluster import Raftos
 from bench.timeline import Strain
@@ -303,7 +303,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="small sizes: does it run, roughly how fast")
     parser.add_argument("--only", choices=PARTS, action="append", help="only this part; may be repeated")
     parser.add_argument("--dir", default=DATA_DIR, help="where the data goes: a real disk (%(default)s)")
-    return parser.parse_args()
+    return parse_when_idle(parser)
 
 
 def measured(names: list[str], root: Path, plan: Plan) -> Iterator[Row]:

@@ -6,6 +6,7 @@ Exits 1 if a target is missed.
 
 from __future__ import annotations
 
+import argparse
 import os
 import re
 import ssl
@@ -18,6 +19,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from urllib.parse import urlsplit
 
+from bench.figures import parse_when_idle
 from bench.raftos_cluster import Raftos
 
 MIB = 1024 * 1024
@@ -89,8 +91,11 @@ def measure(member: Member, readers: int) -> bool:
 
 
 def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--tls", action="store_true")
+    arguments = parse_when_idle(parser)
     with TemporaryDirectory() as folder, closing(Raftos(Path(folder, "home"))) as cluster:
-        cluster.start(*sys.argv[1:])
+        cluster.start(*["--tls"] * arguments.tls)
         member = Member(cluster)
         member.median_ms("PUT", "/small", b"hi", 1)
         member.median_ms("PUT", "/large", os.urandom(100 * MIB), 1)

@@ -17,6 +17,7 @@ import time
 import structlog
 import uvloop
 
+from bench.figures import parse_when_idle
 from raftos.consensus.links.transport import Transport
 
 FRAME = bytes(200)
@@ -117,4 +118,4 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--seconds", type=float, default=2.0, help="for each batch size")
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger("warning"))
-    uvloop.run(main(parser.parse_args().seconds))
+    uvloop.run(main(parse_when_idle(parser).seconds))
