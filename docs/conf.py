@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[1]
 NAVIGATION = {
     "Learn": ["docs/tutorial"],
     "Do": ["docs/operations", *sorted(f"docs/howto/{page.stem}" for page in ROOT.glob("docs/howto/*.md"))],
-    "Look up": ["docs/cli", "docs/sdk", "docs/api", "docs/configuration", "CHANGELOG"],
+    "Look up": ["docs/cli", "docs/sdk", "docs/api", "docs/configuration", "docs/compatibility", "CHANGELOG"],
     "Understand": [
         "docs/architecture",
         "docs/internals",
