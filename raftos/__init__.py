@@ -12,10 +12,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from raftos import aliases
+
 if TYPE_CHECKING:
     from raftos.client import AsyncClient, Client
 
 __all__ = ["AsyncClient", "Client"]
+
+aliases.install()
 
 
 def __getattr__(name: str) -> Any:

@@ -221,5 +221,9 @@ def _told(lease: Holding | Renewed) -> str:
 
 def _table(held: Sequence[Holding]) -> None:
     columns = [Column("NAME", wraps=True), Column("OWNER"), Column("TOKEN", number=True)]
-    rows = [[each.name, each.owner, each.token, f"{each.expires_in_s:.1f} s"] for each in held]
+    rows = [[each.name, each.owner, each.token, _time_left(each.expires_in_s)] for each in held]
     print_table([*columns, Column("TIME LEFT", number=True)], rows)
+
+
+def _time_left(expires_in_s: float | None) -> str | None:
+    return None if expires_in_s is None else f"{expires_in_s:.1f} s"

@@ -73,6 +73,16 @@ _CHANGED = (tag_of(MessageEdited), tag_of(MessageRedacted))
 Heard: TypeAlias = News[Message]
 
 
+class _RoomBookmark(Bookmark, frozen=True):
+    """A bookmark whose `position` is a message's sequence number, not a revision."""
+
+    cluster_revision: int
+
+    @property
+    def revision(self) -> int:
+        return self.cluster_revision
+
+
 class AsyncChat:
     """`client.chat`: rooms full of messages."""
 
@@ -348,7 +358,7 @@ class RoomSource:
         """Bookmarks of a room name the last message before them."""
         if isinstance(said, Interruption):
             return said
-        return msgspec.structs.replace(said, position=self._last or 0)
+        return _RoomBookmark(self._last or 0, said.member, said.age_ms, said.position)
 
     async def _read_on(self) -> Messages:
         if self._last is None:

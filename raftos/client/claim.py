@@ -74,11 +74,11 @@ _decode_holder = msgspec.json.Decoder(Holder).decode
 
 
 def holder_of(item: Item) -> Holder:
-    """Who holds the lock; one that was taken by other programs may show plain text."""
+    """The holder of a lock. Other programs may give plain text; a key that never expires names none."""
     try:
         return _decode_holder(item.value)
-    except msgspec.MsgspecError:
-        return Holder(item.value.decode(errors="replace"))
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        return Holder("unknown" if item.expires_ms is None else item.value.decode(errors="replace"))
 
 
 class Claim:

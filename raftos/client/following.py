@@ -38,6 +38,11 @@ class Bookmark(msgspec.Struct, frozen=True):
     member: str
     age_ms: int
 
+    @property
+    def revision(self) -> int:
+        """The cluster's revision. It equals `position`, except when following a room."""
+        return self.position
+
 
 class Interruption(msgspec.Struct, frozen=True):
     """The member was lost, and another one is looked for. `member` is None if none had been reached."""
@@ -152,6 +157,11 @@ class Followed(Generic[Value]):
     def position(self) -> int | None:
         """Complete up to here: what to give as `since` to go on later; None before that is known."""
         return self._arrivals.position
+
+    @property
+    def revision(self) -> int | None:
+        """The first release's name for `position`."""
+        return self.position
 
     @property
     def connected(self) -> bool:

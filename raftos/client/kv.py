@@ -107,7 +107,12 @@ class AsyncKv:
         self._core = core
 
     async def put(
-        self, key: str, value: bytes | str, *, expect_version: int | None = None, ttl_s: float | None = None
+        self,
+        key: str,
+        value: bytes | bytearray | memoryview | str,
+        *,
+        expect_version: int | None = None,
+        ttl_s: float | None = None,
     ) -> Written:
         """Write a value; text is stored as UTF-8. The key is deleted `ttl_s` seconds later, if given.
 
@@ -312,11 +317,13 @@ def _value_in(fields: dict[str, Any]) -> bytes | None:
     return None if encoded is None else b64decode(encoded)
 
 
-def _bytes(value: bytes | str) -> bytes:
+def _bytes(value: bytes | bytearray | memoryview | str) -> bytes:
     if isinstance(value, str):
         return value.encode()
     if isinstance(value, bytes):
         return value
+    if isinstance(value, bytearray | memoryview):
+        return bytes(value)
     raise TypeError(f"a value is bytes or str, not {type(value).__name__}; `put_json` takes what JSON knows")
 
 

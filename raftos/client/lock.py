@@ -70,14 +70,14 @@ Stop = Callable[[str], Coroutine[Any, Any, object]]
 
 
 class Holding(msgspec.Struct, frozen=True):
-    """A lock and who has it."""
+    """A lock and who has it. `expires_in_s` is None for a key under `lock/` that never expires."""
 
     name: str
     token: int
     owner: str
     host: str
     pid: int | None
-    expires_in_s: float
+    expires_in_s: float | None
 
 
 class Renewed(msgspec.Struct, frozen=True):
@@ -344,9 +344,10 @@ class AsyncLocks:
 
     def _holding(self, item: Item) -> Holding:
         holder = holder_of(item)
-        left_ms = (item.expires_ms or 0) - self._core.open_pool().clock.wall_ms()
+        now_ms = self._core.open_pool().clock.wall_ms()
+        left_s = None if item.expires_ms is None else max(0, item.expires_ms - now_ms) / 1000
         name = item.key.removeprefix(LOCKED)
-        return Holding(name, item.revision, holder.owner, holder.host, holder.pid, max(0, left_ms) / 1000)
+        return Holding(name, item.revision, holder.owner, holder.host, holder.pid, left_s)
 
     async def _refusal(self, name: str, token: int, refusal: RaftosError) -> RaftosError:
         """The same in the words of locks."""

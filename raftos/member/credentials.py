@@ -28,9 +28,16 @@ Find = Callable[[str], Credential | None]
 
 
 class Credentials:
-    """`secrets` are the cluster's, the one in use first; `find` looks a token up by its id."""
+    """`secrets` are the cluster's, the one in use first; `find` looks a token up by its id.
 
-    def __init__(self, secrets: Sequence[bytes] = (), find: Find = lambda _id: None) -> None:
+    With `accept_secret`, a secret in hex is an administrator's token, as in the first release. Set it only
+    without TLS, where every listener is on loopback.
+    """
+
+    def __init__(
+        self, secrets: Sequence[bytes] = (), find: Find = lambda _id: None, *, accept_secret: bool = False
+    ) -> None:
+        self._legacy_tokens = [secret.hex() for secret in secrets if accept_secret]
         self.secrets = tuple(secrets)
         self.find = find
         self.cluster = ""
@@ -115,7 +122,7 @@ class Credentials:
     def _compared(self, token: str) -> Identity | None:
         credential = keys.read(token)
         if credential is None:
-            return self._signed(token) if "." in token else None
+            return self._signed(token) if "." in token else self._legacy(token)
         if credential.id == keys.ADMINISTRATOR:
             right = any(hmac.compare_digest(credential.secret, known) for known in self._administrators)
             return HOLDER if right else None
@@ -128,6 +135,10 @@ class Credentials:
         if found is None or not hmac.compare_digest(found.hash, keys.hashed(credential)):
             return None
         return Identity(found.name, found.role, credential.id, found.expires_ms)
+
+    def _legacy(self, token: str) -> Identity | None:
+        right = token.isascii() and any(hmac.compare_digest(token, known) for known in self._legacy_tokens)
+        return HOLDER if right else None
 
     def _signed(self, token: str) -> Identity | None:
         """The identity behind a JWT: that of the login, as it is now."""

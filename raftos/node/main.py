@@ -206,7 +206,7 @@ async def running(
             version=version("raftos-cluster"),
             load=probe.load,
             trust=Trust(path),
-            credentials=Credentials(secrets),
+            credentials=Credentials(secrets, accept_secret=not config.tls),
         )
         stack.callback(member.close)
         background = Background(

@@ -59,7 +59,7 @@ class Alarm(msgspec.Struct, frozen=True, omit_defaults=True):
     node: Annotated[str | None, described("The name of the member that it is about, if it is one.")] = None
 
 
-class Node(msgspec.Struct, frozen=True, kw_only=True):
+class Node(msgspec.Struct, frozen=True):
     """One node. What an unreachable one did not say is None."""
 
     id: str
@@ -82,7 +82,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     state_hash: StateHash | None = None
 
 
-class Status(msgspec.Struct, frozen=True, kw_only=True):
+class Status(msgspec.Struct, frozen=True):
     """The whole cluster, as the member that was asked sees it."""
 
     cluster: str
@@ -147,7 +147,7 @@ class ShowMembers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
 
-class Known(msgspec.Struct, frozen=True, kw_only=True):
+class Known(msgspec.Struct, frozen=True):
     """One member, as it is agreed."""
 
     id: str

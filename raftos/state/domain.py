@@ -135,6 +135,16 @@ class Domain:
     """For domains defined outside raftos: by format below 10, the SQL that leads to the next one."""
     check: Callable[[sqlite3.Connection], Iterable[str]]
     """The invariants: one sentence for each that does not hold."""
+    validate: Mapping[type[Command | Query], Callable[[Any], None]] = field(default_factory=dict)
+    """Validators as the first release declared them; each becomes the `validate` method of its class."""
+
+    def __post_init__(self) -> None:
+        """Accept the first release's forms: separate validators, and a plain limit for each tally."""
+        for kind, validator in self.validate.items():
+            kind.validate = lambda request, run=validator: run(request)  # type: ignore[method-assign, misc]
+        declared: Mapping[str, Tally | int] = self.tallies
+        tallies = {name: Tally(each) if isinstance(each, int) else each for name, each in declared.items()}
+        object.__setattr__(self, "tallies", tallies)
 
     @property
     def offered(self) -> list[type[Command]]:

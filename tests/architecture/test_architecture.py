@@ -37,7 +37,7 @@ MAY_IMPORT = {
         "agent", "client", "api", "gateways", "files", "control", "member", "consensus", "state", "services",
         "package", "security", *FOUNDATION,
     },
-    "package": {"client", "errors"},
+    "package": {"aliases", "client", "errors"},
     "agent": {"client", "services", "state", "config", "errors"},
     "client": {
         "client.http", "backup", "chunks.content", "services", "security", "state.tally",
@@ -93,6 +93,7 @@ MAY_IMPORT = {
     "chunks": {"durable", "errors"},
     "config": {"textinput", "errors"},
     "textinput": {"errors"},
+    "aliases": set(),
     "levels": set(),
     "durable": set(),
     "errors": set(),

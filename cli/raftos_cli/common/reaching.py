@@ -106,7 +106,7 @@ def renew(home: Home) -> None:
     outdated = {keys.administrator(secret).secret for secret in former}
     for name, context in contexts.load().contexts.items() if outdated else ():
         shown = keys.read(context.token)
-        if shown is not None and shown.secret in outdated:
+        if (shown is not None and shown.secret in outdated) or context.token in map(bytes.hex, former):
             now = home.administration()
             contexts.put(name, structs.replace(context, token=now.token, authority=now.authority), use=False)
 

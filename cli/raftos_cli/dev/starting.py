@@ -107,7 +107,15 @@ def learners_of(cluster: DevCluster) -> set[str]:
 
 def refresh_context(cluster: DevCluster) -> None:
     """Let the context name the endpoints there are now; whichever is current stays so."""
-    contexts.put(cluster.record.cluster, cluster.context(), use=False)
+    contexts.put(cluster.record.cluster, _context_to_store(cluster), use=False)
+
+
+def _context_to_store(cluster: DevCluster) -> contexts.Context:
+    """Keep a token of the first release while it works: that release's SDK cannot read newer tokens."""
+    context, stored = cluster.context(), contexts.load().contexts.get(cluster.record.cluster)
+    if stored is not None and not context.authority and stored.token == cluster.secret().hex():
+        return msgspec.structs.replace(context, token=stored.token)
+    return context
 
 
 def bring_up(cluster: DevCluster, first_port: int | None, timeout_s: float) -> list[Member]:
@@ -133,7 +141,7 @@ def _bring_up(cluster: DevCluster, timeout_s: float) -> list[Member]:
     for member in cluster.active:
         if not cluster.has_lost_data(member):
             cluster.spawn(member)
-    contexts.put(cluster.record.cluster, cluster.context())
+    contexts.put(cluster.record.cluster, _context_to_store(cluster))
     try:
         if len(_not_ready(cluster, deadline, enough=1)) == len(cluster.active):
             raise NotReady(

@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from raftos.textinput import read_bytes
+from raftos_cli.common.asking import yes_option
 from raftos_cli.common.base import (
     Duration,
     Group,
@@ -25,6 +26,7 @@ from raftos_cli.common.base import (
 )
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.kv import compat
 from raftos_cli.kv.values import entry_value, preview
 
 kv = Group(
@@ -122,6 +124,7 @@ def get(run: Invocation, key: str, raw: bool, stale: bool) -> None:
 @click.option("--all", "every", is_flag=True, help="Delete every key there is.")
 @expect_version_option
 @expect_revision_option
+@yes_option
 @pass_invocation
 def delete(
     run: Invocation,
@@ -130,20 +133,23 @@ def delete(
     every: bool,
     expect_version: int | None,
     expect_revision: int | None,
+    yes: bool,
 ) -> None:
     """Delete KEY. Exits 3 if there is none, 4 if it is not what was expected.
 
-    An empty prefix would be every key, which only --all deletes.
+    Deleting under lock/ or with an empty prefix prints a warning, and asks first on a terminal.
     """
     if key is None and every:
         key, prefix = "", True
-    if key is None or (prefix and not key and not every):
-        empty = "" if key is None else "An empty KEY is the beginning of every key. "
-        raise click.UsageError(f"{empty}Give KEY, or --all to delete everything.")
+    if key is None:
+        raise click.UsageError("Give KEY, or --all to delete everything.")
     if key and every:
         raise click.UsageError("--all deletes every key; leave KEY out.")
     if prefix and (expect_version, expect_revision) != (None, None):
         raise click.UsageError("--prefix and --all delete whatever is there; they take no expectation.")
+    if prefix and not key and not every:
+        compat.confirm_empty_prefix(run, yes=yes)
+    compat.confirm_lock_deletion(run, [key], yes=yes)
     with run.client() as client:
         if prefix:
             count = client.kv.delete_prefix(key)

@@ -13,8 +13,10 @@ import msgspec
 
 from raftos.errors import InvalidInput
 from raftos.textinput import name_of, read_text
+from raftos_cli.common.asking import yes_option
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.names import keys
+from raftos_cli.kv import compat
 from raftos_cli.kv.documents import MAX_DOCUMENT_BYTES, decode_document
 
 if TYPE_CHECKING:
@@ -52,6 +54,8 @@ if TYPE_CHECKING:
 )
 @click.option("--put", "puts", multiple=True, metavar="KEY=VALUE", help="Write VALUE under KEY.")
 @click.option("--del", "deletes", multiple=True, metavar="KEY", shell_complete=keys, help="Delete KEY.")
+@click.option("--if", "conditions", multiple=True, hidden=True)
+@yes_option
 @pass_invocation
 def txn(
     run: Invocation,
@@ -61,6 +65,8 @@ def txn(
     values: tuple[str, ...],
     puts: tuple[str, ...],
     deletes: tuple[str, ...],
+    conditions: tuple[str, ...],
+    yes: bool,
 ) -> None:
     """Compare several keys, then write several, all or nothing.
 
@@ -68,13 +74,17 @@ def txn(
     {"compare": [{"key", "version", "revision" or "value"}], "writes": [{"op": "put" or "delete", "key",
     "value"}]}. Exits 4, having changed nothing, if a key is not what it was compared with.
     """
-    given = (*versions, *revisions, *values, *puts, *deletes)
+    from raftos.state.domains.kv import TxnDelete
+
+    given = (*conditions, *versions, *revisions, *values, *puts, *deletes)
     if (document is None) == (not given):
         raise click.UsageError("Give either a DOCUMENT, or options such as --if-version, --put and --del.")
     if document:
         compare, writes = _from_document(document)
     else:
         compare, writes = _compared(versions, revisions, values), _written(puts, deletes)
+        compare += map(compat.parse_condition, conditions)
+    compat.confirm_lock_deletion(run, (each.key for each in writes if isinstance(each, TxnDelete)), yes=yes)
     with run.client() as client:
         done = client.kv.txn(compare=compare, writes=writes)
     run.output.data(done, lambda: "\n".join([*map(_told, done.results), f"revision {done.revision}"]))

@@ -30,7 +30,9 @@ import msgspec
 
 from raftos.api.http.answers import encode_json, error_body
 from raftos.api.http.codec import readable
+from raftos.api.http.compat_locks import KEY_EVENTS, LOCK_EVENTS, TAKEN, as_key_event
 from raftos.errors import InvalidInput, RaftosError
+from raftos.state.domains.kv import LOCKED
 from raftos.state.domains.table import CONTENTS, EVENTS
 from raftos.state.events import Told
 
@@ -40,6 +42,8 @@ LEAST_DEFLATED_BYTES = 1024
 GZIP_HEADER = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _DOMAINS = frozenset(tag.partition(".")[0] for tag in EVENTS)
+_WITH_VALUE = CONTENTS - {TAKEN}
+"""The holder of a lock is sent only as the value of its key."""
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
@@ -54,7 +58,26 @@ class Filter(msgspec.Struct, frozen=True):
     subject: str | None = None
     values: bool = False
 
+    @property
+    def names_lock_keys(self) -> bool:
+        return (self.subject or self.prefix).startswith(LOCKED)
+
     def accepts(self, event: dict[str, Any]) -> bool:
+        return self.select(event) is not None
+
+    def select(self, event: dict[str, Any]) -> dict[str, Any] | None:
+        """The event as this watcher receives it, or None. As in listings, shorter prefixes omit locks."""
+        if self._matches(event):
+            if event["type"] in KEY_EVENTS and event["key"].startswith(LOCKED):
+                sees_all_locks = not self.prefix and (self.topics is None or self.topics >= LOCK_EVENTS)
+                return event if sees_all_locks or self.names_lock_keys else None
+            return event
+        if event["type"] in LOCK_EVENTS and self.names_lock_keys:
+            derived = as_key_event(event)
+            return derived if self._matches(derived) else None
+        return None
+
+    def _matches(self, event: dict[str, Any]) -> bool:
         kind = event["type"]
         if self.topics is not None and kind not in self.topics:
             return False
@@ -80,7 +103,13 @@ def topics_of(text: str) -> frozenset[str]:
 
 def subjects_of(told: Sequence[Told]) -> frozenset[str]:
     """All that these events are about: whoever watches another subject has nothing to hear."""
-    return frozenset(str(event[EVENTS[event["type"]]]) for entry in told for _, event in _decode(entry.body))
+    subjects = set()
+    for entry in told:
+        for _, event in _decode(entry.body):
+            subjects.add(str(event[EVENTS[event["type"]]]))
+            if event["type"] in LOCK_EVENTS:
+                subjects.add(LOCKED + event["name"])
+    return frozenset(subjects)
 
 
 def render(told: Sequence[Told], wanted: Filter) -> bytes:
@@ -94,9 +123,9 @@ def _entry(entry: Told, wanted: Filter) -> bytes:
     marked = None
     stamped = _decode(entry.body)
     for place in range(len(stamped) - 1, -1, -1):
-        revision, event = stamped[place]
-        if wanted.accepts(event):
-            if wanted.values and event["type"] in CONTENTS:
+        revision, stored = stamped[place]
+        if (event := wanted.select(stored)) is not None:
+            if wanted.values and event["type"] in _WITH_VALUE:
                 event = readable({**event, "value": entry.contents[place]})
             mark = b"" if revision == marked else b"id: %d\n" % revision
             fields = encode_json(event)[1:]

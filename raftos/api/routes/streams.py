@@ -33,7 +33,7 @@ from contextlib import suppress
 
 import msgspec
 
-from raftos.api.http import codec, sse
+from raftos.api.http import codec, compat_locks, sse
 from raftos.api.http.answers import Outlet, StreamAnswer
 from raftos.api.http.connection import Request, chunk
 from raftos.api.http.requests import deadline
@@ -256,6 +256,8 @@ class Streams:
     def _render(self) -> None:
         """Make blocks of what is pending, and line them up for their watchers."""
         told, self._pending = self._pending, []
+        if told and any(wanted.values and wanted.names_lock_keys for wanted, _ in self._groups):
+            told = self._with_holders(told)
         # A thousand who wait for one task each cost no more than those whose task it is.
         is_exact = any(wanted.subject is not None for wanted, _ in self._groups)
         subjects = sse.subjects_of(told) if told and is_exact else frozenset()
@@ -265,6 +267,14 @@ class Streams:
             data = sse.render(told, wanted)
             if data:
                 self._line_up(group, data, gzip=gzip)
+
+    def _with_holders(self, told: list[Told]) -> list[Told]:
+        try:
+            return self._member.read_now(lambda db: compat_locks.with_holders(db, told))
+        except RaftosError as error:
+            for watcher in self._watchers:
+                watcher.end(error)
+            return []
 
     def _line_up(self, group: Group, data: bytes, *, gzip: bool) -> None:
         group.told_at = time.monotonic()

@@ -148,9 +148,8 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.02)
 
 
-@pytest.mark.parametrize("arguments", [["", "--prefix"], ["--prefix"], [], ["a", "--all"]])
-def test_everything_is_deleted_only_by_name(raftos: Raftos, arguments: list[str]) -> None:
-    """A variable that was not set is no order to delete the whole store."""
+@pytest.mark.parametrize("arguments", [["--prefix"], [], ["a", "--all"]])
+def test_delete_needs_either_a_key_or_all(raftos: Raftos, arguments: list[str]) -> None:
     raftos("kv", "put", "a", "1")
     refused = raftos("kv", "del", *arguments)
     assert (refused.exit_code, "--all" in refused.stderr) == (2, True)

@@ -18,7 +18,7 @@ from raftos.state.domains.kv.apply import (
     apply_txn,
     apply_unlock,
 )
-from raftos.state.domains.kv.queries import due, get, list_keys, value_of
+from raftos.state.domains.kv.queries import due, get, holder_of, list_keys, value_of
 from raftos.state.domains.kv.vocabulary import (
     ANSWERS,
     KEYS,
@@ -109,7 +109,7 @@ DOMAIN = Domain(
     queries={Get: get, List: list_keys},
     answers=ANSWERS,
     events=(KeyWritten, KeyDeleted, LockTaken, LockFreed),
-    contents={KeyWritten: value_of},
+    contents={KeyWritten: value_of, LockTaken: holder_of},
     tallies={KEYS: Tally(MAX_KEYS), LOCKS: Tally(MAX_LOCKS)},
     kept_bytes=kept_bytes,
     grows={Put: lambda _: True, Txn: _stores},

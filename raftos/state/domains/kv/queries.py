@@ -87,6 +87,11 @@ def value_of(db: sqlite3.Connection, written: Mapping[str, Any], revision: int) 
     return found and found[0]
 
 
+def holder_of(db: sqlite3.Connection, taken: Mapping[str, Any], revision: int) -> bytes | None:
+    """The value of the lock that was taken at a revision, while it is still held."""
+    return value_of(db, {"key": LOCKED + taken["name"]}, revision)
+
+
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     """Expire what has outlived its time."""
     keys = [Seen(*row) for row in db.execute(_EXPIRED, (now_ms, MAX_EXPIRING_AT_ONCE))]

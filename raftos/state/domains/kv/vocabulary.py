@@ -466,7 +466,7 @@ class Page(msgspec.Struct, frozen=True):
 
     items: list[Item]
     cursor: str | None
-    revision: int
+    revision: int = 0
 
 
 # Events

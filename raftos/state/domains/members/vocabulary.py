@@ -185,7 +185,7 @@ class Member(msgspec.Struct, frozen=True):
     version: str
     state: State
     since_ms: int
-    level: int
+    level: int = 1
 
 
 class Members(msgspec.Struct, frozen=True):

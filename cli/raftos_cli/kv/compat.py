@@ -1,0 +1,47 @@
+"""Forms of `raftos kv` from the first release: `txn --if`, and deleting locks or by an empty prefix."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+import click
+
+from raftos_cli.common.asking import confirm
+from raftos_cli.common.base import Invocation
+
+if TYPE_CHECKING:
+    from raftos.state.domains.kv import Compare
+
+
+def parse_condition(text: str) -> Compare:
+    """Parse `KEY=VERSION` or `KEY@REVISION`."""
+    from raftos.state.domains.kv import Compare
+
+    found = re.fullmatch("(.+)([=@])([0-9]{1,16})", text, re.DOTALL)
+    if found is None:
+        raise click.UsageError(f"--if takes KEY=VERSION or KEY@REVISION, not {text!r}; see also --if-value.")
+    key, sign, number = found.groups()
+    return Compare(key, version=int(number)) if sign == "=" else Compare(key, revision=int(number))
+
+
+def confirm_empty_prefix(run: Invocation, *, yes: bool) -> None:
+    """Guard against an unset shell variable used as the prefix."""
+    _warn(run, "an empty prefix deletes every key; use --all if you mean that", yes=yes)
+
+
+def confirm_lock_deletion(run: Invocation, keys: Iterable[str], *, yes: bool) -> None:
+    """Guard against deleting these keys or prefixes if any is under `lock/`."""
+    from raftos.state.domains.kv import LOCKED
+
+    if any(key.startswith(LOCKED) for key in keys):
+        _warn(run, f"deleting a key under {LOCKED} frees a lock whose holder may still be running", yes=yes)
+
+
+def _warn(run: Invocation, warning: str, *, yes: bool) -> None:
+    """Warn, and ask on a terminal. Scripts continue, and their stdin is not read."""
+    run.output.warn(warning)
+    if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
+        confirm("Delete anyway?", yes=yes)

@@ -1,0 +1,121 @@
+"""Import paths and names of released versions that have moved.
+
+To move something public, add a row to `MODULES` or `NAMES`. The target of a row may itself be an alias. A
+target is imported only when its old name is used, and both names then refer to the same object.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any
+
+MODULES: dict[str, str] = {
+    "raftos.client.status": "raftos.services.cluster",
+}
+"""Old module -> new module. A package's row covers each submodule that has no row of its own."""
+
+NAMES: dict[str, str] = {
+    "raftos.client.chat:AsyncMessages": "raftos.client.following:AsyncFollowing",
+    "raftos.client.events:AsyncEvents": "raftos.client.following:AsyncFollowing",
+    "raftos.client.members:Known": "raftos.services.cluster:Known",
+    "raftos.client.sync:Beacons": "raftos.client.beacons:BlockingBeacons",
+    "raftos.client.sync:Chat": "raftos.client.chat:BlockingChat",
+    "raftos.client.sync:Events": "raftos.client.following:Following",
+    "raftos.client.sync:Kv": "raftos.client.kv:BlockingKv",
+    "raftos.client.sync:Leader": "raftos.client.leader:BlockingLeader",
+    "raftos.client.sync:Lock": "raftos.client.lock:BlockingLock",
+    "raftos.client.sync:Locks": "raftos.client.lock:BlockingLocks",
+    "raftos.client.sync:Members": "raftos.client.members:BlockingMembers",
+    "raftos.client.sync:Messages": "raftos.client.following:Following",
+    "raftos.client.sync:Quota": "raftos.client.quota:BlockingQuota",
+    "raftos.client.sync:Snapshot": "raftos.client.snapshot:BlockingSnapshot",
+    "raftos.state.domain:described": "raftos.state.command:described",
+    "raftos.state.domains:COMMANDS": "raftos.state.domains.table:COMMANDS",
+    "raftos.state.domains:Context": "raftos.state.domain:Context",
+    "raftos.state.domains:DOMAINS": "raftos.state.domains.table:DOMAINS",
+    "raftos.state.domains:Domain": "raftos.state.domain:Domain",
+    "raftos.state.domains:EVENTS": "raftos.state.domains.table:EVENTS",
+    "raftos.state.domains:OFFERED": "raftos.state.domains.table:OFFERED",
+    "raftos.state.domains:QUERIES": "raftos.state.domains.table:QUERIES",
+    "raftos.state.domains:command_decoder": "raftos.state.domains.table:command_decoder",
+    "raftos.state.domains:query_decoder": "raftos.state.domains.table:query_decoder",
+    "raftos.state.domains:tag_of": "raftos.state.command:tag_of",
+    "raftos.state.domains:validate": "raftos.client.core:check",
+    "raftos.state.domains.chat:DOMAIN": "raftos.state.domains.chat.domain:DOMAIN",
+    "raftos.state.domains.cluster:DOMAIN": "raftos.state.domains.cluster.domain:DOMAIN",
+    "raftos.state.domains.kv:DOMAIN": "raftos.state.domains.kv.domain:DOMAIN",
+    "raftos.state.domains.members:DOMAIN": "raftos.state.domains.members.domain:DOMAIN",
+    "raftos.state.domains.quota:DOMAIN": "raftos.state.domains.quota.domain:DOMAIN",
+}
+"""Old `module:name` -> new `module:name`. The old module either still exists or is in `MODULES`."""
+
+
+class AliasFinder:
+    """The import hook for two such tables.
+
+    It must be first in `sys.meta_path`: Python takes a leftover `__pycache__` directory for a package.
+    """
+
+    def __init__(self, modules: dict[str, str], names: dict[str, str]) -> None:
+        self._modules = modules
+        self._names = names
+        self._extended = {name.partition(":")[0] for name in names}
+
+    def find_spec(self, name: str, path: Any = None, _target: object = None) -> ModuleSpec | None:
+        loader: Any = self  # Subclassing `importlib.abc.Loader` would slow down every start.
+        if moved := self._new_path(name):
+            from importlib.util import find_spec
+
+            return ModuleSpec(name, loader) if find_spec(moved) else None
+        if name in self._extended and (spec := PathFinder.find_spec(name, path)):
+            spec.loader, spec.loader_state = loader, spec.loader
+            return spec
+        return None
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        """Let Python create an ordinary module."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        if moved := self._new_path(module.__name__):
+            self._forward(module, import_module(moved))
+            return
+        spec: Any = module.__spec__
+        module.__loader__ = spec.loader = spec.loader_state
+        spec.loader.exec_module(module)
+        self._add_names(module, vars(module).get("__getattr__"))
+
+    def _new_path(self, name: str) -> str | None:
+        package = name
+        while package and package not in self._modules:
+            package = package.rpartition(".")[0]
+        return self._modules[package] + name.removeprefix(package) if package else None
+
+    def _forward(self, old: ModuleType, new: ModuleType) -> None:
+        if not hasattr(new, "__path__") and old.__name__ not in self._extended:
+            sys.modules[old.__name__] = new
+            return
+        # A proxy, so that old names and submodules do not become attributes of the new module.
+        public = [name for name in vars(new) if not name.startswith("_")]
+        vars(old).update(__path__=[], __all__=getattr(new, "__all__", public))
+        self._add_names(old, lambda name: getattr(new, name))
+
+    def _add_names(self, module: ModuleType, fallback: Any) -> None:
+        def look_up(name: str) -> Any:
+            if target := self._names.get(f"{module.__name__}:{name}"):
+                path, _, attribute = target.partition(":")
+                return getattr(import_module(path), attribute)
+            if (submodule := f"{module.__name__}.{name}") in self._modules:
+                return import_module(submodule)
+            if fallback is None:
+                raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+            return fallback(name)
+
+        vars(module)["__getattr__"] = look_up
+
+
+def install() -> None:
+    """Make the old names importable."""
+    sys.meta_path.insert(0, AliasFinder(MODULES, NAMES))
