@@ -32,6 +32,7 @@ NAMES: dict[str, str] = {
     "raftos.client.sync:Messages": "raftos.client.following:Following",
     "raftos.client.sync:Quota": "raftos.client.quota:BlockingQuota",
     "raftos.client.sync:Snapshot": "raftos.client.snapshot:BlockingSnapshot",
+    "raftos.state.domain:MAX_ROWS": "raftos.state.command:MAX_ROWS",
     "raftos.state.domain:described": "raftos.state.command:described",
     "raftos.state.domains:COMMANDS": "raftos.state.domains.table:COMMANDS",
     "raftos.state.domains:Context": "raftos.state.domain:Context",

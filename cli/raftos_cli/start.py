@@ -23,6 +23,7 @@ from raftos.config import AgentConfig, Config
 from raftos.errors import InvalidInput
 from raftos.home import home
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.home import Home, Role, give_up
 from raftos_cli.common.reaching import renew, take_seat
 from raftos_cli.seeding import seeds_options, start_of
@@ -141,6 +142,7 @@ def _begin_agent(run: Invocation, home: Home, through: tuple[str, ...], name: st
         if known is None and home.config_file.exists():
             raise InvalidInput(f"{home.folder} holds a member; name another folder with --data-dir")
         if known is None or through or _is_called_elsewhere(known, contexts.environment_token()):
+            require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
             access = contexts.resolve(list(through or run.endpoints) or None, run.context)
             known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
     run.output.data(
@@ -217,6 +219,7 @@ def _client(run: Invocation, through: tuple[str, ...]) -> Client:
         raise InvalidInput(
             "no credential is known for that cluster; set RAFTOS_TOKEN, or name a context with --context"
         )
+    require_joinable(endpoints, run.context, run.timeout_s)
     return Client(endpoints, context=run.context, timeout_s=run.timeout_s)
 
 

@@ -141,7 +141,7 @@ class Domain:
     def __post_init__(self) -> None:
         """Accept the first release's forms: separate validators, and a plain limit for each tally."""
         for kind, validator in self.validate.items():
-            kind.validate = lambda request, run=validator: run(request)  # type: ignore[method-assign, misc]
+            kind.validate = lambda request, run=validator: run(request)  # type: ignore[method-assign]
         declared: Mapping[str, Tally | int] = self.tallies
         tallies = {name: Tally(each) if isinstance(each, int) else each for name, each in declared.items()}
         object.__setattr__(self, "tallies", tallies)

@@ -27,6 +27,10 @@ PUBLIC = re.compile(
     rf"raftos(\.errors|\.client(\.({SDK}|opened|quota|snapshot|status|sync|tasks))?|\.(services|rpc)\.\w+"
     r"|\.state\.(command|domain|limits|machine|domains\.\w+(\.vocabulary)?))?"
 )
+INTERNAL = {"Arrivals", "limits_of"}
+"""Helpers in public modules that no public call takes or returns."""
+RETURNED_ONLY = {"raftos.client.events:Bookmark"}
+"""Structs that only the SDK creates: their fields are public, their constructors are not."""
 MISSING = object()
 DATA_ONLY = ("raftos.services", "raftos.rpc", "raftos.state.domains")
 
@@ -42,7 +46,7 @@ def python_names():
             is_own = name in exported or f"{getattr(value, '__module__', '')}.".startswith(f"{path}.")
             is_code = inspect.isclass(value) or inspect.isfunction(value)
             is_wanted = _is_struct(value) if path.startswith(DATA_ONLY) else is_code
-            if is_own and is_wanted and name[0] != "_":
+            if is_own and is_wanted and name[0] != "_" and name not in INTERNAL:
                 yield f"{path}:{name}"
 
 
@@ -90,6 +94,9 @@ def _parameters(words):
 def python_lines():
     for name in python_names():
         value = resolve(name)
+        if name in RETURNED_ONLY:
+            yield from (f"python {name}.{field}" for field in value.__struct_fields__)
+            continue
         yield " ".join(("python", name, *signature(value)))
         inherited = {*dir(Exception), *dir(tuple), *dir(str), *getattr(value, "__struct_fields__", ())}
         for member in dir(value) if inspect.isclass(value) and not name.startswith(DATA_ONLY) else ():

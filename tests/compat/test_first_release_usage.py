@@ -96,7 +96,7 @@ def test_put_accepts_buffers(client, kind):
 def test_ordinary_key_is_a_lock_without_owner_or_expiry(cluster, client):
     client.kv.put("lock/a", "text")
     assert [(each.owner, each.expires_in_s) for each in client.lock.list()] == [("unknown", None)]
-    assert "unknown" in cluster.cli("lock", "list").stdout
+    assert "unknown" in cluster.cli("lock", "show").stdout
     with pytest.raises(Conflict):
         client.lock.acquire("a", wait_s=0)
 

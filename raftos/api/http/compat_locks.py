@@ -16,7 +16,8 @@ from raftos.state.domains.kv import LOCKED, KeyDeleted, KeyWritten, LockFreed, L
 from raftos.state.domains.kv.queries import holder_of
 from raftos.state.events import Told
 
-WRITTEN, DELETED, TAKEN, FREED = map(tag_of, (KeyWritten, KeyDeleted, LockTaken, LockFreed))
+WRITTEN, DELETED = tag_of(KeyWritten), tag_of(KeyDeleted)
+TAKEN, FREED = tag_of(LockTaken), tag_of(LockFreed)
 KEY_EVENTS = frozenset({WRITTEN, DELETED})
 LOCK_EVENTS = frozenset({TAKEN, FREED})
 

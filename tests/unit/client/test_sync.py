@@ -217,7 +217,7 @@ def test_the_daemon_does_not_load_the_client() -> None:
     """`import raftos` alone is cheap; the clients come when they are asked for."""
     ended = run(
         "import sys, raftos\n"
-        "assert not [name for name in sys.modules if name.startswith('raftos.')]\n"
+        "assert [name for name in sys.modules if name.startswith('raftos.')] == ['raftos.aliases']\n"
         "raftos.Client\n"
         "assert 'raftos.client.sync' in sys.modules and 'aiohttp' not in sys.modules\n"
     )

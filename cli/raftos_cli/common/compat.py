@@ -1,0 +1,23 @@
+"""Detection of a running cluster of the first release, whose members cannot read this version's log."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from raftos.errors import Conflict, NotFound
+
+
+def require_joinable(endpoints: Sequence[str] | None, context: str | None, timeout_s: float) -> None:
+    """Raises Conflict for such a cluster, which would accept a new member. Only it lacks `whoami`."""
+    from raftos.client import Client, contexts
+
+    if not contexts.resolve(endpoints, context).token.isalnum():
+        return  # It accepts no newer token, and a join token may not call `whoami`.
+    try:
+        with Client(endpoints, context, timeout_s=timeout_s) as client:
+            client.access.whoami()
+    except NotFound as error:
+        raise Conflict(
+            "that cluster runs the first release of raftos, which this version cannot join; "
+            "stop all its members, upgrade them, start them, and join again"
+        ) from error

@@ -1,0 +1,203 @@
+"""Released SDKs and documented examples against this version's cluster, and the reverse."""
+
+import json
+import re
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+from docs import console
+from docs.markdown import blocks
+from raftos import Client
+from raftos.errors import Conflict, Unauthorized
+from raftos.levels import LEVEL
+from tests.cluster.daemons import wait_until
+from tests.compat.releases import CURRENT, FIRST, RECORDED, SECOND, build
+from tests.compat.stored_data import Api
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
+each_release = pytest.mark.parametrize("commit", RECORDED)
+
+
+@pytest.fixture(scope="module")
+def releases(tmp_path_factory):
+    return {commit: build(commit, tmp_path_factory.mktemp(commit)) for commit in RECORDED}
+
+
+@pytest.fixture
+def home(monkeypatch):
+    with console.temporary_home() as folder:
+        monkeypatch.setenv("RAFTOS_HOME", str(folder))
+        yield folder
+
+
+@contextmanager
+def running(version, home, *options):
+    try:
+        version.cli("dev", "start", "--detach", "--timeout", "60", *options, home=home)
+        yield
+    finally:
+        version.cli("dev", "stop", home=home, check=False)
+
+
+@contextmanager
+def upgraded(release, home, *options):
+    """A cluster and context created by a release, now run by this version."""
+    with running(release, home, *options):
+        pass
+    with running(CURRENT, home), Client() as client:
+        wait_until("the level is enabled", lambda: client.status().level == LEVEL)
+        yield client
+
+
+@contextmanager
+def program(version, text, home):
+    """A Python program that runs beside the test."""
+    command = [version.bin / "python", "-uc", text]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen(command, cwd=home, env=console.environment(home), text=True, **pipes) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def run_examples(release, sdk, home):
+    docs = release.source / "docs"
+    pages = [release.source / "README.md", *sorted(docs.glob("*.md")), *sorted(docs.glob("howto/*.md"))]
+    examples = [block for page in pages for block in blocks(page, "python")]
+    assert len(examples) >= 20
+    for block in examples:
+        with program(sdk, block.text, home) as process:
+            output, _ = process.communicate(timeout=60)
+        assert process.returncode == 0, f"{block.file}:{block.line}\n{output}"
+
+
+@each_release
+@pytest.mark.parametrize("sdk", ["released", "current"])
+def test_python_examples_run_against_a_new_cluster(commit, sdk, releases, home):
+    with upgraded(releases[commit], home):
+        run_examples(releases[commit], CURRENT if sdk == "current" else releases[commit], home)
+
+
+@each_release
+@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md", "docs/howto/bound-the-state.md"])
+def test_shell_examples_run_with_the_new_cli(commit, page, releases, home):
+    played = list(console.play(releases[commit].source / page, home))
+    assert played
+    assert [(each.step.command, each.output) for each in played if each.code] == []
+
+
+@each_release
+def test_documented_domain_runs(commit, releases, home):
+    example = "\n".join(block.text for block in blocks(releases[commit].source / "CONTRIBUTING.md", "python"))
+    assert "Domain(" in example
+    CURRENT.run("python", "-c", re.sub(r"from raftos\.state\.domains\.counters.*\n", "", example), home=home)
+
+
+HOLDER = """
+from raftos import Client
+with Client() as client, client.lock("shared", ttl_s=3600) as held:
+    print(held.token)
+    input()
+"""
+
+
+@each_release
+def test_old_and_new_waiters_wake_each_other(commit, releases, home):
+    """The leases last an hour, so only an event can wake a waiter."""
+
+    def has_watchers(count):
+        return f"\nraftos_watchers {count}" in Api(home).get("/metrics").decode()
+
+    with upgraded(releases[commit], home, "--nodes", "1") as client:
+        first = client.lock.acquire("shared", ttl_s=3600)
+        with program(releases[commit], HOLDER, home) as old:
+            wait_until("the old SDK waits", lambda: has_watchers(1))
+            client.lock.release("shared", first.token)
+            token = int(old.stdout.readline())
+            assert client.lock.show("shared").pid == old.pid
+            with pytest.raises(Conflict):
+                client.lock.acquire("shared", wait_s=0)
+            wait_until("the old SDK stops watching", lambda: has_watchers(0))
+            with program(CURRENT, HOLDER, home) as new:
+                wait_until("the new SDK waits", lambda: has_watchers(1))
+                old.communicate("\n", timeout=30)
+                assert first.token < token < int(new.communicate("\n", timeout=30)[0])
+
+
+FOLLOWER = """
+from raftos import Client
+for event in Client().events(since=0):
+    print(event.type)
+    if event.fields.get("key") == "end":
+        break
+"""
+
+
+def test_first_release_reads_unknown_events_and_status(releases, home):
+    old = releases[FIRST]
+    with upgraded(old, home, "--nodes", "1") as client:
+        client.lock.acquire("a")
+        CURRENT.cli("task", "submit", "--wait", "--", "true", home=home)
+        client.kv.put("end", "")
+        types = old.run("python", "-c", FOLLOWER, home=home).stdout.decode()
+        assert "kv.locked" in types
+        assert "tasks." in types
+        assert "n1" in old.cli("status", home=home)
+        assert "n1" in old.cli("node", "ls", home=home)
+
+
+def test_tls_replaces_and_rejects_the_first_release_token(releases, home):
+    with running(releases[FIRST], home, "--nodes", "1"):
+        secret = releases[FIRST].cli("token", "show", home=home).strip()
+    with running(CURRENT, home, "--tls"):
+        assert CURRENT.cli("token", "show", home=home).startswith("raftos_")
+        with Client(context="dev", token=secret) as client, pytest.raises(Unauthorized):
+            client.status()
+
+
+def test_joining_a_first_release_cluster_is_refused(releases, home):
+    with running(releases[FIRST], home, "--nodes", "1"), Client() as client:
+        (member,) = client.members.list()
+        done = CURRENT.run("raftos", "start", "--join", member.endpoint, "--prepare", home=home, check=False)
+        assert (done.returncode, b"first release" in done.stderr) == (Conflict.exit_code, True), done.stderr
+        assert [each.id for each in client.members.show().items] == [member.id]
+
+
+def test_new_sdk_works_with_a_second_release_cluster(releases, home):
+    with running(releases[SECOND], home):
+        run_examples(releases[SECOND], CURRENT, home)
+
+
+def test_new_cli_works_with_a_second_release_cluster(releases, home, tmp_path):
+    def cli(*arguments):
+        return CURRENT.cli(*arguments, home=home)
+
+    (tree := tmp_path / "tree").mkdir()
+    (tree / "small").write_text("one")
+    (tree / "large").write_text("0123456789" * 600_000)
+    with running(releases[SECOND], home):
+        cli("kv", "put", "a", "1")
+        cli("kv", "txn", "--if", "a=1", "--put", "a=2")
+        assert cli("kv", "get", "a") == "2\n"
+        assert cli("lock", "acquire", "job", "--", "echo", "held") == "held\n"
+        cli("fs", "sync", tree, "/tree")
+        (tree / "small").write_text("changed")
+        cli("fs", "sync", tree, "/tree")
+        cli("fs", "put", tree / "large", "/single")
+        cli("fs", "cp", "/single", "/copy")
+        cli("fs", "mv", "/copy", "/moved")
+        assert cli("fs", "cat", "/tree/small") == "changed"
+        assert cli("fs", "cat", "/moved") == (tree / "large").read_text()
+        cli("fs", "fsck")
+        assert "done" in cli("task", "submit", "--wait", "--", "echo", "done")
+        items = CURRENT.cli(
+            "task", "submit", "--each", "-", "--wait", "--", "echo", "got", "{}", home=home, stdin=b"x\ny\n"
+        )
+        assert sorted(re.findall(r"got \w", items)) == ["got x", "got y"]
+        cli("backup", "create", tmp_path / "backup")
+        cli("backup", "verify", tmp_path / "backup")
+        cli("fs", "rm", "-r", "/tree")
+        assert json.loads(cli("status", "-o", "json"))["alarms"] == []
