@@ -10,6 +10,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 | 1     |         | keys, chat, members, quotas                                                       |
 | 2     | 0.1.0   | tasks, files, access control, the etcd key space                                  |
 | 3     | 0.2.0   | kv writes under `lock/`; the state hash covers an error's code instead of its text |
+|       |         | file history after `rm -r`, replication after `mv` and `cp`, `files.drop`         |
 
 A level on main never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -20,7 +21,7 @@ LEVEL = 3
 
 FIRST_LEVEL = 1
 
-FORMAT = 10
+FORMAT = 11
 """The format of a state in which this version's level is enabled."""
 
 BASE_FORMAT = 10
@@ -47,6 +48,12 @@ LOCK_KEYS_SINCE = 3
 
 ERROR_CODES_SINCE = 3
 """From this level on the state hash covers the code of an error, not its text."""
+
+FILE_HISTORY_SINCE = 3
+"""From this level on file versions continue after a folder is deleted, and one version can be dropped."""
+
+FILE_REPLICATION_SINCE = 3
+"""From this level on a moved, copied or restored file gets the copies that its new folder asks for."""
 
 
 def unknown(level: int) -> str:

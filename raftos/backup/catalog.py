@@ -19,20 +19,8 @@ from raftos.consensus.snapshots.files import write_to
 from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Decoder, Header
 from raftos.errors import InvalidInput
 from raftos.levels import FIRST_LEVEL, unreadable
-from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
-from raftos.state.domains.files.ending import FILE, FOLDER
+from raftos.state.domains.files.losses import versions_with
 from raftos.state.tally import SCHEDULING
-
-_VERSIONS = f"""
-WITH RECURSIVE tree(path, id) AS (
-    VALUES ('/', 0)
-    UNION ALL SELECT path, subject FROM file_trash WHERE kind = {FILE}
-    UNION ALL SELECT path || '/', subject FROM file_trash WHERE kind = {FOLDER}
-    UNION ALL SELECT path || name, file_entries.id FROM tree JOIN file_entries ON parent = tree.id
-        WHERE substr(path, -1) = '/'
-)
-SELECT path, version, content FROM tree JOIN file_versions ON file = id WHERE substr(path, -1) <> '/'
-"""  # noqa: S608 - constants
 
 
 class Catalog:
@@ -52,17 +40,8 @@ class Catalog:
 
     def unreadable_versions(self, has_chunk: Callable[[bytes], object]) -> list[str]:
         """File versions with a missing chunk, up to `MAX_PATHS`. Chunks that no version uses do not count."""
-        contents = {
-            segment >> SEGMENT_BITS
-            for segment, hashes in self._db.execute("SELECT id, hashes FROM file_segments")
-            if not all(map(has_chunk, hashes_in(hashes)))
-        }
-        if not contents:
-            return []
-        parts = self._db.execute("SELECT whole, content FROM file_parts")
-        contents |= {whole for whole, part in parts if part in contents}
-        versions = self._db.execute(_VERSIONS)
-        found = (f"{path} (version {version})" for path, version, content in versions if content in contents)
+        lost = versions_with(self._db, lambda name: not has_chunk(name))
+        found = (f"{each.path} (version {each.version})" for each in lost)
         return sorted(islice(found, MAX_PATHS))
 
     def export(self, output: IO[bytes]) -> None:

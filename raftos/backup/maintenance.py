@@ -71,7 +71,9 @@ def prune(
     complete: Counter[str] = Counter()
     with repository.target.lock(), open_index(repository) as index:
         unused = dict(index.packs)
-        for manifest in reversed(repository.manifests()):
+        if not (manifests := repository.manifests()):  # The packs may be the only copy of the contents.
+            raise NotFound(f"there are no backups in {repository.target}; nothing was pruned")
+        for manifest in reversed(manifests):
             backup = manifest.backup
             cluster = "" if across_clusters else backup.cluster_id
             if complete[cluster] >= keep:

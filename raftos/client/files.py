@@ -34,7 +34,7 @@ from raftos.client.uploading import (
     upload,
 )
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
-from raftos.services.chunks import CHECK, REPLICAS, Checked, CheckFiles, FindReplicas
+from raftos.services.chunks import CHECK, REPLICAS, Checked, CheckFiles, FindReplicas, LostVersion
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     INHERITED,
@@ -333,12 +333,13 @@ class AsyncFiles:
         """Have every member compare its disk with what it is to hold, and fetch what it lacks."""
         return await self._core.ask(CHECK, CheckFiles())
 
-    async def drop_lost(self) -> list[str]:
-        """Permanently delete the files that `fsck` lists with every version lost; returns their paths.
+    async def drop_lost(self) -> list[LostVersion]:
+        """Permanently delete the versions that `fsck` lists as lost, and return them.
 
+        A lost current version stays while its file has a readable one: `restore` that, or `rm` the file.
         Needs the operator role. Raises Unavailable while a member is down, because it may have the contents.
         """
-        return await drop_lost(self)
+        return await drop_lost(self._core, self)
 
     async def set(
         self,

@@ -1,12 +1,11 @@
-"""Recovery from lost file contents: resend them from a local copy, or drop the files."""
+"""Recovery from lost file contents: resend them from a local copy, or drop the versions."""
 
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import suppress
+from itertools import compress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -17,17 +16,27 @@ from raftos.client.bundling import Chunk
 from raftos.client.core import Core
 from raftos.client.sending import Sender
 from raftos.errors import Conflict, NotFound, Unavailable
-from raftos.services.chunks import LACKING, FindLacking
-from raftos.state.domains.files import CHUNK_BYTES, MAX_CHUNKS, Open, Opened, Segment, SegmentChunks
+from raftos.services.chunks import LACKING, FindLacking, LostVersion
+from raftos.state.domains.files import (
+    CHUNK_BYTES,
+    MAX_CHUNKS,
+    Drop,
+    Open,
+    Opened,
+    Removed,
+    Segment,
+    SegmentChunks,
+)
 
 if TYPE_CHECKING:
     from raftos.client.files import AsyncFiles
 
 FILES_AT_ONCE = 1_000
 CHUNKS_AT_ONCE = 16
-SCRATCH_PREFIX = "/.lost-"
+DROPS_AT_ONCE = 100
 
 _decode_opened = msgspec.msgpack.Decoder(Opened).decode
+_decode_removed = msgspec.msgpack.Decoder(Removed).decode
 _decode_segment = msgspec.msgpack.Decoder(SegmentChunks).decode
 
 
@@ -92,7 +101,7 @@ def _read(file: Path, extent: _Extent) -> Chunk:
     return Chunk(extent.name, memoryview(content))
 
 
-async def drop_lost(files: AsyncFiles) -> list[str]:
+async def drop_lost(core: Core, files: AsyncFiles) -> list[LostVersion]:
     """As `AsyncFiles.drop_lost`."""
     checked = await files.fsck()
     if checked.lost and checked.down:
@@ -100,30 +109,23 @@ async def drop_lost(files: AsyncFiles) -> list[str]:
             f"nothing was dropped: members that are down may have the contents ({', '.join(checked.down)}); "
             "start them, or remove them with `raftos node remove`"
         )
-    lost = {(each.path, each.version) for each in checked.lost if each.state != "deleted"}
-    dropped = []
-    for each in checked.lost:
-        if each.state != "current":
-            continue
-        if all(kept.deleted or (each.path, kept.version) in lost for kept in await files.log(each.path)):
-            await _purge(files, each.path, each.version)
-            dropped.append(each.path)
+    dropped: list[LostVersion] = []
+    # Current versions come last: whatever history their files still have by then is readable.
+    for is_current in (False, True):
+        lost = [each for each in checked.lost if (each.state == "current") == is_current]
+        for start in range(0, len(lost), DROPS_AT_ONCE):
+            batch = lost[start : start + DROPS_AT_ONCE]
+            done = await asyncio.gather(*(_drop(core, files, each) for each in batch))
+            dropped += compress(batch, done)
     return dropped
 
 
-async def _purge(files: AsyncFiles, path: str, version: int) -> None:
-    """Delete a file with its history. Retention is set per folder, so it moves to one that keeps nothing."""
-    folder = f"{SCRATCH_PREFIX}{secrets.token_hex(8)}"
-    moved = f"{folder}/{path.rpartition('/')[2]}"
-    await files.mkdir(folder)
+async def _drop(core: Core, files: AsyncFiles, lost: LostVersion) -> bool:
     try:
-        await files.set(folder, keep_s=0)
-        await files.mv(path, moved)
-        try:
-            await files.rm(moved, expect_version=version)
-        except Conflict:
-            await files.mv(moved, path)
-            raise Conflict(f"{path!r} was written after the check and was not dropped; retry") from None
-    finally:
-        with suppress(Conflict, NotFound):  # Not empty: the error above is the one to report.
-            await files.rm(folder)
+        history = await files.log(lost.path) if lost.state == "current" else []
+        if any(not kept.deleted and kept.version != lost.version for kept in history):
+            return False
+        await core.command(Drop(lost.path, lost.version, lost.file, lost.deletion), _decode_removed)
+    except (NotFound, Conflict):  # It expired or moved after the check; the next one shows what is left.
+        return False
+    return True

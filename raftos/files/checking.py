@@ -13,12 +13,12 @@ from collections.abc import Collection, Iterable, Sequence
 from raftos.errors import RaftosError, Unavailable
 from raftos.files.groups import Groups, checked
 from raftos.files.keeping import Keeping
-from raftos.files.losses import Affected
-from raftos.files.peers import ASK_S, PATIENCE_S, Peers
+from raftos.files.peers import ASK_S, Peers
 from raftos.files.store import Store
 from raftos.services import chunks as verbs
 from raftos.services.verbs import Identity
 from raftos.state.domains import files, members
+from raftos.state.domains.files.losses import Affected
 
 
 class Checking:
@@ -85,6 +85,8 @@ class Checking:
         await self._groups.placed()
         known: list[members.Member] = (await self._groups.ask(members.List())).items
         alive = [member for member in known if member.state == "alive"]
+        # Counted first: a chunk that changes its group during the check must not be missed.
+        pending = await self._groups.pending_chunks(len(alive))
         answers = await asyncio.gather(*(self._inspected(each, who, deadline) for each in alive))
         live = {member.id: found for member, found in zip(alive, answers, strict=True)}
         lacks: defaultdict[int, Counter[bytes]] = defaultdict(Counter)
@@ -104,11 +106,12 @@ class Checking:
                     copies = [holders - lacks[group.group][name] for name in page]
                     few += sum(count < wanted for count in copies)
                     nowhere += [name for name, count in zip(page, copies, strict=True) if count <= 0]
-        absent = await self._missing(nowhere, live)
+        # Twice: a chunk that moves between members can be absent from each at the moment it answers.
+        absent = await self._missing(list(await self._missing(nowhere, live)), live)
         lost = await self._groups.versions_with(absent)
         # Chunks that no version uses only await garbage collection.
         missing = len({name for each in lost for name in each.chunks})
-        few -= len(absent) - missing
+        few = min(chunks, few + pending - (len(absent) - missing))
         damaged = sum(inspected.damaged for inspected in live.values())
         return verbs.Checked(
             clean=not (few or missing or damaged),
@@ -135,15 +138,15 @@ class Checking:
         """The chunks that no live member has. Raises RaftosError where one does not answer."""
         missing: set[bytes] = set()
         for some in _parts(names):
-            found = await asyncio.gather(*(self._peers.has(member, some, PATIENCE_S) for member in live))
+            found = await asyncio.gather(*(self._peers.on_disk(member, some) for member in live))
             missing |= set(some).difference(*found)
         return missing
 
 
 def _lost_version(found: Affected) -> verbs.LostVersion:
     if found.is_deleted:
-        return verbs.LostVersion(found.path, found.version, "deleted")
-    return verbs.LostVersion(found.path, found.version, "current" if found.is_newest else "old")
+        return verbs.LostVersion(found.path, found.version, "deleted", found.file, found.deletion)
+    return verbs.LostVersion(found.path, found.version, "current" if found.is_newest else "old", found.file)
 
 
 def _parts(names: Sequence[bytes]) -> Iterable[Sequence[bytes]]:

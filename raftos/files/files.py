@@ -259,7 +259,8 @@ class Files:
 
     async def _has(self, wanted: verbs.AskStore, _who: Identity, _deadline: float) -> verbs.Has:
         verbs.check_hashes(wanted.hashes)
-        return verbs.Has(list(await self.store.has(wanted.hashes)))
+        find = self.store.on_disk if wanted.with_leaving else self.store.has
+        return verbs.Has(list(await find(wanted.hashes)))
 
     async def _keep(self, wanted: verbs.Keep, _who: Identity, _deadline: float) -> verbs.Stored:
         verbs.check_contents(wanted.contents)

@@ -14,12 +14,13 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftos.errors import NotReady, RaftosError
-from raftos.files.losses import Affected, versions_with
 from raftos.member.member import Member
 from raftos.services.verbs import MEMBER
 from raftos.state.command import Command, Query
 from raftos.state.domains import files
+from raftos.state.domains.files.losses import Affected, versions_with
 from raftos.state.domains.files.queries import groups_in_use
+from raftos.state.domains.files.replication import pending_chunks
 from raftos.state.events import Told
 from raftos.state.limits import check_number
 
@@ -95,7 +96,11 @@ class Groups:
         """The file versions that contain any of these chunks, by path. Raises NotReady."""
         if not chunks:
             return []
-        return (await self._member.read_at_once(lambda db: sorted(versions_with(db, chunks))))[1]
+        return (await self._member.read_at_once(lambda db: sorted(versions_with(db, chunks.__contains__))))[1]
+
+    async def pending_chunks(self, members: int) -> int:
+        """How many chunks still wait for a group with more copies. Raises NotReady."""
+        return (await self._member.read_at_once(lambda db: pending_chunks(db, members)))[1]
 
     async def chunks(self, group: int) -> AsyncIterator[list[bytes]]:
         """The names of all stored chunks of a group, up to 400 at a time."""

@@ -15,7 +15,7 @@ from raftos.chunks.content import Content, Damaged, name_of
 from raftos.client.contexts import Target
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.client.http.trust import Trust
-from raftos.errors import RaftosError, Unavailable, Unreachable
+from raftos.errors import InvalidInput, RaftosError, Unavailable, Unreachable
 from raftos.files.groups import Groups
 from raftos.files.store import Store
 from raftos.security.keys import read
@@ -54,6 +54,16 @@ class Peers:
         if member == self.own_id:
             return await self._store.has(names)
         return set((await self._ask(member, verbs.HAS, verbs.AskStore(list(names)), patience_s)).hashes)
+
+    async def on_disk(self, member: str, names: Collection[bytes]) -> set[bytes]:
+        """As `has`, including chunks that garbage collection is examining."""
+        if member == self.own_id:
+            return await self._store.on_disk(names)
+        request = verbs.AskStore(list(names), with_leaving=True)
+        try:
+            return set((await self._ask(member, verbs.HAS, request, PATIENCE_S)).hashes)
+        except InvalidInput:  # Version 0.1.0 lacks the field; no version can be dropped while it is a member.
+            return await self.has(member, names, PATIENCE_S)
 
     async def keep(self, member: str, name: bytes, buffer: memoryview, size_bytes: int) -> None:
         """Have a member store the chunk at the beginning of a buffer; it has synced it when this returns.

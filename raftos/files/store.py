@@ -115,10 +115,14 @@ class Store:
         question = object()
         left = self._asked[question] = set(self._leaving)
         try:
-            with _typed():
-                return await self.run(self.disk.has, names) - left
+            return await self.on_disk(names) - left
         finally:
             del self._asked[question]
+
+    async def on_disk(self, names: Collection[bytes]) -> set[bytes]:
+        """Those that are here now, even if garbage collection is examining them."""
+        with _typed():
+            return await self.run(self.disk.has, names)
 
     async def read(self, name: bytes, buffer: memoryview) -> Content:
         """The content, in the buffer or elsewhere."""

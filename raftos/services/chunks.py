@@ -127,11 +127,13 @@ class CheckFiles(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LostVersion(msgspec.Struct, frozen=True):
-    """A file version with a chunk that no live member has."""
+    """A file version with a chunk that no live member has. `file` and `deletion` are for `files.drop`."""
 
     path: str
     version: int
     state: Literal["current", "old", "deleted"]
+    file: int = 0
+    deletion: int = 0
 
 
 class Checked(msgspec.Struct, frozen=True):
@@ -179,10 +181,11 @@ CHECK = Verb(name="files.check", request=CheckFiles, answer=Checked, raises=(Una
 # The members among themselves.
 
 
-class AskStore(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class AskStore(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """Ask a member which of these chunks are on its disk, synced, and not about to be deleted."""
 
     hashes: Hashes
+    with_leaving: Annotated[bool, described("Include chunks that garbage collection is examining.")] = False
 
 
 class Has(msgspec.Struct, frozen=True):

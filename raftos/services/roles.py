@@ -40,7 +40,7 @@ _ADDED: dict[Role, str] = {
         files.begin files.part files.join files.loosen
     """,
     "operator": """
-        files.set leader.transfer cluster.promote cluster.remove quota.set snapshot
+        files.set files.drop leader.transfer cluster.promote cluster.remove quota.set snapshot
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """
@@ -103,6 +103,7 @@ OWNED = {
     "files.copy": "author",
     "files.remove": "author",
     "files.restore": "author",
+    "files.drop": "author",
 }
 """By command, the field that has that name whoever asks."""
 

@@ -30,7 +30,23 @@ class Migration(NamedTuple):
     actions: Sequence[Action]
 
 
-MIGRATIONS: Sequence[Migration] = ()
+MIGRATIONS: Sequence[Migration] = (
+    Migration(
+        11,
+        3,
+        (
+            """CREATE TABLE file_predecessors (
+                file INTEGER PRIMARY KEY, predecessor INTEGER NOT NULL, version INTEGER NOT NULL
+            ) STRICT""",
+            """CREATE TABLE file_pending_contents (
+                content INTEGER PRIMARY KEY, copies INTEGER NOT NULL, position INTEGER NOT NULL
+            ) STRICT""",
+            """CREATE TABLE file_pending_folders (
+                folder INTEGER PRIMARY KEY, copies INTEGER NOT NULL, after TEXT NOT NULL
+            ) STRICT""",
+        ),
+    ),
+)
 
 FROM_FIRST_RELEASE = """
 CREATE TABLE old_tallies AS SELECT * FROM tallies;

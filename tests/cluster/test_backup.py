@@ -104,6 +104,15 @@ def test_encrypted_backup_restores_every_version(source, client, target, tmp_pat
         assert run(*restore).returncode == 4
 
 
+def test_prune_keeps_the_packs_of_a_target_without_manifests(client, target):
+    client.backup.create(target)
+    shutil.rmtree(target / "backups")
+    before = objects(target)
+    with pytest.raises(NotFound):
+        client.backup.prune(target, keep=1)
+    assert objects(target) == before
+
+
 def test_backup_is_incremental_and_prune_keeps_shared_packs(client, target):
     first, second = client.backup.create(target), client.backup.create(target)
     assert second.added_bytes < len(BIG) / 20 < first.added_bytes

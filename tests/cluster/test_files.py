@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftos.chunks.content import CHUNK_BYTES, name_of
+from raftos.errors import Unavailable
 from raftos_cli.dev.cluster import Member
 from tests.cluster.contents import FileWriters, content_of, flip, folder_of, look, put, report, wait_clean
 from tests.cluster.daemons import Cluster, wait_until
@@ -40,6 +41,35 @@ def test_whoever_dies_and_whatever_rots_files_stay(cluster: Cluster) -> None:
     writers.check()
     assert len({look(cluster, member, "/rots") for member in cluster.members}) == 1
     wait_clean(cluster, cluster.members[0])
+
+
+@pytest.mark.nightly
+def test_moved_files_gain_copies_and_nothing_is_dropped_while_a_member_is_down(cluster: Cluster) -> None:
+    wait_clean(cluster, cluster.members[0])
+    big = content_of(1, 2 * CHUNK_BYTES + 1)
+    with cluster.client(timeout_s=30) as client:
+        fs = client.files
+        fs.mkdir("/one")
+        fs.set("/one", copies=1)
+        fs.put_many([(f"/one/d/{number}", b"%d" % number) for number in range(1500)])
+        fs.put("/one/big", big)
+        fs.put("/one/single", b"single")
+        fs.cp("/one/big", "/big")
+        fs.mv("/one/d", "/d")
+        wait_until("fsck is clean", lambda: fs.fsck().clean)
+        assert {len(fs.stat(path).replicas) for path in ("/big", "/d/0", "/d/999")} == {3}
+        [holder] = [each for each in cluster.members if each.name in fs.stat("/one/single").replicas]
+        cluster.forgive("chunks could not be fetched")
+        cluster.kill(holder)
+        other = next(each for each in cluster.members if each is not holder)
+        wait_until("it is down", lambda: report(cluster, other).get("down"))
+        assert [each.path for each in fs.fsck().lost] == ["/one/single"]
+        with pytest.raises(Unavailable, match="nothing was dropped"):
+            fs.drop_lost()
+        assert cluster.cli("fs", "fsck", "--drop-lost").exit_code == 5
+        cluster.start(holder)
+        wait_clean(cluster, other)
+        assert (fs.cat("/one/single"), fs.cat("/big")) == (b"single", big)
 
 
 @pytest.mark.nightly

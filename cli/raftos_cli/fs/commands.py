@@ -7,7 +7,6 @@ a pattern.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -36,8 +35,6 @@ if TYPE_CHECKING:
 
 FSCK_TIMEOUT_S = 600.0
 """Members look at every chunk they hold."""
-EXPIRY_S = 5.0
-"""How long `fsck --drop-lost` waits for the leader to expire the dropped versions."""
 
 fs = Group(
     "fs",
@@ -311,7 +308,7 @@ def du(run: Invocation, path: str) -> None:
 
 
 @fs.command("fsck", examples="raftos fs fsck -o json")
-@click.option("--drop-lost", is_flag=True, help="Permanently delete files that have no readable version.")
+@click.option("--drop-lost", is_flag=True, help="Permanently delete file versions whose contents are lost.")
 @pass_invocation
 def fsck(run: Invocation, drop_lost: bool) -> None:
     """Have all members compare their disks with what they are to hold.
@@ -320,26 +317,14 @@ def fsck(run: Invocation, drop_lost: bool) -> None:
     fewer copies than they could have.
     """
     with run.client(run.chosen_timeout_s or FSCK_TIMEOUT_S) as client:
-        dropped = client.files.drop_lost() if drop_lost else []
-        for path in dropped:
-            run.output.say(f"dropped {path!r}")
-        found = _check_after_drop(client) if dropped else client.files.fsck()
+        for each in client.files.drop_lost() if drop_lost else []:
+            run.output.say(f"dropped {each.path!r} version {each.version}")
+        found = client.files.fsck()
     run.output.data(found, lambda: _print_check(found))
     if not found.clean:
+        if drop_lost and any(each.state == "current" for each in found.lost):
+            run.output.say("Files with a readable older version stay; `fs restore` or `fs rm` them first.")
         raise RaftosError(_advice(found))
-
-
-def _check_after_drop(client: Client) -> Checked:
-    from raftos.client.salvaging import SCRATCH_PREFIX
-
-    deadline = time.monotonic() + EXPIRY_S
-    while True:
-        found = client.files.fsck()
-        if time.monotonic() >= deadline or not any(
-            each.path.startswith(SCRATCH_PREFIX) for each in found.lost
-        ):
-            return found
-        time.sleep(0.5)
 
 
 def _print_check(found: Checked) -> None:

@@ -381,7 +381,8 @@ def test_what_members_alone_propose_is_no_route(tmp_path: Path) -> None:
         "tasks.assign", "tasks.recall", "tasks.start", "tasks.finish", "tasks.lose", "tasks.explain",
         "tasks.settle", "tasks.trim", "access.use", "access.expire", "access.derive_token",
         "audit.note", "audit.trim", "access.revoke_agent",
-        "files.enroll", "files.withdraw", "files.place", "files.expire", "etcd.expire", "etcd.trim",
+        "files.enroll", "files.withdraw", "files.place", "files.expire", "files.replicate",
+        "etcd.expire", "etcd.trim",
     }  # fmt: skip
 
     async def scenario(api: Api) -> None:

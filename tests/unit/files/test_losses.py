@@ -93,13 +93,45 @@ def test_fsck_names_lost_versions_and_drop_spares_readable_ones(tmp_path):
         lose(api, b"x", b"y", b"z")
         spared = [("/new", 2, "current"), ("/old", 1, "old"), ("/t/u/f", 1, "deleted")]
         assert await lost(fs) == [("/a/all", 1, "old"), ("/a/all", 2, "current"), *spared]
-        assert await fs.drop_lost() == ["/a/all"]
-        for command in await api.member.due(api.consensus.cluster_time_ms()):
-            await api.member.submit_own(command, time.monotonic() + 10)
-        assert await lost(fs) == spared
+        assert len(await fs.drop_lost()) == 4
+        assert await lost(fs) == [("/new", 2, "current")]
         assert [each.name async for each in fs.ls("/")] == ["new", "old"]
-        await fs.put("/z", b"z")
+        await fs.restore("/new", version=1)
+        assert [(each.path, each.version) for each in await fs.drop_lost()] == [("/new", 2)]
         assert (await fs.fsck()).clean
+        assert await fs.cat("/new") == await fs.cat("/old") == b"ok"
+
+    run(tmp_path, scenario)
+
+
+def test_drop_lost_with_a_multipart_file(tmp_path):
+    async def scenario(api, fs):
+        await api.member.submit_own(files.Begin(WHOLE, "/d/f"), 1e9)
+        for number, content in enumerate([b"one", b"two"], 1):
+            await api.member.submit_own(files.Claim(UPLOAD, 0, 2, (name_of(content),), 3), 1e9)
+            await api.files.spreading.keep_small(2, [content])
+            await api.member.submit_own(files.Part(WHOLE, number, UPLOAD, 3, SHA256), 1e9)
+        begun = await api.files.groups.ask(files.Begun(WHOLE))
+        parts = (await api.files.groups.ask(files.Parts(begun.content))).items
+        await api.member.submit_own(files.Join(WHOLE, tuple(each.content for each in parts)), 1e9)
+        await fs.cp("/d/f", "/copy")
+        await fs.rm("/d", recursive=True)
+        await fs.put("/d/f", b"one")
+        lose(api, b"two")
+        assert await lost(fs) == [("/copy", 1, "current"), ("/d/f", 1, "deleted")]
+        assert len(await fs.drop_lost()) == 2
+        assert (await fs.fsck()).clean
+        assert (await fs.cat("/d/f"), [each.version for each in await fs.log("/d/f")]) == (b"one", [2])
+
+    run(tmp_path, scenario)
+
+
+def test_chunk_under_garbage_collection_is_not_dropped(tmp_path):
+    async def scenario(api, fs):
+        await fs.put("/f", b"abc")
+        with api.files.store.leaving([name_of(b"abc")]):
+            assert await fs.drop_lost() == []
+        assert await fs.cat("/f") == b"abc"
 
     run(tmp_path, scenario)
 

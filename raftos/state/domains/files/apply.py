@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from raftos.errors import NotFound
+from raftos.levels import FILE_HISTORY_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
@@ -26,7 +27,9 @@ from raftos.state.domains.files.ending import (
     dig_up,
     supersede,
 )
+from raftos.state.domains.files.history import link_predecessor, owner_of
 from raftos.state.domains.files.parts import Written
+from raftos.state.domains.files.replication import replicate_content, replicate_folder
 from raftos.state.domains.files.spec import OLD_BYTES, copies_of, parts_of
 from raftos.state.domains.files.tree import (
     ROOT,
@@ -140,29 +143,55 @@ def add_to(
     context: Context,
 ) -> tuple[int, int]:
     """The same without the totals, once all folders are there: the version, and how many bytes are added."""
-    file, before = spot.file, 0
-    if file is None:
-        removal = _removed_file(db, spot.path)
-        file = removal[1] if removal else ids.mint()
-        if removal:
-            dig_up(db, removal[0], spot.path, context)
-        link(db, chain[-1].number, spot.name, file, context)
+    if spot.file is None:
+        (file, version), before = _create_file(db, chain, spot, ids, context), 0
     else:
-        removal = None
-    version = 0
-    if spot.file is not None or removal:
+        file = spot.file
         version, before = supersede(db, file, rules_of(chain).keep_ms, context)
     add_version(db, file, version + 1, content.number, author, context, content.headers)
     context.emit(FileWritten(spot.path, version + 1))
     return version + 1, content.size_bytes - before
 
 
-def _removed_file(db: sqlite3.Connection, path: str) -> tuple[int, int] | None:
-    """The last deletion of a file at this path, and the file."""
-    for number, kind, subject in db.execute(_TRASHED, (path,)):
+def _create_file(
+    db: sqlite3.Connection, chain: list[Folder], spot: Spot, ids: Ids, context: Context
+) -> tuple[int, int]:
+    """Link a file at a free spot; returns it, and the highest version that the path has had."""
+    deleted = _deleted_files(db, spot.path, context)
+    last = max(deleted) if deleted else None
+    if last is None or last.is_within:
+        file = ids.mint()
+        if last is not None:
+            link_predecessor(db, file, last.file, last.version)
+    else:
+        file = last.file
+        dig_up(db, last.removal, spot.path, context)
+        supersede(db, file, rules_of(chain).keep_ms, context)
+    link(db, chain[-1].number, spot.name, file, context)
+    return file, max(each.version for each in deleted) if deleted else 0
+
+
+class _DeletedFile(NamedTuple):
+    removal: int
+    file: int
+    version: int
+    is_within: bool
+
+
+def _deleted_files(db: sqlite3.Connection, path: str, context: Context) -> list[_DeletedFile]:
+    """The file that was last deleted at a path, and those that were deleted with a folder above it."""
+    found = []
+    for number, kind, file in db.execute(_TRASHED, (path,)).fetchall():
         if kind == FILE:
-            return number, subject
-    return None
+            found.append(_DeletedFile(number, file, current(db, file)[0], is_within=False))
+            break
+    above = path
+    while context.level >= FILE_HISTORY_SINCE and (above := above.rpartition("/")[0]):
+        for number, kind, folder in db.execute(_TRASHED, (above,)).fetchall():
+            if kind == FOLDER and (file := find(db, path.removeprefix(above), folder).file) is not None:
+                found.append(_DeletedFile(number, file, current(db, file)[0], is_within=True))
+                break
+    return found
 
 
 def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> Result:
@@ -190,20 +219,21 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
         return Rejected("conflict", f"{shown(command.path)} is a folder; copy the files in it")
     if source.file is None:
         return missing(command.path)
-    content = _content_of(db, source.file, command.version)
+    content = _content_of(db, source.file, command.version, context)
     if content is None:
         return _no_version(command.path, command.version)
     target = find(db, command.to)
     if refusal := check_target(db, target, command.expect_version, content.size_bytes):
         return refusal
     refer(db, content.number)
+    replicate_content(db, content.number, target.chain, context)
     if command.headers is not None:
         content = content._replace(headers=packed(command.headers))
     return Ok(write(db, target, content, command.author, context))
 
 
-def _content_of(db: sqlite3.Connection, file: int, version: int | None) -> Content | None:
-    row = db.execute(_OF_VERSION, (file, version)).fetchone()
+def _content_of(db: sqlite3.Connection, file: int, version: int | None, context: Context) -> Content | None:
+    row = db.execute(_OF_VERSION, (owner_of(db, file, version, context.level), version)).fetchone()
     return row and Content(*row)
 
 
@@ -314,32 +344,39 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
         return Rejected("conflict", f"{shown(command.path)} cannot go into itself")
     makes_way = command.replace and source.file is not None and target.file not in {None, source.file}
     free = target._replace(file=None) if makes_way else target
-    size_bytes = _size_of(db, source)
-    more_bytes = size_bytes - (_size_of(db, target) if makes_way else 0)
+    more_bytes = _size_of(db, source) - (_size_of(db, target) if makes_way else 0)
     if refusal := _check_free(db, free, more_bytes, source.chain):
         return refusal
-    if makes_way:
-        assert source.file is not None
-        assert target.file is not None
-        version, seen = current(db, source.file)[0], current(db, target.file)[0]
-        # Who has seen the file that was there has not seen this one: its number has to say so.
-        db.execute(_RENUMBER, (max(version, seen + 1), source.file, version))
-        _bury_file(db, target, command.author, context)
     if source.folder is not None:
         _detach_folder(db, source.folder, source, context)
         _attach_folder(db, source.folder, free, context)
+        replicate_folder(db, source.folder, free.chain, rules_of(source.chain).copies, context)
     else:
-        assert source.file is not None
-        unlink(db, source.chain[-1].number, source.name, context)
-        chain = make_folders(db, free, Ids(context), context)
-        link(db, chain[-1].number, free.name, source.file, context)
-        if chain != source.chain:
-            add_totals(db, source.chain, -1, -size_bytes)
-            add_totals(db, chain, 1, size_bytes)
+        _move_file(db, source, target, command.author, context)
     prune(db, source.chain, context)
     kind = _kind(source)
     context.emit(FileMoved(command.path, command.to, kind))
     return Ok(Moved(command.to, kind))
+
+
+def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, context: Context) -> None:
+    assert source.file is not None
+    version, content, size_bytes = current(db, source.file)
+    seen = 0
+    if target.file is not None:
+        seen = current(db, target.file)[0]
+        bury_file(db, target, author, context)
+    elif context.level >= FILE_HISTORY_SINCE:
+        seen = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
+    if seen:  # A write that expects a version of the earlier file must fail.
+        db.execute(_RENUMBER, (max(version, seen + 1), source.file, version))
+    unlink(db, source.chain[-1].number, source.name, context)
+    chain = make_folders(db, target, Ids(context), context)
+    link(db, chain[-1].number, target.name, source.file, context)
+    if chain != source.chain:
+        add_totals(db, source.chain, -1, -size_bytes)
+        add_totals(db, chain, 1, size_bytes)
+    replicate_content(db, content, chain, context)
 
 
 def _size_of(db: sqlite3.Connection, spot: Spot) -> int:
@@ -348,13 +385,20 @@ def _size_of(db: sqlite3.Connection, spot: Spot) -> int:
     return 0 if spot.file is None else current(db, spot.file)[2]
 
 
-def _bury_file(db: sqlite3.Connection, spot: Spot, author: str, context: Context) -> int:
-    """Delete a file, and leave the folders above it; its size."""
+def bury_file(
+    db: sqlite3.Connection,
+    spot: Spot,
+    author: str,
+    context: Context,
+    keep_ms: int | None = None,
+    removal: int = 0,
+) -> int:
+    """Delete a file, and leave the folders above it; returns its size. `removal` numbers the deletion."""
     assert spot.file is not None
-    keep_ms = rules_of(spot.chain).keep_ms
+    keep_ms = rules_of(spot.chain).keep_ms if keep_ms is None else keep_ms
     version, size_bytes = supersede(db, spot.file, keep_ms, context)
     add_version(db, spot.file, version + 1, 0, author, context)
-    bury(db, spot.path, FILE, spot.file, keep_ms, context, context.revision)
+    bury(db, spot.path, FILE, spot.file, keep_ms, context, removal or context.revision)
     unlink(db, spot.chain[-1].number, spot.name, context)
     add_totals(db, spot.chain, -1, -size_bytes)
     return size_bytes
@@ -369,7 +413,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context) -> R
     if spot.folder is None:
         if refusal := check_target(db, spot, command.expect_version, 0):
             return refusal
-        files, size_bytes = 1, _bury_file(db, spot, command.author, context)
+        files, size_bytes = 1, bury_file(db, spot, command.author, context)
     else:
         folder = spot.folder
         empty = is_empty(db, folder.number)
@@ -435,13 +479,14 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     if source.file is None:
         assert removal is not None
         return _restore_folder(db, removal, target, context)
-    content = _content_of(db, source.file, command.version)
+    content = _content_of(db, source.file, command.version, context)
     if content is None:
         return _no_version(command.path, command.version)
     expected = 0 if command.to is not None else None
     if refusal := check_target(db, target, expected, content.size_bytes):
         return refusal
     refer(db, content.number)
+    replicate_content(db, content.number, target.chain, context)
     write(db, target, content, command.author, context)
     return Ok(status_of(db, target.path))
 
@@ -457,6 +502,7 @@ def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, cont
         dig_up(db, removal.number, removal.spot.path, context)
     context.counts[OLD_BYTES] -= folder.size_bytes
     _attach_folder(db, folder, target, context)
+    replicate_folder(db, folder, target.chain, 1, context)  # Its former parent may be gone.
     context.emit(FolderMade(target.path))
     return Ok(status_of(db, target.path))
 

@@ -20,6 +20,7 @@ from raftos.state.domains.files.apply import (
 from raftos.state.domains.files.bundles import ClaimMany, CommitMany
 from raftos.state.domains.files.bundling import apply_claim_many, apply_commit_many
 from raftos.state.domains.files.contents import apply_abandon, apply_claim
+from raftos.state.domains.files.drop import apply_drop
 from raftos.state.domains.files.ending import apply_expire
 from raftos.state.domains.files.holding import (
     Abandon,
@@ -33,6 +34,7 @@ from raftos.state.domains.files.holding import (
     GroupsPlaced,
     Needed,
     Place,
+    Replicate,
     Segment,
     Stores,
     Withdraw,
@@ -55,11 +57,13 @@ from raftos.state.domains.files.queries import (
     stat,
     uploads,
 )
+from raftos.state.domains.files.replication import apply_replicate
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.vocabulary import (
     ANSWERS,
     Commit,
     Copy,
+    Drop,
     FileMoved,
     FileRemoved,
     FileWritten,
@@ -272,6 +276,8 @@ DOMAIN = Domain(
         Withdraw: apply_withdraw,
         Place: apply_place,
         Expire: apply_expire,
+        Replicate: apply_replicate,
+        Drop: apply_drop,
     },
     queries={
         Stat: stat,

@@ -22,6 +22,7 @@ from raftos.state.domains.files.contents import (
     leave,
     take_apart,
 )
+from raftos.state.domains.files.history import unlink_predecessor
 from raftos.state.domains.files.holding import Done, Expire
 from raftos.state.domains.files.spec import MAX_CHUNKS, OLD_BYTES
 from raftos.state.domains.files.tree import drop_folder, unlink
@@ -137,13 +138,19 @@ def _end_content(db: sqlite3.Connection, number: int, content: int, part: int, c
 
 def _end_version(db: sqlite3.Connection, number: int, file: int, version: int, context: Context) -> int:
     db.execute(_LEFT, (number,))
-    found = db.execute(_VERSION, (file, version)).fetchone()
+    found = find_version(db, file, version)
     if found is not None:
-        _drop_version(db, file, found, context)
+        drop_version(db, file, found, context)
     return 4
 
 
-def _drop_version(
+def find_version(db: sqlite3.Connection, file: int, version: int) -> tuple[int, int, int, int] | None:
+    """A version's number, its content (0: deleted), its size and the size of its headers."""
+    found: tuple[int, int, int, int] | None = db.execute(_VERSION, (file, version)).fetchone()
+    return found
+
+
+def drop_version(
     db: sqlite3.Connection, file: int, found: tuple[int, int, int, int], context: Context
 ) -> None:
     version, content, size_bytes, headers = found
@@ -155,11 +162,13 @@ def _drop_version(
 
 
 def _drop_file(db: sqlite3.Connection, file: int, most: int, context: Context) -> tuple[int, bool]:
-    """Drop versions, the oldest first: how many, and whether all are gone."""
+    """Drop the oldest versions: how many (a predecessor link counts as one), and whether all are gone."""
     found = db.execute(_VERSIONS, (file, most + 1)).fetchall()
     for each in found[:most]:
-        _drop_version(db, file, each, context)
-    return min(len(found), most), len(found) <= most
+        drop_version(db, file, each, context)
+    if len(found) > most:
+        return most, False
+    return len(found) + unlink_predecessor(db, file, context), True
 
 
 def _end_trash(db: sqlite3.Connection, number: int, removal: int, _part: int, context: Context) -> int:

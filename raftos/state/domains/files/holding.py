@@ -15,6 +15,7 @@ Short files are claimed and committed many at a time (`bundles.py`), in the same
 
 A segment is finished by the next claim of its upload, or by the commit. A chunk stays in the group it came
 to first, whoever claims it; only if the upload's group has more copies does it move there, with the claim.
+A move or copy of its file can do the same (`replication.py`).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import FILES_SINCE
+from raftos.levels import FILE_REPLICATION_SINCE, FILES_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.domains.files.spec import (
     CHUNK_BYTES,
@@ -185,6 +186,13 @@ class Expire(Command, frozen=True, tag="files.expire"):
         check_count("items", len(self.items), 1, MAX_EXPIRING)
 
 
+class Replicate(Command, frozen=True, tag="files.replicate"):
+    """Move queued chunks to placement groups with more copies. A bounded step, proposed until done."""
+
+    since: ClassVar[int] = FILE_REPLICATION_SINCE
+    internal: ClassVar[bool] = True
+
+
 class Segment(Query, frozen=True, tag="files.segment"):
     """The chunks of one segment; also for an hour after nobody has the contents any more."""
 
@@ -319,7 +327,7 @@ class Placed(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """How much was taken apart."""
+    """The rows that a step touched."""
 
     rows: int
 
@@ -349,6 +357,7 @@ ANSWERS: Answers = {
     Withdraw: Keepers,
     Place: Placed,
     Expire: Done,
+    Replicate: Done,
     Segment: SegmentChunks,
     Needed: NeededChunks,
     Chunks: StoredChunks,

@@ -13,6 +13,7 @@ from raftos.state.command import Command
 from raftos.state.domains.files.apply import find_removed, status_of, unpacked
 from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
 from raftos.state.domains.files.ending import current
+from raftos.state.domains.files.history import owner_of, predecessors
 from raftos.state.domains.files.holding import (
     AllGroups,
     Chunks,
@@ -37,6 +38,7 @@ from raftos.state.domains.files.parts import (
     Uploads,
 )
 from raftos.state.domains.files.placing import decode_members
+from raftos.state.domains.files.replication import replication_due
 from raftos.state.domains.files.spec import copies_of
 from raftos.state.domains.files.tree import ID_BITS, check_way, find, missing, rules_of
 from raftos.state.domains.files.vocabulary import (
@@ -151,7 +153,12 @@ def list_folder(db: sqlite3.Connection, query: List) -> Entries:
 @at_once
 def log(db: sqlite3.Connection, query: Log) -> Versions:
     file = _file_at(db, query.path)
-    rows = db.execute(_LOG, (file, query.before, query.limit))
+    rows = db.execute(_LOG, (file, query.before, query.limit)).fetchall()
+    for predecessor, last in predecessors(db, file):
+        if len(rows) == query.limit:
+            break
+        before = min(last + 1, query.before or last + 1)
+        rows += db.execute(_LOG, (predecessor, before, query.limit - len(rows)))
     return Versions(
         [
             Kept(version, size_bytes, sha256, author, modified_ms, bool(deleted))
@@ -193,7 +200,7 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
         if query.version is None:
             raise NotFound(missing(query.path).message)
         file = _file_at(db, query.path)
-    row = db.execute(_OPEN, (file, query.version)).fetchone()
+    row = db.execute(_OPEN, (owner_of(db, file, query.version), query.version)).fetchone()
     if row is None:
         raise NotFound(f"{shown(query.path)} has no contents of version {query.version} any more")
     version, size_bytes, sha256, modified_ms, group, content, headers = row
@@ -299,7 +306,8 @@ def groups(db: sqlite3.Connection, query: Groups) -> AllGroups:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Take apart what is over, from the head of the queue."""
+    """Expiries from the head of their queue, and queued replication."""
     rows = (row for query in (_CUT_OFF, _DUE) for row in db.execute(query, (now_ms, MAX_EXPIRED_AT_ONCE)))
     found = [number for (number,) in rows]
-    return [Expire(tuple(found[at : at + MAX_EXPIRED])) for at in range(0, len(found), MAX_EXPIRED)]
+    expiries = [Expire(tuple(found[at : at + MAX_EXPIRED])) for at in range(0, len(found), MAX_EXPIRED)]
+    return [*expiries, *replication_due(db)]

@@ -16,7 +16,7 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.levels import FILES_SINCE
+from raftos.levels import FILE_HISTORY_SINCE, FILES_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.domains.files.bundles import ANSWERS as BUNDLE_ANSWERS
 from raftos.state.domains.files.holding import ANSWERS as HOLDING_ANSWERS
@@ -201,6 +201,28 @@ class Restore(Command, frozen=True, tag="files.restore"):
         _check_version(self.version)
         if self.to is not None:
             check_path(self.to, "new path")
+
+
+class Drop(Command, frozen=True, tag="files.drop"):
+    """Permanently delete a version that fsck lists as lost. Dropping the newest one deletes the file.
+
+    The command does not check that the contents are lost. Rejected with `not_found`, and with `conflict`
+    if it is the newest version and the file has moved.
+    """
+
+    since: ClassVar[int] = FILE_HISTORY_SINCE
+
+    path: Path
+    version: Annotated[int, described("The version.", minimum=1)]
+    file: Annotated[int, described("The file's id, as fsck lists it.", minimum=1)]
+    deletion: Annotated[int, described("The id of its deleted folder, as fsck lists it.", minimum=0)] = 0
+    author: Author = ""
+
+    def validate(self) -> None:
+        check_file(self.path)
+        _check_version(self.version)
+        check_number("file", self.file, 1)
+        check_number("deletion", self.deletion, 0)
 
 
 class Set(Command, frozen=True, tag="files.set"):
@@ -450,6 +472,7 @@ ANSWERS: Answers = {
     Move: Moved,
     Copy: Written,
     Remove: Removed,
+    Drop: Removed,
     Restore: Status,
     Set: Status,
     Stat: Status,

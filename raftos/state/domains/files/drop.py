@@ -1,0 +1,50 @@
+"""Permanent deletion of one file version, for `fsck --drop-lost`.
+
+A file's newest version is never removed: a deletion marker is added first, so numbering continues and the
+other versions stay readable.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context
+from raftos.state.domains.files.apply import bury_file
+from raftos.state.domains.files.ending import FOLDER, current, drop_version, find_version
+from raftos.state.domains.files.spec import OLD_BYTES
+from raftos.state.domains.files.tree import Spot, find, prune, rules_of
+from raftos.state.domains.files.vocabulary import Drop, FileRemoved, Removed
+from raftos.state.limits import shown
+
+_TREE = "SELECT path, subject FROM file_trash WHERE id = ? AND kind = ?"
+
+
+def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Result:
+    found = find_version(db, command.file, command.version)
+    if found is None or not found[1]:
+        return Rejected("not_found", f"{shown(command.path)} has no contents of version {command.version}")
+    is_newest = current(db, command.file)[0] == command.version
+    if is_newest:
+        live = find(db, command.path)
+        spot = _in_deleted_folder(db, command) if command.deletion else live
+        if spot is None or spot.file != command.file:
+            return Rejected("conflict", f"{shown(command.path)} was moved since the check; run fsck again")
+        if command.deletion:
+            keep_ms = rules_of([*live.chain, *spot.chain]).keep_ms
+            # A negative number sorts first, so `restore` still prefers what a user deleted at this path.
+            size_bytes = bury_file(db, spot, command.author, context, keep_ms, -context.revision)
+            context.counts[OLD_BYTES] -= size_bytes  # They were counted when the folder was deleted.
+        else:
+            bury_file(db, spot, command.author, context)
+            context.emit(FileRemoved(command.path, "file"))
+        prune(db, spot.chain, context)
+    drop_version(db, command.file, found, context)
+    return Ok(Removed(command.path, int(is_newest), found[2]))
+
+
+def _in_deleted_folder(db: sqlite3.Connection, command: Drop) -> Spot | None:
+    row = db.execute(_TREE, (command.deletion, FOLDER)).fetchone()
+    if row is None or not command.path.startswith(f"{row[0]}/"):
+        return None
+    return find(db, command.path.removeprefix(row[0]), row[1])._replace(path=command.path)

@@ -1,0 +1,91 @@
+"""Version history after a folder is deleted, and dropping single versions."""
+
+import pytest
+
+from raftos.state.domains import files
+from raftos.state.domains.files.losses import versions_with
+from tests.unit.enabling import enabled
+from tests.unit.state.files import chunks_known, hash_of, put, put_many, settle
+from tests.unit.state.test_files_parts import read
+
+
+@pytest.fixture
+def cluster(feeders):
+    """Afterwards everything is deleted, and no row may stay."""
+    feeder = feeders()
+    enabled(feeder.machine)
+    yield feeder
+    feeder.machine.check()
+    for entry in feeder.ask(files.List()).items:
+        feeder.ok(files.Remove(f"/{entry.name}", recursive=True))
+    for _ in range(2):
+        feeder.now_ms += files.KEEP_MS
+        settle(feeder)
+    assert {name for name, rows in feeder.rows().items() if name[:5] == "file_" and rows} == {"file_folders"}
+
+
+def versions(cluster, path, **page):
+    return [each.version for each in cluster.ask(files.Log(path, **page)).items]
+
+
+def drop_of(cluster, letter):
+    [lost] = versions_with(cluster.machine._db, hash_of(letter).__eq__)
+    return files.Drop(lost.path, lost.version, lost.file, lost.deletion)
+
+
+def test_history_continues_after_recursive_removals(cluster):
+    put(cluster, "/v/w/f", "a")
+    cluster.ok(files.Remove("/v", recursive=True))
+    put(cluster, "/v/w/f", "b", expect_version=0)
+    assert put(cluster, "/v/w/f", "c", expect_version=1).code == "conflict"
+    cluster.ok(files.Remove("/v/w", recursive=True))
+    put_many(cluster, {"/v/w/f": "c"})
+    cluster.ok(files.Move("/v/w/f", "/f"))
+    assert versions(cluster, "/f") == [3, 2, 1]
+    assert versions(cluster, "/f", before=3, limit=1) == [2]
+    assert cluster.ask(files.Open("/f", 2)).version == 2
+    cluster.ok(files.Restore("/f", 1))
+    assert read(cluster, "/f") == "a"
+
+
+def test_deleted_folder_stays_whole_and_its_later_versions_are_its_own(cluster):
+    put(cluster, "/v/f", "a")
+    cluster.ok(files.Remove("/v", recursive=True))
+    put(cluster, "/v/f", "b")
+    cluster.ok(files.Restore("/v", to="/old"))
+    assert read(cluster, "/old/f") == "a"
+    put(cluster, "/old/f", "c")
+    assert (versions(cluster, "/v/f"), read(cluster, "/v/f")) == ([2, 1], "b")
+
+
+@pytest.mark.parametrize("removed", ["/v", "/v/f"])
+@pytest.mark.parametrize("command", [files.Move, files.Copy])
+def test_stale_write_fails_after_a_move_or_copy_to_a_deleted_path(cluster, removed, command):
+    put_many(cluster, {"/v/f": "a", "/new": "b"})
+    cluster.ok(files.Remove(removed, recursive=True))
+    cluster.ok(command("/new", "/v/f"))
+    assert put(cluster, "/v/f", "c", expect_version=1).code == "conflict"
+
+
+@pytest.mark.parametrize("removed", [None, "/v", "/v/w/f"])
+@pytest.mark.parametrize(("lost", "kept", "version"), [("a", "b", 2), ("b", "a", 1)])
+def test_drop_deletes_only_that_version(cluster, removed, lost, kept, version):
+    put_many(cluster, {"/v/w/f": "a", "/v/other": "c"})
+    put(cluster, "/v/w/f", "b")
+    if removed:
+        cluster.ok(files.Remove(removed, recursive=True))
+    cluster.ok(drop := drop_of(cluster, lost))
+    assert cluster.do(drop)[0].code == "not_found"
+    cluster.now_ms += files.READERS_MS
+    settle(cluster)
+    assert chunks_known(cluster) == {kept, "c"}
+    assert cluster.ok(files.Restore("/v/w/f", version))["version"] > 2
+    assert read(cluster, "/v/w/f") == kept
+
+
+def test_drop_spares_another_file_at_the_path(cluster):
+    put(cluster, "/f", "a")
+    drop = drop_of(cluster, "a")
+    cluster.ok(files.Move("/f", "/g"))
+    put(cluster, "/f", "b")
+    assert cluster.do(drop)[0].code == "conflict"
