@@ -43,6 +43,16 @@ class Inflow(asyncio.BufferedProtocol):
         self.left_bytes -= wanted
         return wanted
 
+    async def fill_within(self, buffer: memoryview, limit_s: float) -> int:
+        """As `fill`, but after `limit_s` return what has arrived, which may be nothing."""
+        try:
+            async with asyncio.timeout(limit_s):
+                return await self.fill(buffer)
+        except TimeoutError:
+            self._target = self._target[: self._at]  # The caller may pass the buffer on.
+            self.left_bytes -= self._at
+            return self._at
+
     async def _read(self, target: memoryview, at: int, patience_s: float) -> None:
         transport = self._transport
         if transport is None or transport.is_closing():

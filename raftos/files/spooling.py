@@ -1,6 +1,6 @@
 """Moves chunks between pooled buffers and clients, so that a slow client delays only itself.
 
-A connection only ever sees a private piece of PIECE_BYTES, never a pooled buffer. If a client needs more than
+A slow connection only sees a private piece of PIECE_BYTES, never a pooled buffer. If a client needs more than
 HOLD_S for a chunk, the chunk moves to an unnamed spool file and the buffer returns to its pool. That client's
 next chunk is spooled at once. If the disk has no space for a spool file, the transfer keeps its one buffer.
 """
@@ -17,9 +17,9 @@ from raftos.chunks.content import CHUNK_BYTES
 from raftos.errors import NotReady
 from raftos.files.pools import Loan, abandon
 from raftos.files.store import Spool, Store
+from raftos.inflow import Inflow
 
 PIECE_BYTES = 256 * 1024
-"""Divides CHUNK_BYTES."""
 HOLD_S = 0.25
 
 Fill = Callable[[memoryview], Awaitable[int]]
@@ -77,9 +77,13 @@ class Sender:
 
 
 class Receiver:
-    """Receives the chunks of one request body."""
+    """Receives the chunks of one request body.
 
-    def __init__(self, store: Store, fill: Fill) -> None:
+    `inflow` is the connection that `fill` reads unchanged. With it, a fast body needs no copying.
+    """
+
+    def __init__(self, store: Store, fill: Fill, inflow: Inflow | None = None) -> None:
+        self._inflow = inflow
         self._store = store
         self._fill = fill
         self._piece = memoryview(bytearray(PIECE_BYTES))
@@ -96,7 +100,13 @@ class Receiver:
         with ExitStack() as stack:
             while got == PIECE_BYTES and size_bytes < CHUNK_BYTES:
                 began = time.monotonic()
-                filling = asyncio.ensure_future(self._fill(self._piece))
+                if self._inflow is not None and size_bytes == PIECE_BYTES and loan.buffer:
+                    size_bytes += await self._inflow.fill_within(loan.buffer[size_bytes:], hold_s - waited_s)
+                    waited_s += time.monotonic() - began
+                    began = time.monotonic()
+                    if not self._inflow.left_bytes:
+                        break
+                filling = asyncio.ensure_future(self._fill(self._piece[: CHUNK_BYTES - size_bytes]))
                 try:
                     if loan.buffer:
                         await asyncio.wait([filling], timeout=max(0.0, hold_s - waited_s))

@@ -72,7 +72,7 @@ class ChunkRoutes:
         assert intake is not None
         if intake.size_bytes is None or not 0 < intake.size_bytes <= CHUNK_BYTES:
             raise TooLarge(f"a chunk has from 1 to {CHUNK_BYTES} bytes, and a Content-Length")
-        return await Receiver(self._files.store, intake.fill).receive(loan)
+        return await Receiver(self._files.store, intake.fill, intake.inflow).receive(loan)
 
     async def read(self, request: Request) -> Answer:
         """A chunk from the disk of this member; with `?group=`, from any member that has it."""
