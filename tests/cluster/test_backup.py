@@ -8,6 +8,7 @@ import sys
 from contextlib import contextmanager
 
 import boto3
+import psutil
 import pytest
 
 from raftos.backup import s3_target
@@ -15,6 +16,7 @@ from raftos.backup.results import TargetError
 from raftos.backup.target import DirectoryTarget
 from raftos.client import Client, chunk_reader
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
+from raftos_cli.dev.cluster import DevCluster
 from tests.cluster import disks
 from tests.cluster.daemons import running_cluster, wait_until
 from tests.cluster.growing import Growing
@@ -102,6 +104,18 @@ def test_encrypted_backup_restores_every_version(source, client, target, tmp_pat
             restored.files.restore("/gone")
             assert restored.files.cat("/gone/deep/file") == b"deleted"
         assert run(*restore).returncode == 4
+
+
+@pytest.mark.nightly
+def test_restored_members_do_not_inherit_secrets(source, client, target, tmp_path, monkeypatch):
+    secrets = {"RAFTOS_BACKUP_PASSPHRASE": "p", "AWS_SECRET_ACCESS_KEY": "s"}
+    client.backup.create(target, passphrase="p")
+    restore = ["backup", "restore", target, "--nodes", "1", "--detach", "--data-dir", tmp_path / "data"]
+    with other_home(source, tmp_path / "home", monkeypatch):
+        command = [sys.executable, "-m", "raftos_cli", *restore]
+        subprocess.run(command, env=os.environ | secrets, check=True, timeout=120)
+        [member] = DevCluster.open(tmp_path / "data").members
+        assert not secrets.keys() & psutil.Process(member.pid).environ().keys()
 
 
 def test_prune_keeps_the_packs_of_a_target_without_manifests(client, target):

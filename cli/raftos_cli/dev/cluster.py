@@ -380,6 +380,8 @@ class DevCluster:
                     stdout=log,
                     stderr=log,
                     cwd=home.folder,
+                    # Tasks can read a member's environment in /proc, and `backup restore` has secrets there.
+                    env={k: v for k, v in os.environ.items() if not k.startswith(("RAFTOS_BACKUP_", "AWS_"))},
                     start_new_session=True,
                 )
         except OSError as error:
