@@ -104,8 +104,8 @@ MAY_IMPORT = {
 # The files of a domain, in this order. All have a vocabulary and a `domain`; `spec` and `ending` are of
 # tasks, for which four are not enough.
 DOMAIN_FILES = (
-    "spec", "holding", "bundles", "parts", "vocabulary", "tree", "contents", "ending", "apply", "joining",
-    "bundling", "placing", "queries", "walking", "domain",
+    "spec", "holding", "bundles", "parts", "vocabulary", "tree", "contents", "history", "ending", "losses",
+    "replication", "apply", "drop", "joining", "bundling", "placing", "queries", "walking", "domain",
 )  # fmt: skip
 
 # Whoever is no member loads the words of the domains, and nothing that acts on them.

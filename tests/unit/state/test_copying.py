@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftos.errors import StartupError
-from raftos.levels import FORMAT
+from raftos.levels import BASE_FORMAT
 from raftos.state import place, storage
 from raftos.state.copying import copied, restore_file
 from raftos.state.domains import chat, etcd, kv, members
@@ -86,7 +86,7 @@ def test_a_copy_takes_the_place_of_what_was_there(feeder: Feeder, tmp_path: Path
     feeder.do(kv.Put("a", b"1"))
     found = feeder.machine.copy_to(tmp_path / "copy")
     assert found == copied(tmp_path / "copy")
-    assert (found.format, found.cluster_id) == (FORMAT, "")
+    assert (found.format, found.cluster_id) == (BASE_FORMAT, "")
     assert found[:4] == stands(feeder.machine)
 
 

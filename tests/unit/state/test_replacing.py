@@ -135,7 +135,7 @@ def changed(path: Path, sql: str) -> Path:
 
 REFUSED = {
     "another cluster": ("UPDATE machine SET cluster_id = 'c2'", "belongs to cluster 'c2', not to 'c1'"),
-    "a newer format": ("UPDATE machine SET format = format + 1", "run the newer one"),
+    "a newer format": ("UPDATE machine SET format = 999", "run the newer one"),
     "an older format": ("UPDATE machine SET format = format - 1", "an earlier development version"),
     "a level to come": (
         "UPDATE tallies SET value = value + 1000 WHERE name = 'cluster.level'",
