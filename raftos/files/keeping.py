@@ -271,6 +271,8 @@ class Keeping:
         """Fetch the chunks that are not here, except `deferred` ones; returns those still missing."""
         here = await self._store.has([chunk.hash for chunk in chunks])
         wanted = [chunk for chunk in chunks if chunk.hash not in here and chunk.hash not in deferred]
+        if wanted and group in self._positions:  # Delays `node remove`: that member may have the only copy.
+            self.lacking.setdefault(group, len(wanted))
         small = [chunk for chunk in wanted if chunk.size_bytes < SMALL_BYTES]
         large = [chunk for chunk in wanted if chunk.size_bytes >= SMALL_BYTES]
         lacking = await self._fetch_small(group, small)

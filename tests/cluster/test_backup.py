@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
+from pathlib import Path
 
 import boto3
 import psutil
@@ -112,7 +113,7 @@ def test_restored_members_do_not_inherit_secrets(source, client, target, tmp_pat
     client.backup.create(target, passphrase="p")
     restore = ["backup", "restore", target, "--nodes", "1", "--detach", "--data-dir", tmp_path / "data"]
     with other_home(source, tmp_path / "home", monkeypatch):
-        command = [sys.executable, "-m", "raftos_cli", *restore]
+        command = [Path(sys.executable).with_name("raftos"), *restore]
         subprocess.run(command, env=os.environ | secrets, check=True, timeout=120)
         [member] = DevCluster.open(tmp_path / "data").members
         assert not secrets.keys() & psutil.Process(member.pid).environ().keys()

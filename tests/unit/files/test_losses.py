@@ -1,6 +1,7 @@
 """Contents that no member has: never sent, or lost."""
 
 import time
+from contextlib import AsyncExitStack
 
 import pytest
 from structlog.testing import capture_logs
@@ -9,6 +10,7 @@ from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.client import AsyncClient
 from raftos.errors import Conflict, Unavailable
 from raftos.files import keeping
+from raftos.files.pools import BUFFERS
 from raftos.services.verbs import MEMBER
 from raftos.state.domains import files
 from tests.unit.api import test_content
@@ -132,6 +134,24 @@ def test_chunk_under_garbage_collection_is_not_dropped(tmp_path):
         with api.files.store.leaving([name_of(b"abc")]):
             assert await fs.drop_lost() == []
         assert await fs.cat("/f") == b"abc"
+
+    run(tmp_path, scenario)
+
+
+def test_chunk_counts_as_lacking_while_it_is_fetched_for_its_new_group(tmp_path):
+    async def scenario(api, fs):
+        await fs.mkdir("/five")
+        await fs.set("/five", copies=5)
+        await fs.put("/f", LONG[:100_000])
+        repair = api.files.keeping
+        await until(lambda: not (repair.lacking or repair._due or repair._busy))
+        lose(api, LONG[:100_000])
+        async with AsyncExitStack() as stack:
+            for _ in range(BUFFERS):  # The fetch waits for one of these.
+                await stack.enter_async_context(api.files.store.from_members.buffer())
+            await fs.mv("/f", "/five/f")
+            await until(lambda: api.files.store.from_members._waiting)
+            assert list(map(files.copies_of, repair.lacking)) == [5]
 
     run(tmp_path, scenario)
 

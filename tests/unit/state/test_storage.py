@@ -52,7 +52,7 @@ def test_a_newer_format_is_refused(feeder: Feeder) -> None:
     feeder.machine.close()
     path = feeder.folder / storage.FILE_NAME
     db = sqlite3.connect(path)
-    db.execute("UPDATE machine SET format = 999")
+    db.execute("UPDATE machine SET format = format + 100")
     db.commit()
     db.close()
     before = fingerprint(feeder.folder)
@@ -60,7 +60,7 @@ def test_a_newer_format_is_refused(feeder: Feeder) -> None:
         Machine(feeder.folder)
     assert fingerprint(feeder.folder) == before
     db = sqlite3.connect(path)
-    db.execute("UPDATE machine SET format = format - 1")
+    db.execute("UPDATE machine SET format = format - 100")
     db.commit()
     db.close()
     feeder.reopen()
