@@ -57,7 +57,9 @@ MAY_IMPORT = {
     },
     "api.openapi": {"api.routes", "api.http", "member", "state", "services", "errors"},
     "api.http": {"inflow", "services", "state", "errors"},
-    "files": {"inflow", "chunks", "client", "member", "state", "services", "security.keys", "durable", "errors"},
+    "files": {
+        "inflow", "chunks", "client", "member", "state", "services", "security.keys", "durable", "errors",
+    },
     "control": {"services", "state", "levels", "config", "errors"},
     "member.membership": {"member", "consensus", "state", "services", "levels", "config", "errors"},
     "member": {
