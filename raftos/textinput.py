@@ -11,6 +11,7 @@ import codecs
 import io
 import os
 import re
+import select
 from collections.abc import Iterator
 from typing import IO
 
@@ -45,11 +46,14 @@ def read_bytes(source: Source, limit_bytes: int) -> bytes:
         with open(source, "rb") as stream:  # noqa: PTH123 - the stream keeps the name as it was typed
             return read_bytes(stream, limit_bytes)
     content = bytearray()
-    while block := source.read(wanted := min(_BLOCK_BYTES, limit_bytes + 1 - len(content))):
+    while (block := source.read(wanted := min(_BLOCK_BYTES, limit_bytes + 1 - len(content)))) != b"":
+        if not block:  # None: a non-blocking stream has no data yet.
+            select.select([source], [], [])
+            continue
         content += block
         if len(content) > limit_bytes:
             raise TooLarge(f"{name_of(source)} is larger than the limit of {limit_bytes:,} bytes")
-        if len(block) < wanted and source.isatty():
+        if len(block) < wanted and source.isatty() and _is_blocking(source):
             break  # Another read would need a second Ctrl-D.
     return bytes(content)
 
@@ -116,10 +120,21 @@ def _next_line(stream: IO[bytes], limit_bytes: int) -> bytes:
 
 def _peek(stream: IO[bytes]) -> bytes:
     if hasattr(stream, "peek"):
+        if (buffered := stream.peek(1)) or _is_blocking(stream):
+            return bytes(buffered)
+        select.select([stream], [], [])
         return bytes(stream.peek(1))
     ahead = stream.read(io.DEFAULT_BUFFER_SIZE)
     stream.seek(-len(ahead), os.SEEK_CUR)
     return ahead
+
+
+def _is_blocking(stream: IO[bytes]) -> bool:
+    """A parent process may have left stdin non-blocking; then an empty read is not the end."""
+    try:
+        return os.get_blocking(stream.fileno())
+    except OSError:  # It has no descriptor.
+        return True
 
 
 def _with_lf(text: str) -> str:

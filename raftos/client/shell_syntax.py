@@ -23,6 +23,11 @@ _BEFORE_COMMAND = re.compile(
     r"[!{]|if|then|elif|else|while|until|do|time|exec|command|env|nice|nohup|sudo|[A-Za-z_]\w*=.*", re.DOTALL
 )
 _REDIRECTION = re.compile(r"[0-9]*(<<<|<<-?|[<>]&|>[>|]|<>|&>>?|[<>](?!\())[ \t]*")
+_ASSIGNMENT = re.compile(r"[A-Za-z_]\w*\+?=")
+# Bash evaluates these as arithmetic: `$[N]`, `${text:N}`, `${array[N]}` and `array[N]=`.
+_BASH_ARITHMETIC = re.compile(
+    r"\$\[[^]]*|\$\{(\w+(\[[@*]\])?|[@*]):(?![-=?+])[^}]*|\$\{[#!]?\w+\[[^]]*|\w\[[^]]*\]\+?="
+)
 _WORD_ENDS = " \t\n;&|()<>"
 
 
@@ -52,7 +57,19 @@ class Scanner:
         self.delimiters: set[str] = set()
         """The delimiters of all here-documents."""
         self.contexts: dict[int, Context] = {}
+        self.unsplit: set[int] = set()
+        """The offsets of bare MARKs in an assignment or a redirection, which take exactly one word."""
         self._commands("")
+        self.has_arithmetic = "arithmetic" in self.contexts.values() or any(
+            self.contexts.get(at) in {"bare", "double"}
+            for found in _BASH_ARITHMETIC.finditer(script)
+            for at in range(*found.span())
+        )
+
+    def _keep_whole(self, start: int) -> None:
+        """Add the MARKs of the word just scanned to `unsplit`, up to a command substitution."""
+        head = re.split("[(`]", self._script[start : self._at])[0]
+        self.unsplit.update(at for at in range(start, start + len(head)) if self.contexts.get(at) == "bare")
 
     def _take(self, text: str) -> bool:
         found = bool(text) and self._script.startswith(text, self._at)
@@ -91,6 +108,8 @@ class Scanner:
                 is_first = not words or (words[0] == "timeout" and len(words) == 2)
                 if word == MARK and is_first and not (in_pattern or is_array):
                     self.contexts[start] = "command"
+                if not words and _ASSIGNMENT.match(word):
+                    self._keep_whole(start)
                 if words or not _BEFORE_COMMAND.fullmatch(word):
                     words.append(word)
                 in_pattern = (in_pattern and word != "esac") or words[::2] == ["case", "in"]
@@ -103,6 +122,7 @@ class Scanner:
         elif redirection := _REDIRECTION.match(self._script, self._at):
             self._at = redirection.end()
             target = self._word(end)
+            self._keep_whole(redirection.end())
             if redirection[1] in {"<<", "<<-"}:
                 self._documents.append(target)
         else:

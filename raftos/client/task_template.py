@@ -38,6 +38,7 @@ _CLASSIFY = (
     f'_words= _whole=; case " $_item " in *[{_SPECIAL_PATTERN}]*|*[" \t"][" \t"]*) _whole=$_item;; '
     "*) _words=$_item;; esac; "
 )
+_EVALUATED = re.compile(r"[$`\[]")
 _REFERENCES: dict[Context, str] = {
     "command": '"${%s}"',
     "bare": '"${%s}"',
@@ -99,10 +100,14 @@ def _protect_script(
     parts = words[at].split(MARK)
     variables = parts[1::2]
     is_simple = not always and set(variables) == {_ITEM}
-    if not variables or (is_simple and not any(map(_NOT_PLAIN.search, items))):
+    if not variables:
         return words
     scanner = Scanner(MARK.join(parts[::2]))
-    contexts = [context for _, context in sorted(scanner.contexts.items())]
+    offsets = sorted(scanner.contexts)
+    contexts = [scanner.contexts[offset] for offset in offsets]
+    is_simple = is_simple and not any(_breaks_out(item, scanner) for item in items)
+    if is_simple and not any(map(_NOT_PLAIN.search, items)):
+        return words
     # Inside backquotes, even a quoted backquote ends the substitution.
     if is_simple and set(contexts) == {"bare"} and "`" not in words[at] and all(map(_is_quoted, items)):
         return words
@@ -114,7 +119,7 @@ def _protect_script(
     for index, (variable, context) in enumerate(zip(variables, contexts, strict=True)):
         if context not in _REFERENCES or (context == "command" and variable == _ITEM and not always):
             reference = _slot(variable)
-        elif context == "bare" and variable == _ITEM and splits:
+        elif context == "bare" and variable == _ITEM and splits and offsets[index] not in scanner.unsplit:
             split = "${=_words}" if words[shell].endswith("zsh") else "${_words}"
             reference, classify = split + '${_whole:+"$_whole"}', [_CLASSIFY]
         else:
@@ -130,6 +135,15 @@ def _protect_script(
     return [*words[:at], script, name, *map(_slot, passed), *classify, *arguments]
 
 
+def _breaks_out(item: str, scanner: Scanner) -> bool:
+    """Whether an item is unsafe to paste even if it is plain or quoted: `f=my file` runs `file`."""
+    return bool(
+        item in scanner.delimiters
+        or (scanner.has_arithmetic and _EVALUATED.search(item))
+        or (scanner.unsplit and re.search(r"[ \t](?!\w+=|-)", item) and not _NOT_PLAIN.search(item))
+    )
+
+
 def _is_quoted(item: str) -> bool:
     """Whether an item is exactly as `shlex.join` writes it: its producer has made it safe already."""
     try:
@@ -142,7 +156,7 @@ def _check_items(items: Sequence[str], scanner: Scanner) -> None:
     """Reject items that no quoting can protect where the script uses them."""
     contexts = set(scanner.contexts.values())
     for number, item in enumerate(items, 1):
-        if "arithmetic" in contexts and re.search(r"[$`\[]", item):
+        if scanner.has_arithmetic and _EVALUATED.search(item):
             where = "in an arithmetic expression"
         elif "verbatim" in contexts and ("\n" in item or item.lstrip("\t") in scanner.delimiters):
             where = "in a quoted here-document"

@@ -1,6 +1,8 @@
 """The bounded reader of user-supplied text."""
 
 import io
+import os
+import threading
 
 import pytest
 
@@ -42,3 +44,13 @@ def test_lines_are_not_read_ahead(end):
     stream = io.BytesIO(b"one" + end + b"\xff\r\n")
     assert next(read_lines(stream, 3)) == "one"
     assert stream.read() == b"\xff\r\n"
+
+
+@pytest.mark.parametrize("read", [read_lines, lambda *arguments: read_text(*arguments).split()])
+def test_non_blocking_pipe_is_read_to_its_end(read):
+    ours, theirs = os.pipe()
+    os.set_blocking(ours, False)
+    os.write(theirs, b"one\n")
+    threading.Timer(0.05, lambda: (os.write(theirs, b"two\n"), os.close(theirs))).start()
+    with os.fdopen(ours, "rb") as stream:
+        assert list(read(stream, 100)) == ["one", "two"]

@@ -94,3 +94,16 @@ def test_derived_placeholders_need_the_option(program):
 def test_item_is_appended_and_braces_can_stay_literal():
     assert outputs(["printf", "%s"], ITEMS, placeholders=True) == ITEMS
     assert outputs(["printf", "%s", "d={}@"], ITEMS, replace="@") == ["d={}" + item for item in ITEMS]
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+@pytest.mark.parametrize("script", ['f={}; echo "$f"', 'echo "{}" >{}.out; cat "{}.out"', "cat <<E\n{}\nE"])
+def test_plain_words_stay_data_where_the_shell_takes_one_word(shell, script, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert outputs([shell, "-c", script], ["my echo RAN", "E"]) == ["my echo RAN", "E"]
+
+
+@pytest.mark.parametrize("script", ["echo $[{}]", 'echo "${a[{}]}"', "echo ${PATH:{}}", "a[{}]=1"])
+def test_code_in_a_bash_subscript_is_rejected(script):
+    with pytest.raises(InvalidInput):
+        compile_command(["bash", "-c", script], ["a[$(echo RAN)]"])
