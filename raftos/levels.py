@@ -46,6 +46,12 @@ ETCD_SINCE = 2
 LOCK_KEYS_SINCE = 3
 """From this level on the ordinary kv commands may write under `lock/`."""
 
+AGENT_LEVELS_SINCE = 3
+"""From this level on agents report their level. An agent that reports none has TASKS_SINCE."""
+
+TASK_OUTPUT_SINCE = 3
+"""From this level on a task can raise its output limit, and records its output size and a dropped result."""
+
 ERROR_CODES_SINCE = 3
 """From this level on the state hash covers the code of an error, not its text."""
 

@@ -33,6 +33,7 @@ COLUMNS = (
     Column("STATE"),
     Column("ENDPOINT", wraps=True),
     Column("VERSION"),
+    Column("LEVEL", number=True),
 )
 
 node = Group(
@@ -55,11 +56,11 @@ node = Group(
 )
 @pass_invocation
 def ls(run: Invocation) -> None:
-    """List the members with their ids, roles and versions."""
+    """List the nodes with their ids, roles, versions and levels."""
     value, error = ask_status(run)
 
     def table() -> None:
-        names = ("name", "id", "role", "state", "endpoint", "version")
+        names = ("name", "id", "role", "state", "endpoint", "version", "level")
         print_table(COLUMNS, [[each[name] for name in names] for each in value["nodes"]])
 
     run.output.data({"nodes": value["nodes"]}, table)

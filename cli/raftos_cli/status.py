@@ -193,7 +193,8 @@ def skew(value: Value) -> list[str]:
         parts = [f"{version} on {', '.join(names)}" for version, names in sorted(versions.items())]
         said.append(f"The members run different versions: {'; '.join(parts)}.")
     enabled = value.get("level")
-    levels = {node["name"]: node.get("level") or FIRST_LEVEL for node in value["nodes"]}
+    members = [node for node in value["nodes"] if node.get("role") != "agent"]
+    levels = {node["name"]: node.get("level") or FIRST_LEVEL for node in members}
     highest = max(levels.values(), default=FIRST_LEVEL)
     behind = sorted(name for name, level in levels.items() if level < highest)
     if enabled is not None and behind and enabled < highest:

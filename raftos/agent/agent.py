@@ -32,13 +32,15 @@ from raftos.agent.attempts import Attempts, Taken, attempt_of
 from raftos.agent.keeper.commands import is_own_folder
 from raftos.agent.keeper.run import Order, boot_s
 from raftos.agent.keeping import End, Ended, Keeping, Running
+from raftos.agent.sessions import SESSION
 from raftos.agent.shelf import Shelf
 from raftos.client.contexts import Target
-from raftos.errors import RaftosError
+from raftos.errors import InvalidInput, RaftosError
+from raftos.levels import AGENT_LEVELS_SINCE, TASK_OUTPUT_SINCE
 from raftos.services import agents
 from raftos.services.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
 from raftos.services.verbs import Given, Verb, Wanted
-from raftos.state.domains.tasks import CORE, MAX_REASON_BYTES, Usage
+from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, MAX_REASON_BYTES, RESULT_DROPPED, Usage
 
 GATHER_S = 0.005
 """How long news waits for more of it."""
@@ -121,6 +123,8 @@ class Agent:
         self._lease_ms = DEFAULT_LEASE_MS
         self._renewed_s = boot_s()
         """When the sync was sent that brought the latest lease."""
+        self._cluster_level = 0
+        """The cluster's enabled feature level; 0 until an answer states it."""
         self._introduce = True
         self._told_about = settings.about
         self._memory_limit: dict[str, str] = {}
@@ -194,7 +198,7 @@ class Agent:
         """Say what there is to say, and do what the answer says. The last regular one sees to the next."""
         self._sent += 1
         number, sent_s = self._sent, boot_s()
-        held, starts, ends = self._attempts.news()
+        held, starts, ends = self._news()
         if urgent:
             verb, wait_ms = URGENT_SYNC, 0
         else:
@@ -206,18 +210,18 @@ class Agent:
         about = self._about()
         sync = Sync(
             agent=self._settings.id, about=about if self._introduce or about != self._told_about else None,
-            load=self._load(), held=held, starts=starts, ends=ends, wait_ms=wait_ms,
+            load=self._load(), held=held, starts=starts, ends=ends,
+            wait_ms=wait_ms if self._cluster_level else 0,
         )  # fmt: skip
         rest_s = RETRY_S
         try:
             told = await self._cluster.ask(verb, sync)
             self._note_trouble(told.refused or None)
-            self._told_about = about
             if told.errands and self.on_errands is not None:
                 self.on_errands(told.errands)
             if number > self._taken:
-                self._taken = number
-                self._introduce = told.introduce
+                self._taken, self._told_about = number, about
+                self._introduce, self._cluster_level = told.introduce, told.level
                 self._attempts.told(sync, sent_s, told, boot_s())
                 if told.lease_ms:
                     self._lease_ms, self._renewed_s = told.lease_ms, sent_s
@@ -225,27 +229,42 @@ class Agent:
             if told.refused:
                 rest_s = REFUSED_S
         except RaftosError as error:
+            if isinstance(error, InvalidInput):  # The cluster may have been restored on an older version.
+                self._cluster_level = 0
             self._note_trouble(error.message)
         except Exception:  # noqa: BLE001 - a bug in one answer must not end the talk with the cluster
             _log.exception("a sync with the cluster ended in a bug")
         finally:
             if self._reporting is reporting:
                 self._reporting = None
-        if number == self._last_regular and rest_s:
+        if number == self._last_regular:
+            self._sync_after(rest_s)
+
+    def _sync_after(self, rest_s: float) -> None:
+        if rest_s:
             asyncio.get_running_loop().call_later(rest_s, self._due.set)
-        elif number == self._last_regular:
+        else:
             self._due.set()
+
+    def _news(self) -> tuple[tuple[agents.Attempt, ...], tuple[agents.Wanted, ...], tuple[agents.Ended, ...]]:
+        """`Attempts.news`, without the fields that the cluster does not accept yet."""
+        held, starts, ends = self._attempts.news()
+        if self._cluster_level < TASK_OUTPUT_SINCE:
+            replace = msgspec.structs.replace
+            ends = tuple(replace(end, usage=replace(end.usage, output_bytes=0)) for end in ends)
+        return held, starts, ends
 
     def _about(self) -> About:
         """This machine; how it limits memory is known once a keeper runs."""
         if (here := self.keeping.here) is not None:
             self._memory_limit = {MEMORY_LIMIT: "kernel" if here.limits_memory else "measured"}
         about = self._settings.about
-        return msgspec.structs.replace(about, labels={**self._memory_limit, **about.labels})
+        level = self.keeping.level if self._cluster_level >= AGENT_LEVELS_SINCE else msgspec.UNSET
+        return msgspec.structs.replace(about, labels={**self._memory_limit, **about.labels}, level=level)
 
     def _has_more_than(self, sync: Sync) -> bool:
         """Whether there is something the cluster was not told with this sync."""
-        _, starts, ends = self._attempts.news()
+        _, starts, ends = self._news()
         return any(each not in sync.starts for each in starts) or any(each not in sync.ends for each in ends)
 
     def _note_trouble(self, reason: str | None) -> None:
@@ -278,6 +297,7 @@ class Agent:
             memory_bytes=needs.get("memory"),
             cpu_weight=max(1, min(10_000, needs["cpu"] * 100 // CORE)),
             note=msgspec.to_builtins(taken),
+            output_limit_bytes=spec.output_limit_bytes or (LARGE_OUTPUT_BYTES if spec.large_output else None),
         ))  # fmt: skip
 
     def cover(self, leases: dict[str, float]) -> None:
@@ -292,6 +312,9 @@ class Agent:
     # What the keeper says.
 
     def _heard(self, event: Running | Ended) -> None:
+        if event.run.startswith(SESSION):  # An `exec` that an earlier keeper left on record is not a task.
+            self.keeping.forget(event.run)
+            return
         if isinstance(event, Running):
             self._attempts.found(event.run, msgspec.convert(event.note, Taken))
             return
@@ -374,6 +397,7 @@ def ended_of(event: Ended) -> agents.Ended:
             cpu_ms=round(end.cpu_s * 1000),
             memory_mib_s=end.byte_seconds >> 20,
             peak_memory=end.peak_bytes,
+            output_bytes=end.output_bytes,
         ),
     )
 
@@ -384,6 +408,8 @@ def _outcome(end: End) -> tuple[int | None, str]:
             return None, "this machine had lost touch with the cluster"
         case "time_limit":
             return TIME_LIMIT_CODE, "it reached its time limit"
+        case _ if end.exit_code == 0 and end.result_error:
+            return 0, f"{RESULT_DROPPED}: {end.result_error}"
         case "memory_limit":
             return end.exit_code, "it used more memory than it had asked for"
         case "exited" if end.exit_code == 0:

@@ -8,13 +8,18 @@
 The keeper is started for the first order, so a machine that runs nothing has none. One that dies is replaced.
 The next one says of whatever ran that it was lost, and is given again the orders that its predecessor had
 not answered: it notes each before it starts anything, so none of them is started twice.
+
+A keeper outlives an upgrade of the daemon. One of a lower level is replaced as soon as it is idle; until
+then, orders that it cannot honour are returned as not started.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import socket
+import struct
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
@@ -26,12 +31,14 @@ import msgspec
 import structlog
 
 from raftos.agent.keeper.run import Order, Reason
+from raftos.levels import LEVEL, TASKS_SINCE
 
 MOST_LINE_BYTES = 4 * 1024 * 1024
 RETRY_S = 1.0
 ROOT = Path(__file__).parents[2]
 """The folder of the package: the keeper is started without looking for installed ones."""
 
+_UCRED = struct.Struct("3i")
 _log = structlog.get_logger(__name__)
 
 
@@ -40,6 +47,7 @@ class Here(msgspec.Struct, frozen=True, tag_field="is", tag="here"):
     containment: Literal["cgroup", "tree"]
     limits_memory: bool
     runs: int
+    level: int = TASKS_SINCE
 
 
 class Running(msgspec.Struct, frozen=True, tag_field="is", tag="running"):
@@ -64,6 +72,8 @@ class End(msgspec.Struct, frozen=True):
     byte_seconds: int = 0
     output_bytes: int = 0
     result: Any = None
+    result_error: str = ""
+    """Why its result was dropped."""
 
 
 class Ended(msgspec.Struct, frozen=True, tag_field="is", tag="ended"):
@@ -107,12 +117,22 @@ class Keeping:
         """Those that no keeper has answered yet."""
         self._unseen: set[str] = set()
         """Those of them that were sent to none."""
+        self._in_use: set[str] = set()
+        """The runs that the present keeper was sent or has reported, until they are forgotten."""
+        self._to_forget: set[str] = set()
+        """Runs that were forgotten while no keeper was connected."""
+        self._sessions = 0
         self._writer: asyncio.StreamWriter | None = None
         self._questions: list[asyncio.Future[dict[int, str]]] = []
         self._connected = asyncio.Event()
         self._wanted = asyncio.Event()
         self.caught_up = asyncio.Event()
         """Set once everything that an earlier daemon left is known."""
+
+    @property
+    def level(self) -> int:
+        """The highest level of an order that can run now."""
+        return LEVEL if self.here is None else min(LEVEL, self.here.level)
 
     async def run(self) -> None:
         """Be connected whenever there is a reason to; until cancelled."""
@@ -137,11 +157,18 @@ class Keeping:
             self._heard(Ended(run, End("not_started", None, why, is_broken=True), self._orders.pop(run).note))
 
     def start(self, order: Order) -> None:
+        if self._writer is not None and order.level > self.level:
+            self._orders.pop(order.run, None)
+            self._unseen.discard(order.run)
+            returned = Ended(order.run, End("not_started", None, "", is_broken=True), order.note)
+            asyncio.get_running_loop().call_soon(self._heard, returned)
+            return
         self._orders[order.run] = order
         if self._writer is None:
             self._unseen.add(order.run)
         else:
             self._unseen.discard(order.run)
+            self._in_use.add(order.run)
         self._wanted.set()
         self._send({"do": "start", "order": order._asdict()})
 
@@ -157,12 +184,40 @@ class Keeping:
 
     def forget(self, run: str) -> None:
         """The end of this one was reported; it is not said again."""
+        if self._writer is None:
+            self._to_forget.add(run)
         self._send({"do": "forget", "run": run})
+        self._in_use.discard(run)
+        self._replace_if_outdated()
+
+    def set_sessions(self, count: int) -> None:
+        """Record how many `exec` sessions use the keeper through connections of their own."""
+        self._sessions = count
+        self._replace_if_outdated()
+
+    def _replace_if_outdated(self) -> bool:
+        """End an idle keeper of a lower level, and return whether it did. `run` starts the next one."""
+        if self._writer is None or self.here is None or self.level == LEVEL or self._in_use or self._sessions:
+            return False
+        try:
+            connection = self._writer.get_extra_info("socket")
+            peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+            if not _UCRED.unpack(peer)[0]:
+                return False  # It is in another pid namespace, so its pid names a different process here.
+            os.kill(self.here.pid, signal.SIGTERM)
+        except OSError as error:
+            _log.warning("cannot replace the keeper of an older version", reason=str(error))
+            return False
+        _log.info("replacing the idle keeper of an older version", keeper_level=self.here.level)
+        self.here = self._writer = None
+        self._connected.clear()
+        return True
 
     async def ready(self) -> None:
         """Wait until there is a keeper, and start one if need be."""
         self._wanted.set()
-        await self._connected.wait()
+        while not self._connected.is_set():
+            await self._connected.wait()
 
     async def pids(self) -> dict[int, str]:
         """Which processes belong to which command."""
@@ -212,10 +267,12 @@ class Keeping:
                 event = decode_event(line)
                 if isinstance(event, Here):
                     self.here, left = event, event.runs
+                    self._in_use.clear()
                 elif isinstance(event, Counted):
                     self._answer(event.pids)
                 elif not isinstance(event, Away):
                     self._orders.pop(event.run, None)
+                    self._in_use.add(event.run)
                     left = None if left is None else left - 1
                     self._heard(event)
                 if left == 0:
@@ -234,6 +291,12 @@ class Keeping:
     def _begin(self, writer: asyncio.StreamWriter) -> None:
         """Everything it knows was said: give it the orders it does not know."""
         self._writer = writer
+        while self._to_forget:
+            run = self._to_forget.pop()
+            self._send({"do": "forget", "run": run})
+            self._in_use.discard(run)
+        if self._replace_if_outdated():
+            return
         if self._stand_in is not None:
             argv, say = self._stand_in
             self._send({"do": "lead", "argv": argv, "say": say})

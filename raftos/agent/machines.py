@@ -160,20 +160,28 @@ class Machines:
             after = await asyncio.to_thread(shelf.tail, run, wanted.tail)
         while True:
             # Asked before the output is read: what ends in between has its last words read the next time.
-            over = not self._agent.holds(run) and await self._is_over(wanted.id, wanted.attempt)
+            size = None if self._agent.holds(run) else await self._final_size(wanted.id, wanted.attempt)
+            over = size is not None
             pieces, following = await asyncio.to_thread(shelf.page, run, after, verbs.PAGE_BYTES)
             if pieces or over or time.monotonic() >= until_s:
                 break
             await asyncio.sleep(LOOK_S)
+        if size and following < size and not await asyncio.to_thread(shelf.has_more, run, following):
+            pieces.append(Piece(following, 0, GAP, b"", size - following))  # Evicted, or never written.
+            following = size
         return verbs.Logs(
             id=wanted.id, attempt=wanted.attempt, node=self._name,
             pieces=[shown(piece) for piece in pieces], next=following, ended=over and not pieces,
         )  # fmt: skip
 
-    async def _is_over(self, task_id: str, attempt: int) -> bool:
-        """Whether an attempt that this machine does not hold has ended; else it is on its way here."""
+    async def _final_size(self, task_id: str, attempt: int) -> int | None:
+        """The recorded size of an attempt's output: 0 if there is no record, None if it has not ended."""
         task = await self._task(task_id)
-        return task.attempt != attempt or task.state not in {"assigned", "running"}
+        if task.attempt != attempt:
+            return 0
+        if task.state in {"assigned", "running"}:
+            return None
+        return task.usage.output_bytes if task.usage else 0
 
     # Commands for one machine.
 

@@ -5,6 +5,8 @@
         000017825792    of the later ones the newest 16, about 1 MiB each; the last is being written
         ...
 
+A task may have a higher limit. It applies only while a tenth of the disk is free.
+
 A segment's name is the position of its first byte in all that was printed. So a gap is seen from the names:
 what lies between the end of one segment and the begin of the next was printed and not kept. That is so for
 the middle of long output, and for what came while the disk was full: no command is held up by its output.
@@ -24,6 +26,7 @@ from typing import BinaryIO, NamedTuple
 
 SEGMENT_BYTES = 1024 * 1024
 LATER_SEGMENTS = 16
+FREE_SHARE = 0.1
 RETRY_MS = 1_000
 """After a write failed, so long nothing is kept: a full disk is not asked for each line."""
 GAP, STDOUT, STDERR = 0, 1, 2
@@ -46,11 +49,18 @@ class Piece(NamedTuple):
         return self.position + len(self.data) + self.missing_bytes
 
 
+def free_bytes(folder: Path) -> int:
+    """How much more may be written to the disk of a folder before less than a tenth of it is free."""
+    disk = os.statvfs(folder)
+    return (disk.f_bavail - int(disk.f_blocks * FREE_SHARE)) * disk.f_frsize
+
+
 class Writer:
     """The output of one command. Nothing is made before there is any."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, limit_bytes: int | None = None) -> None:
         self._folder = folder
+        self._limit_bytes = limit_bytes
         self._later: list[Path] = []
         self._descriptor: int | None = None
         self._segment_bytes = 0
@@ -84,9 +94,21 @@ class Writer:
         self._segment_bytes = 0
         if self.position:
             self._later.append(segment)
-        if len(self._later) > LATER_SEGMENTS:
+        # At most two, so that shrinking on a full disk never delays the keeper's loop.
+        for _ in range(2):
+            if not self._is_over_limit():
+                break
             with suppress(OSError):  # Whoever made room for others may have been here before.
                 self._later.pop(0).unlink()
+
+    def _is_over_limit(self) -> bool:
+        if len(self._later) <= LATER_SEGMENTS:
+            return False
+        if self._limit_bytes is None or free_bytes(self._folder) < 0:
+            return True
+        # Headers can outweigh very short pieces, so the number of files has a bound too.
+        too_many = len(self._later) > 2 * self._limit_bytes // SEGMENT_BYTES
+        return too_many or self.position - int(self._later[1].name) >= self._limit_bytes
 
     def _give_up(self, time_ms: int) -> None:
         """End this segment after its last whole piece; the next one shows the gap."""

@@ -237,6 +237,7 @@ class Sessions:
         )
         try:
             session = self._open[name] = Session(connect(self._keeping.folder))
+            self._keeping.set_sessions(len(self._open))
             self._is_read(name)
             await session.begin(order)
         except OSError as error:
@@ -281,5 +282,6 @@ class Sessions:
     def _close(self, name: str) -> None:
         if (session := self._open.pop(name, None)) is not None:
             session.close()
+            self._keeping.set_sessions(len(self._open))
         if (timer := self._unread.pop(name, None)) is not None:
             timer.cancel()

@@ -1,6 +1,6 @@
 """All output on this machine: read by pages, and bounded together.
 
-Commands write at most 17 MiB each (`output.py`). When all of it is more than it may be, or less than a tenth
+Each command has its own limit (`output.py`). When all of it is more than it may be, or less than a tenth
 of the disk is free, that of the command that ended first goes, and so on; the newest 64 MiB stay whatever the
 disk says, as somebody is about to read them. An empty folder remains for a day, to tell output that went from
 none. Of more than 50 000 commands the first ones' folders go as well: however little they printed, each takes
@@ -9,7 +9,6 @@ two of the files that a disk may have. Everything here touches the disk, so it i
 
 from __future__ import annotations
 
-import shutil
 import threading
 import time
 from collections import OrderedDict
@@ -17,21 +16,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from raftos.agent.output import Piece, Reader, tail
+from raftos.agent.output import Piece, Reader, free_bytes, tail
 from raftos.errors import NotFound
 
 MOST_BYTES = 10 * 1024**3
 LEAST_BYTES = 64 * 1024**2
-FREE_SHARE = 0.1
 REMEMBERED_S = 24 * 3600
 MOST_KEPT = 50_000
 MOST_READERS = 32
-
-
-def free_bytes(folder: Path) -> int:
-    """How much more may be written to the disk of a folder before less than a tenth of it is free."""
-    disk = shutil.disk_usage(folder)
-    return disk.free - int(disk.total * FREE_SHARE)
 
 
 class Shelf:
@@ -64,6 +56,13 @@ class Shelf:
             if len(self._readers) > MOST_READERS:
                 self._readers.popitem(last=False)
         return pieces, reader.position
+
+    def has_more(self, run: str, after: int) -> bool:
+        """Whether anything is stored beyond a position."""
+        try:
+            return bool(Reader(self._folder / run, after).read(1))
+        except FileNotFoundError:
+            return False
 
     def tail(self, run: str, lines: int) -> int:
         """The position of the last `lines` lines."""

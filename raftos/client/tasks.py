@@ -24,9 +24,16 @@ from raftos.client.following import AsyncFollowing, Bookmark
 from raftos.client.machines import absolute_cwd
 from raftos.client.task_output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
 from raftos.client.task_template import Quote, compile_command
-from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound, RaftosError
+from raftos.errors import Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, RaftosError
 from raftos.services.machines import LOGS, MAX_WAIT_MS, Piece, ReadLogs
-from raftos.state.domains.tasks.spec import MAX_ARRAY, MAX_COUNT, MAX_ITEMS_BYTES, Spec, check_argument_size
+from raftos.state.domains.tasks.spec import (
+    MAX_ARRAY,
+    MAX_COUNT,
+    MAX_ITEMS_BYTES,
+    Spec,
+    check_argument_size,
+    without_hints,
+)
 from raftos.state.domains.tasks.vocabulary import (
     Cancel,
     Cancelled,
@@ -81,12 +88,17 @@ class AsyncTasks:
         quote: Quote = "auto",
         placeholders: bool = False,
         replace: str = "{}",
+        output_limit_bytes: int | None = None,
+        large_output: bool = False,
     ) -> Submitted:
         """Have a command run, once, `count` times, or once for each of `items` (`{}` in `argv` is the item).
 
         `needs` is what has to be free by name: `cpu` in thousandths of a core, `memory` in bytes, others in
         pieces; `where` the labels of the machine (`node` is its name). With a `key` that is taken the answer
         is the submission that has it. A relative `cwd` is resolved at the client.
+
+        A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
+        the cluster (else NotEnabled) and the node. `large_output` raises it to 1 GiB only where supported.
 
         In a script of `sh -c`, items with shell syntax are quoted, unless `quote` is `always` or `never`.
         `placeholders` adds `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`; `replace` is used instead of `{}`. All
@@ -106,6 +118,8 @@ class AsyncTasks:
             retries=retries,
             losses=losses,
             lost_after_ms=_ms(lost_after_s),
+            output_limit_bytes=output_limit_bytes,
+            large_output=large_output,
         )
         parts = _parts(count, items, together or 1)
         first = parts[0]
@@ -122,8 +136,17 @@ class AsyncTasks:
         )
         return await self._send(command, parts)
 
+    async def _create(self, command: Submit) -> Submitted:
+        """Submit, and retry without hints if rejected: a member of level 2 calls them invalid."""
+        try:
+            return await self._core.command(command, _decode_submitted)
+        except (NotEnabled, InvalidInput):
+            if (plain := without_hints(command.spec)) == command.spec:
+                raise
+        return await self._core.command(msgspec.structs.replace(command, spec=plain), _decode_submitted)
+
     async def _send(self, command: Submit, parts: Sequence[_Part]) -> Submitted:
-        done = await self._core.command(command, _decode_submitted)
+        done = await self._create(command)
         if len(parts) == 1:
             return done
         if command.key is not None and (await self.show(done.id)).argv != command.spec.argv:
@@ -321,7 +344,7 @@ class AsyncTasks:
     ) -> AsyncIterator[Sequence[Piece]]:
         """Read what a task printed, in pieces as it came; with `follow` until the attempt ends.
 
-        Kept on the machine where it ran: the first MiB and the last 15 of an attempt. `tail` begins with the
+        Kept on the machine where it ran: up to the attempt's output limit. `tail` begins with the
         last so many lines. Raises NotFound, Unavailable while that machine cannot be reached.
         """
         after, ended = 0, False

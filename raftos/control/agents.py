@@ -27,10 +27,11 @@ import msgspec
 
 from raftos.control.board import ASSIGNED, NUMBER_BITS, RUNNING, STOPPING, Board, Node, Place
 from raftos.errors import UNDECODABLE
+from raftos.levels import LEVEL
 from raftos.services.agents import About, Assigned, Attempt, Ended, Stop, Sync, Told
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
-from raftos.state.domains.tasks import Ending, Starting, name_of
+from raftos.state.domains.tasks import RESULT_DROPPED, Ending, Starting, name_of, without_hints
 from raftos.state.domains.tasks.queries import Work
 
 LEASE_SHARE = 0.8
@@ -40,8 +41,6 @@ DEAF_S = 0.5
 LONG_MS = 10_000
 """Tasks that a machine gave back stand behind one that takes long: nobody is given more of them ahead."""
 MAX_RESULT_BYTES = 64 * 1024
-RESULT_DROPPED = 125
-"""Replaces exit code 0 when the result cannot be stored, as in the keeper."""
 MAX_PART_BYTES = 1024 * 1024
 """Results in one command: an entry of the log takes twice that. And the work in one answer to an agent, which
 may travel between members with many others."""
@@ -90,6 +89,8 @@ class Agents:
         self._work_of = work_of
         self._heard: dict[str, Heard] = {}
         self._given_up: set[Key] = set()
+        self._withheld: dict[Key, float] = {}
+        """Since when each attempt has had no lease because its agent's level is too low to receive it."""
         self._refused: dict[str, str] = {}
         """Why agents may not take part, by id, until they are answered."""
 
@@ -107,6 +108,8 @@ class Agents:
             # By its id: whoever had its name before is somebody else.
             held = {(task_of(each.task), each.attempt) for each in sync.held}
             self._heard[sync.agent] = Heard(listened_s, via, held, sync)
+            for key in self._withheld.keys() & held:
+                del self._withheld[key]
             name = self.board.names.get(sync.agent)
             if name is None:
                 continue
@@ -145,7 +148,7 @@ class Agents:
         name = self.board.names.get(agent_id)
         known = self.board.nodes[name].agent if name else None
         if known is not None and known.state == "alive" and about == About(
-            known.name, known.endpoint, known.version, known.capacity, known.labels
+            known.name, known.endpoint, known.version, known.capacity, known.labels, known.level
         ):  # fmt: skip
             return []
         wanted = self.board.nodes.get(about.name)
@@ -244,11 +247,15 @@ class Agents:
         for key in sorted(own - ended):
             if places[key[0]].state == STOPPING:
                 stop.append(Stop(name_of(key[0]), key[1], cancelled=True))
-            elif key not in held:
+            elif key not in held and self._understands(node, key[0]):
+                self._withheld.pop(key, None)
                 new.append(key)
-        return Told(assigned=tuple(self._assigned(new)), stop=tuple(stop))
+        return Told(assigned=tuple(self._assigned(new, node.level)), stop=tuple(stop))
 
-    def _assigned(self, new: list[Key]) -> Iterable[Assigned]:
+    def _understands(self, node: Node, task: int) -> bool:
+        return node.level >= self.board.queues[task >> NUMBER_BITS].demand.level
+
+    def _assigned(self, new: list[Key], level: int) -> Iterable[Assigned]:
         found = self._work_of(task for task, _ in new) if new else {}
         left_bytes = MAX_PART_BYTES  # The next answer has the rest.
         for task, attempt in new:
@@ -259,7 +266,7 @@ class Agents:
                     attempt=attempt,
                     token=work.token,
                     granted=self.board.places[task].state == RUNNING,
-                    spec=work.spec,
+                    spec=without_hints(work.spec, level),
                     item=work.item,
                     count=work.count,
                     head=self._head(task, work.together),
@@ -291,7 +298,21 @@ class Agents:
             if node.alive:
                 commands.append(agents.Mark(self._term, name, "down"))
             self._give_up(node, silent_ms)
+        self._give_up_withheld(listened_s)
         return commands + self._lose()
+
+    def _give_up_withheld(self, listened_s: float) -> None:
+        """Give up attempts whose agent was downgraded after placement, once any lease on them has expired."""
+        self._withheld = {
+            key: self._withheld.get(key, listened_s)
+            for node in self.board.nodes.values()
+            if node.level < LEVEL and node.agent and (heard := self._heard.get(node.agent.id))
+            for key in self._own(node) - heard.held
+            if not self._understands(node, key[0])
+        }
+        for key, since_s in self._withheld.items():
+            if (listened_s - since_s) * 1000 >= self._patience_ms(key[0], self.board.places[key[0]]):
+                self._given_up.add(key)
 
     def _listen(self, now_s: float) -> float:
         """The time for which this leader has listened; what it missed while it stood still was no silence."""
@@ -332,20 +353,18 @@ def _attempt(key: Key) -> Attempt:
 
 def _ending(node: str, ended: Ended) -> Ending:
     """An end as it is agreed on; a result that is none is left out, and the reason says so."""
-    exit_code, reason, result = ended.exit_code, ended.reason[:MAX_REASON_CHARACTERS], ended.result.encode()
+    reason, result = ended.reason[:MAX_REASON_CHARACTERS], ended.result.encode()
     if len(result) > MAX_RESULT_BYTES:
-        result, reason = b"", f"its result has {len(result)} bytes, and {MAX_RESULT_BYTES} are kept at most"
+        result, reason = b"", f"{RESULT_DROPPED}: it is larger than {MAX_RESULT_BYTES} bytes"
     elif result:
         try:
             is_flat = _is_flat(msgspec.json.decode(result), MAX_DEPTH)
         except UNDECODABLE:
             is_flat = False
         if not is_flat:
-            result, reason = b"", f"its result is not JSON, or nested more than {MAX_DEPTH} times"
-    if ended.result and not result and exit_code == 0:
-        exit_code = RESULT_DROPPED
+            result, reason = b"", f"{RESULT_DROPPED}: it is not JSON, or nested more than {MAX_DEPTH} times"
     return Ending(
-        node, task_of(ended.task), ended.attempt, exit_code, reason, result, ended.usage, ended.started
+        node, task_of(ended.task), ended.attempt, ended.exit_code, reason, result, ended.usage, ended.started
     )
 
 

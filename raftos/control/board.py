@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from raftos.levels import TASKS_SINCE
 from raftos.state.domains.agents import Agent
 from raftos.state.domains.tasks import Demand, name_of, task_of
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
@@ -57,6 +58,7 @@ class Node(msgspec.Struct):
     capacity: dict[str, int] = {}
     free: dict[str, int] = {}
     labels: dict[str, str] = {}
+    level: int = TASKS_SINCE
     tasks: set[int] = set()
     too_large: set[int] = set()
     """Those of them that it could not start any more: it has less than it had."""
@@ -74,7 +76,7 @@ class Node(msgspec.Struct):
         return max(shares, default=0.0)
 
 
-LineKey = tuple[int, frozenset[tuple[str, int]], frozenset[tuple[str, str]], int]
+LineKey = tuple[int, frozenset[tuple[str, int]], frozenset[tuple[str, str]], int, int]
 
 
 class Queue(msgspec.Struct):
@@ -180,6 +182,7 @@ class Board:
         self.names[agent.id] = agent.name
         node.alive, node.draining = agent.state == "alive", agent.draining
         node.capacity, node.free = agent.capacity, agent.capacity.copy()
+        node.level = agent.supported_level
         node.too_large.clear()
         for task in node.tasks:  # It may have some of what it did not have a moment ago.
             demand = self.queues[task >> NUMBER_BITS].demand
@@ -306,6 +309,7 @@ class Board:
                 frozenset(demand.needs.items()),
                 frozenset(demand.where.items()),
                 demand.together or 1,
+                demand.level,
             )
             queue = self.queues[number] = Queue(number, demand, key, since_ms, waits)
         return queue

@@ -46,6 +46,7 @@ WAITS = ""
 """In the place of a node: there is one, but the task had better wait for another."""
 EXPLAIN_AFTER_MS = 1_000
 MOST_EXPLAINED = 100
+MOST_NAMED = 5
 
 
 def plan(
@@ -83,6 +84,10 @@ def _times_ahead(queue: Queue) -> int:
 
 
 def matches(node: Node, demand: Demand) -> bool:
+    return node.level >= demand.level and _has_labels(node, demand)
+
+
+def _has_labels(node: Node, demand: Demand) -> bool:
     return all(node.labels.get(label) == value for label, value in demand.where.items())
 
 
@@ -384,10 +389,19 @@ def _obstacle(board: Board, demand: Demand) -> str:
     alive = [node for node in board.nodes.values() if node.alive and not node.draining]
     if not alive:
         return "a machine that takes tasks; none is there now"
-    matching = [node for node in alive if matches(node, demand)]
+    matching = [node for node in alive if _has_labels(node, demand)]
     if not matching:
         labels = ", ".join(f"{label}={value}" for label, value in sorted(demand.where.items()))
         return f"a machine with {labels}; none that takes tasks has that"
+    outdated = [node for node in matching if node.level < demand.level and fits(node.capacity, demand)]
+    current = [node for node in matching if node.level >= demand.level]
+    if outdated and sum(room_of(node, demand) for node in current) < (demand.together or 1):
+        names = sorted(node.name for node in outdated)
+        more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+        return (
+            f"a node with feature level {demand.level}; upgrade {', '.join(names[:MOST_NAMED])}{more} "
+            "(an upgraded node gains the level once it is idle)"
+        )
     if room := sum(room_of(node, demand) for node in matching):
         together = demand.together or 1
         return "" if room >= together else f"room for {together} of them at once; there is some for {room}"

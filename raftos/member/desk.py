@@ -45,8 +45,6 @@ MAX_ID_BYTES = 256
 Answer = Callable[[Sequence[Sync], str], Awaitable[list[Told]]]
 """`answer(syncs, member_id)` is the leader's: one for each sync. Raises Unavailable if it does not lead."""
 
-_NOTHING = Told()
-
 _encode = msgspec.msgpack.Encoder().encode
 _decode_syncs = msgspec.msgpack.Decoder(list[Sync]).decode
 _decode_told = msgspec.msgpack.Decoder(list[Told]).decode

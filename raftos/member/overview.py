@@ -259,6 +259,7 @@ def _machine_view(agent: Agent, load: Mapping[str, int | float] | None) -> Node:
         state=agent.state,
         endpoint=agent.endpoint,
         version=agent.version,
+        level=agent.supported_level,
         load=load,
     )
 

@@ -30,6 +30,7 @@ from raftos.control import placement, stealing
 from raftos.control.agents import Agents
 from raftos.control.board import Board
 from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
+from raftos.levels import LEVEL
 from raftos.member import desk
 from raftos.member.member import Member
 from raftos.member.reports import Machines
@@ -48,6 +49,7 @@ from raftos.state.domains.tasks.queries import (
     open_tasks,
     work_of,
 )
+from raftos.state.features import required_level
 from raftos.state.tally import SCHEDULING
 
 AWAITING_RESTORE = "the restore to finish: `raftos backup restore TARGET --contents-only`"
@@ -236,7 +238,10 @@ class Leadership:
         known = self._agents
         if known is None:
             raise NotReady("this member has just begun to lead")
-        commands = known.hear(syncs, via, time.monotonic())
+        level = self._member.machine.level
+        # One field above the level would get a command rejected that also carries other agents' reports.
+        too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
+        commands = known.hear([sync for sync in syncs if sync.agent not in too_new], via, time.monotonic())
         if commands:
             refusals, _ = await asyncio.gather(self._submit(commands), self._confirm())
         else:
@@ -245,7 +250,8 @@ class Leadership:
         for command, refusal in zip(commands, refusals, strict=True):
             if isinstance(command, agents.Register) and refusal:
                 known.refuse(command.id, refusal.message)
-        return [known.answer(sync) for sync in syncs]
+        answers = (Told(introduce=True) if sync.agent in too_new else known.answer(sync) for sync in syncs)
+        return [msgspec.structs.replace(told, level=level) for told in answers]
 
     def machines(self) -> Machines:
         """What is shown of the machines beside what is agreed."""

@@ -28,6 +28,9 @@ agent ends it before, and reports its end with `exit_code` None.
 that has news itself sends its next sync beside the one that waits, which is then answered at once. One that
 holds nothing has no lease to lose, so it speaks less often. A sync that is not answered within its verb's
 `patience_s` is sent to another member.
+
+**Levels.** Each answer states the cluster's enabled feature level, and the agent sends no field above it. The
+agent reports its own level in `about`, and is sent no spec above that.
 """
 
 from __future__ import annotations
@@ -38,8 +41,10 @@ from typing import Annotated
 import msgspec
 
 from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
+from raftos.levels import TASKS_SINCE
 from raftos.services.verbs import Verb
 from raftos.state.command import described
+from raftos.state.domains.agents import Level
 from raftos.state.domains.tasks import Spec, Usage
 
 MAX_WAIT_MS = 1_500
@@ -58,6 +63,7 @@ class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
         described("By name: `cpu` in thousandths of a core, `memory` in bytes, others in pieces."),
     ] = {}
     labels: Annotated[dict[str, str], described("What `where` of a task is compared with.")] = {}
+    level: Level = msgspec.UNSET
 
 
 class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -199,6 +205,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     noted: Annotated[tuple[Attempt, ...], described("Ends that are recorded.")] = ()
     errands: tuple[Errand, ...] = ()
     next_ms: Annotated[int, described("When to sync again at the latest, counted from this answer.")] = 0
+    level: Annotated[int, described("The feature level that the cluster has enabled.")] = TASKS_SINCE
 
     def brings_news(self) -> bool:
         """Whether the agent has to hear this at once, however long it would wait."""

@@ -60,7 +60,7 @@ class ReadLogs(Relayable, frozen=True, kw_only=True):
     """Read the output of a task: of its latest attempt, or of the one named.
 
     It is kept on the machine where that ran: `unavailable` while that cannot be reached. The first MiB and
-    the last 15 stay; a `gap` shows what lies between them.
+    the last 15 stay, or as much as the spec asks for; a `gap` stands for output that was not kept.
     """
 
     id: Annotated[str, described("The task: `812`, or `812.17` of an array.", minLength=1)]

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -29,10 +30,31 @@ def test_only_accepted_attempts_are_printed(shared, array):
 def test_large_output_is_whole_or_an_error(shared):
     ran = shared.cli(*WAIT, "--count", "2", "--", "head", "-c", "5000000", "/dev/zero")
     assert (ran.exit_code, len(ran.stdout)) == (0, 10_000_000)
-    line = (*WAIT, "--key", "large", "--", "head", "-c", "30000000", "/dev/zero")
-    live = shared.cli(*line)
-    assert (live.exit_code == 0) == (len(live.stdout) == 30_000_000)
-    assert shared.cli(*line).exit_code == 125
+    command = ("--", "head", "-c", "30000000", "/dev/zero")
+    for count, array in ((1, ()), (2, ("--count", "2"))):
+        ran = shared.cli(*WAIT, *array, *command)
+        assert (ran.exit_code, len(ran.stdout)) == (0, count * 30_000_000)
+    limited = (*WAIT, "--key", "large", "--output-limit", "16MiB", *command)
+    shared.cli(*limited)
+    assert shared.cli(*limited).exit_code == 125
+
+
+@pytest.mark.parametrize("loss", ["evicted", "truncated"])
+def test_lost_end_of_output_is_an_error(shared, loss):
+    line = (*WAIT, "--key", loss, "--count", "1", "-o", "json", "--", "head", "-c", "1500000", "/dev/zero")
+    [folder] = shared.directory.rglob(f"output/{json.loads(shared.cli(*line).stdout)['id']}.1-1")
+    shutil.rmtree(folder) if loss == "evicted" else max(folder.iterdir()).unlink()
+    ran = shared.cli(*line)
+    pieces = json.loads(ran.stdout)["output"]
+    kept_bytes = sum(len(base64.b64decode(each["data"])) for each in pieces[:-1])
+    assert (ran.exit_code, kept_bytes + pieces[-1]["missing_bytes"]) == (125, 1_500_000)
+
+
+@pytest.mark.parametrize("array", [(), ("--count", "2")])
+def test_dropped_result_fails_the_wait_but_not_the_task(shared, array):
+    ran = shared.cli(*WAIT, *array, "-o", "json", "--", "sh", "-c", "echo done >$RAFTOS_RESULT")
+    assert (ran.exit_code, json.loads(ran.stdout)["state"]) == (125, "succeeded")
+    assert "not JSON" in ran.stderr
 
 
 def test_output_on_a_dead_node_is_an_error(cluster):

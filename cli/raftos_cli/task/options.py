@@ -111,6 +111,12 @@ _OPTIONS = (
         "--env", type=Pair(), multiple=True, metavar="K=V", help="Set in its environment; never shown."
     ),
     click.option("--cwd", metavar="DIR", help="The folder it runs in.  [default: one of its own]"),
+    click.option(
+        "--output-limit",
+        type=Size(),
+        metavar="SIZE",
+        help="Output to keep, up to 8GiB.  [default: 16MiB; 1GiB with --wait]",
+    ),
     click.option("--time-limit", type=Duration(), metavar="DURATION", help="End it after so long."),
     click.option(
         "--retries", type=WholeNumber(0), default=0, metavar="N", help="Try again N times after a failure."
@@ -157,6 +163,7 @@ def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
         "where": where,
         "ports": options["port"],
         "time_limit_s": options["time_limit"],
+        "output_limit_bytes": options["output_limit"],
         "retries": options["retries"],
         "losses": options["losses"],
         "lost_after_s": options["lost_after"],

@@ -49,8 +49,8 @@ class Printer:
             write_piece(piece)
         if piece.stream == "gap":
             self.fail(
-                f"the output of {task} is incomplete: {piece.missing_bytes} bytes were not kept (a node "
-                "keeps the first MiB and the last 15); store large output with `raftos fs put`"
+                f"the output of {task} is incomplete: {piece.missing_bytes} bytes were not kept (over the "
+                "output limit, evicted, or the node's disk was full); use --output-limit or `raftos fs put`"
             )
 
     def fail(self, message: str) -> None:

@@ -53,7 +53,7 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
             run.output.warn(warning)
     try:
         with run.client() as client:
-            submitted = client.tasks.submit(words, **arguments)
+            submitted = client.tasks.submit(words, **arguments, large_output=wait)
             if options["key"] is not None and _differs(client, submitted.id, words, arguments):
                 run.output.warn(
                     f"the key {options['key']!r} belongs to task {submitted.id}, which has a different "

@@ -2,7 +2,7 @@
 
 A single task exits as its command did. As with `env` and `timeout`, 124 is the time limit, 126 and 127 a
 command that could not be run, and 125 a failure of raftos: the task never ran, was lost or cancelled, or its
-output is incomplete. An array exits 1 if any of its tasks did not succeed.
+output or result is incomplete. An array exits 1 if any of its tasks did not succeed.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import msgspec
 
 from raftos.client import Client
 from raftos.errors import RaftosError
+from raftos.state.domains.tasks.spec import RESULT_DROPPED
 from raftos.state.domains.tasks.vocabulary import TaskDetail
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.streams import FAILED
@@ -37,6 +38,8 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
                 attempts.feed(event)
                 if isinstance(event, TaskDetail):
                     _report(run, event, reasons, is_array=is_array)
+                    if event.state == "succeeded" and (event.reason or "").startswith(RESULT_DROPPED):
+                        printer.fail(outcome_line(event))
             done = client.tasks.wait(id)
             fields.update(msgspec.to_builtins(done))
     except KeyboardInterrupt:

@@ -10,7 +10,7 @@ The agent speaks to it through a socket in its folder, one JSON object a line:
     {"do": "lead", "argv": [...], "say": "..."}     this is the daemon; so a stand-in is started for it
     {"do": "stand_in"}                              this is the stand-in (`agent/standin.py`)
 
-    {"is": "here", "pid": ..., "containment": ..., "limits_memory": ..., "runs": N}    first; then these N:
+    {"is": "here", "pid": ..., "level": ..., "containment": ..., "limits_memory": ..., "runs": N}   then N of:
     {"is": "running", "run": ID, "pid": ..., "note": ...}
     {"is": "ended", "run": ID, "note": ..., "end": {...}}                  until it is forgotten
     {"is": "counted", "pids": {PID: ID}}
@@ -41,6 +41,7 @@ from raftos.agent.keeper.commands import Commands
 from raftos.agent.keeper.containment import Containment
 from raftos.agent.keeper.record import Record, encode
 from raftos.agent.keeper.run import Order, boot_s
+from raftos.levels import LEVEL
 
 TICK_S = 0.2
 READ_BYTES = 256 * 1024
@@ -190,7 +191,7 @@ class Keeper:
             runs = [self._event(run) for run in self._record.known if run not in self._owners]
             peer.send({
                 "is": "here", "pid": os.getpid(), "containment": containment.kind,
-                "limits_memory": containment.limits_memory, "runs": len(runs),
+                "limits_memory": containment.limits_memory, "runs": len(runs), "level": LEVEL,
             })  # fmt: skip
             for event in runs:
                 peer.send(event)

@@ -22,6 +22,7 @@ class Desk:
         self.lease_ms = lease_ms
         self.reachable = True
         self.refused = ""
+        self.level = 2
         self.syncs: list[Sync] = []
         self.ended: dict[str, Ended] = {}
         self._given: dict[str, Assigned] = {}
@@ -54,7 +55,7 @@ class Desk:
             raise Unreachable("cut off")
         self.syncs.append(wanted)
         told = self._told(wanted)
-        if told == Told(lease_ms=self.lease_ms):
+        if told == Told(lease_ms=self.lease_ms, level=self.level):
             self._news.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(wanted.wait_ms / 1000):
@@ -74,6 +75,7 @@ class Desk:
         held = {attempt.task for attempt in sync.held}
         return Told(
             lease_ms=self.lease_ms,
+            level=self.level,
             introduce=all(each.about is None for each in self.syncs),
             assigned=tuple(each for task, each in self._given.items() if task not in held),
             granted=tuple(

@@ -13,7 +13,9 @@ import pytest
 
 from raftos.agent.agent import Agent, Settings
 from raftos.agent.keeper.run import boot_s
+from raftos.levels import LEVEL
 from raftos.services.agents import About, Load
+from raftos.state.features import required_level
 from tests.unit.agent.desk import Desk
 from tests.unit.agent.kept import is_alive, until
 
@@ -183,3 +185,24 @@ async def test_lease_is_renewed_while_regular_syncs_hang(tmp_path):
     desk.submit("1", "sleep", "2.1", granted=True)
     async with agent(tmp_path, desk):
         assert (await desk.end("1")).exit_code == 0
+
+
+async def test_new_fields_are_sent_only_once_the_cluster_accepts_them(tmp_path):
+    desk = Desk()
+    async with agent(tmp_path, desk):
+        desk.submit("1", "echo", "hi")
+        await desk.end("1")
+        assert required_level(desk.syncs) <= 2
+        desk.level = LEVEL
+        desk.submit("2", "echo", "hi")
+        assert (await desk.end("2")).usage.output_bytes == 3
+        assert [sync.about.level for sync in desk.syncs if sync.about][-1] == LEVEL
+
+
+async def test_exec_left_by_a_dead_keeper_does_not_stop_the_agent(tmp_path):
+    (tmp_path / "record").write_text('{"run":"exec-ab","boot":"earlier","kind":"tree"}\n')
+    desk = Desk()
+    async with agent(tmp_path, desk):
+        desk.submit("1", "true")
+        assert (await desk.end("1")).exit_code == 0
+        await until(lambda: not (tmp_path / "record").read_text())

@@ -42,8 +42,8 @@ async def test_a_result_that_nobody_can_read_is_dropped(tmp_path: Path, result: 
         other = await machine.pid(machine.start("sleep", "60"))
         run = machine.start("sh", "-c", f"printf %s '{result}' >$RAFTOS_RESULT")
         end = await machine.end(run)
-        assert (end.reason, end.exit_code, end.result) == ("exited", 125, None)
-        assert end.message.startswith("its result was dropped: it is not JSON")
+        assert (end.reason, end.exit_code, end.result) == ("exited", 0, None)
+        assert end.result_error.startswith("it is not JSON")
         assert is_alive(other)
 
 
@@ -337,13 +337,13 @@ async def test_start_failures_name_their_cause(tmp_path):
         assert "not found on this node" in (await machine.end(machine.start("./job.sh"))).message
 
 
-async def test_dropped_result_fails_the_command_with_a_reason(tmp_path):
+async def test_dropped_result_keeps_the_exit_code_and_has_a_reason(tmp_path):
     cases = {"echo done >": "not JSON", "head -c 70000 /dev/zero >": "70000 bytes", "mkdir ": "regular file"}
     async with kept(tmp_path) as machine:
         for script, cause in cases.items():
             run = machine.start("sh", "-c", f"{script}$RAFTOS_RESULT")
             end = await machine.end(run)
-            assert (end.exit_code, cause in end.message) == (125, True), end.message
+            assert (end.exit_code, cause in end.result_error) == (0, True), end
             assert cause.encode() in machine.printed(run, STDERR)
         end = await machine.end(machine.start("sh", "-c", "echo [ >$RAFTOS_RESULT; echo crashed >&2; exit 3"))
         assert (end.exit_code, end.message) == (3, "crashed")

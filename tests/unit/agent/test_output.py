@@ -75,3 +75,15 @@ def test_the_tail_is_what_tail_prints(
     whole = "".join(pieces)
     wanted = "".join(whole.splitlines(keepends=True)[-lines:]) if lines else ""
     assert text(folder, tail(folder, lines)).decode() == wanted
+
+
+@pytest.mark.parametrize(("limit_mib", "free_share", "lost_mib"), [(30, 0, 0), (20, 0, 8), (30, 1, 13)])
+def test_raised_limit_is_bounded_by_size_and_free_space(
+    tmp_path, monkeypatch, limit_mib, free_share, lost_mib
+):
+    monkeypatch.setattr("raftos.agent.output.FREE_SHARE", free_share)
+    writer = Writer(tmp_path, limit_mib << 20)
+    for _ in range(30):
+        writer.write(STDOUT, bytes(1 << 20), 1)
+    writer.close()
+    assert sum(piece.missing_bytes for piece in Reader(tmp_path).read(1 << 30)) == lost_mib << 20

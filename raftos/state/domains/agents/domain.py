@@ -59,6 +59,7 @@ class _More(msgspec.Struct, frozen=True, array_like=True):
 
     capacity: dict[str, int]
     labels: dict[str, str]
+    level: int | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -98,7 +99,16 @@ def _agent(
 ) -> Agent:
     rest = _decode(more)
     return Agent(
-        name, agent_id, endpoint, version, state, bool(draining), since_ms, rest.capacity, rest.labels
+        name,
+        agent_id,
+        endpoint,
+        version,
+        state,
+        bool(draining),
+        since_ms,
+        rest.capacity,
+        rest.labels,
+        rest.level,
     )
 
 
@@ -136,7 +146,8 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
             )
         context.counts[AGENTS] += 1
     draining = known is not None and known.draining
-    more = _encode(_More(command.capacity, command.labels))
+    level = () if command.level is msgspec.UNSET else (command.level,)
+    more = _encode((command.capacity, command.labels, *level))  # A `_More`; arrays cannot encode UNSET.
     row = (command.name, command.id, command.endpoint, command.version, draining, context.time_ms, more)
     db.execute(_WRITE, row)
     context.emit(AgentRegistered(command.name))

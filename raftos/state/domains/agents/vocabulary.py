@@ -23,8 +23,9 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import TASKS_SINCE
+from raftos.levels import AGENT_LEVELS_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
 AGENTS = "agents.known"
@@ -40,6 +41,11 @@ the daemon's files, the cluster's secret among them: so only an admin's tasks ru
 State = Literal["alive", "down"]
 Term = Annotated[int, described("The term of the leader that proposes it.", minimum=1)]
 Name = Annotated[str, described("The name of the machine; unique.", minLength=1, maxLength=MAX_TEXT_BYTES)]
+Level = Annotated[
+    int | msgspec.UnsetType,
+    described("The feature level of the tasks it can run; 2 if absent."),
+    since(AGENT_LEVELS_SINCE),
+]
 
 
 def _check_name(request: Mark | Drain | Undrain | Forget | Get) -> None:
@@ -82,8 +88,11 @@ class Register(Command, frozen=True, tag="agents.register"):
     labels: Annotated[dict[str, str], described("What tasks may ask for.")] = msgspec.field(
         default_factory=dict
     )
+    level: Level = msgspec.UNSET
 
     def validate(self) -> None:
+        if self.level is not msgspec.UNSET:
+            check_number("level", self.level, TASKS_SINCE)
         for what in ("id", "name"):
             text = getattr(self, what)
             check_name(what, text, MAX_TEXT_BYTES)
@@ -191,6 +200,11 @@ class Agent(msgspec.Struct, frozen=True):
     since_ms: int
     capacity: dict[str, int]
     labels: dict[str, str]
+    level: Level = msgspec.UNSET
+
+    @property
+    def supported_level(self) -> int:
+        return TASKS_SINCE if self.level is msgspec.UNSET else self.level
 
 
 class Agents(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from raftos.levels import TASK_OUTPUT_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.tasks.ending import (
@@ -28,7 +29,7 @@ from raftos.state.domains.tasks.ending import (
     missing,
     taken,
 )
-from raftos.state.domains.tasks.spec import MAX_ARRAY, NUMBER_BITS, name_of
+from raftos.state.domains.tasks.spec import MAX_ARRAY, NUMBER_BITS, RESULT_DROPPED, name_of
 from raftos.state.domains.tasks.vocabulary import (
     Assign,
     Done,
@@ -221,6 +222,7 @@ _SUCCEED = """
 UPDATE tasks SET state = ifnull(noted(id), 4), since_ms = ?1, exit_code = 0, usage = ?2, result = ?3
 WHERE id = ?4 AND attempt = ?5 AND node = ?6 AND state = 2
 """
+_SET_REASON = "UPDATE tasks SET reason = ? WHERE id = ?"
 
 
 def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> Result:
@@ -238,7 +240,9 @@ def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> R
     ended = Ended(db, context, ends_groups=command.groups)
     for task in succeeded:
         ended.note(task, SUCCEEDED)
-        del endings[task]
+        reason = endings.pop(task).reason
+        if reason.startswith(RESULT_DROPPED) and context.level >= TASK_OUTPUT_SINCE:
+            db.execute(_SET_REASON, (reason, task))
     changed = succeeded + [item.task for item in endings.values() if ended.attempt(item)]
     ended.tell()
     return Ok(Done(changed))

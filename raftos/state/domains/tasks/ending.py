@@ -30,7 +30,16 @@ import msgspec
 
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.tasks.spec import CORE, MAX_ARRAY, MAX_BULK, NUMBER_BITS, Spec, name_of, task_of
+from raftos.state.domains.tasks.spec import (
+    CORE,
+    MAX_ARRAY,
+    MAX_BULK,
+    NUMBER_BITS,
+    Spec,
+    agent_level,
+    name_of,
+    task_of,
+)
 from raftos.state.domains.tasks.vocabulary import (
     Cancel,
     Cancelled,
@@ -91,6 +100,7 @@ def demand_of(kept: Kept) -> Demand:
         kept.together,
         spec.lost_after_ms,
         bool(spec.ports),
+        agent_level(spec),
     )
 
 

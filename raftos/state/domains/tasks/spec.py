@@ -15,7 +15,9 @@ from typing import Annotated
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
+from raftos.levels import TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, described
+from raftos.state.features import required_level, since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
 # Limits
@@ -35,6 +37,11 @@ MAX_ARRAY = 2**20 - 1
 MAX_KEPT = 1_000_000
 MAX_RESULT_BYTES = 64 * 1024
 MAX_REASON_BYTES = 1024
+RESULT_DROPPED = "its result was dropped"
+"""Starts the `reason` of a task that succeeded, but whose result could not be stored."""
+DEFAULT_OUTPUT_BYTES = 16 << 20
+LARGE_OUTPUT_BYTES = 1 << 30
+MAX_OUTPUT_BYTES = 8 << 30
 MAX_PRIORITY = 100
 MAX_RETRIES = 1_000
 MAX_TIME_MS = 10 * 365 * 24 * 3_600_000
@@ -123,6 +130,32 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         int | None,
         described("How long it may go on while its node cannot reach the cluster; else as `down_after_ms`."),
     ] = None
+    output_limit_bytes: Annotated[
+        int | None,
+        described(
+            "How much of an attempt's latest output its node keeps; 16 MiB by default.",
+            minimum=DEFAULT_OUTPUT_BYTES,
+            maximum=MAX_OUTPUT_BYTES,
+        ),
+        since(TASK_OUTPUT_SINCE),
+    ] = None
+    large_output: Annotated[
+        bool,
+        described("A hint: nodes that support it raise the default of `output_limit_bytes` to 1 GiB."),
+        since(TASK_OUTPUT_SINCE),
+    ] = False
+
+
+def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
+    """The spec without the hints that `level` does not know. A task may run without them."""
+    if spec.large_output and level < TASK_OUTPUT_SINCE:
+        return msgspec.structs.replace(spec, large_output=False)
+    return spec
+
+
+def agent_level(spec: Spec) -> int:
+    """The lowest level of an agent that can run this spec."""
+    return max(TASKS_SINCE, required_level(without_hints(spec)))
 
 
 def check_spec(spec: Spec) -> None:
@@ -147,6 +180,8 @@ def check_spec(spec: Spec) -> None:
         check_number("time_limit_ms", spec.time_limit_ms, 1, MAX_TIME_MS)
     if spec.lost_after_ms is not None:
         check_number("lost_after_ms", spec.lost_after_ms, 1, MAX_TIME_MS)
+    if spec.output_limit_bytes is not None:
+        check_number("output_limit_bytes", spec.output_limit_bytes, DEFAULT_OUTPUT_BYTES, MAX_OUTPUT_BYTES)
     check_number("retries", spec.retries, 0, MAX_RETRIES)
     check_number("losses", spec.losses, 0, MAX_RETRIES)
 

@@ -21,7 +21,7 @@ from typing import Annotated, Any, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import TASKS_SINCE
+from raftos.levels import TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.domains.tasks.spec import (
     MAX_AFTER,
@@ -35,6 +35,7 @@ from raftos.state.domains.tasks.spec import (
     check_items,
     check_spec,
 )
+from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number
 
 
@@ -233,6 +234,9 @@ class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
     cpu_ms: Annotated[int, described("Processor time of it and all it started.")] = 0
     memory_mib_s: Annotated[int, described("Memory in use, in MiB, times seconds.")] = 0
     peak_memory: Annotated[int, described("The most memory it had, in bytes.")] = 0
+    output_bytes: Annotated[
+        int, described("The size of its stdout and stderr."), since(TASK_OUTPUT_SINCE)
+    ] = 0
 
 
 class Ending(msgspec.Struct, frozen=True, array_like=True):
@@ -456,6 +460,8 @@ class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
     together: int | None = None
     lost_after_ms: int | None = None
     ports: bool = False
+    level: int = TASKS_SINCE
+    """The feature level that a node needs."""
 
 
 class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):

@@ -1,0 +1,49 @@
+"""Placement and delivery of tasks among agents of different feature levels."""
+
+import msgspec
+
+from raftos.control import placement
+from raftos.services.agents import About, Attempt, Sync
+from raftos.state.domains.tasks import Show, Spec
+from tests.unit.control.planned import DOWN_AFTER_MS, TRUE
+
+NEEDS_LEVEL_3 = Spec(("true",), output_limit_bytes=1 << 30)
+
+
+def sync(cluster, leader, level=msgspec.UNSET, now_s=0.0, held=()):
+    message = Sync(agent="id", about=About("a", capacity={"cpu": 2000}, level=level), held=held)
+    for command in [*leader.hear([message], "m", now_s), *leader.tick(now_s)]:
+        cluster.ok(command)
+    return leader.answer(message)
+
+
+def test_task_waits_for_an_upgrade_without_blocking_others(cluster):
+    leader = cluster.agents()
+    sync(cluster, leader)
+    new, plain = cluster.submit(NEEDS_LEVEL_3), cluster.submit()
+    assert cluster.round() == {"a": [plain]}
+    [(_, reason)] = placement.explain(cluster.board, cluster.now_ms + 2000)
+    assert "level 3; upgrade a" in reason
+    sync(cluster, leader, 3)
+    assert cluster.round() == {"a": [new]}
+
+
+def test_hint_is_sent_only_to_agents_that_know_it(cluster):
+    leader = cluster.agents()
+    sync(cluster, leader)
+    cluster.submit(Spec(("true",), large_output=True))
+    cluster.round()
+    assert sync(cluster, leader).assigned[0].spec == TRUE
+    assert sync(cluster, leader, 3).assigned[0].spec.large_output
+
+
+def test_downgraded_agent_keeps_what_it_runs_and_loses_what_it_cannot_decode(cluster):
+    leader = cluster.agents()
+    sync(cluster, leader, 3)
+    running, undelivered = cluster.submit(NEEDS_LEVEL_3), cluster.submit(NEEDS_LEVEL_3)
+    cluster.round()
+    for elapsed_ms in range(0, DOWN_AFTER_MS + 1000, 500):
+        assert cluster.ask(Show(undelivered)).state == "running"
+        told = sync(cluster, leader, now_s=elapsed_ms / 1000, held=(Attempt(running, 1),))
+        assert (told.assigned, told.stop) == ((), ())
+    assert [cluster.ask(Show(task)).state for task in (running, undelivered)] == ["running", "pending"]
