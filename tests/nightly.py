@@ -61,6 +61,7 @@ PARTS = {
         ("tests/cluster/test_backup.py", "tests/cluster/test_stdlib_job.py"),
         packages=("curl",),
     ),
+    "compat": Part("released versions, built from git history, with this one", ("tests/compat",)),
     "kills": Part(
         "members that are killed, paused or too few, one after another or all at once",
         (

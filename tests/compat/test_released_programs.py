@@ -6,10 +6,12 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
+from msgspec import structs
 
 from docs import console
 from docs.markdown import blocks
 from raftos import Client
+from raftos.client import contexts
 from raftos.errors import Conflict, Unauthorized
 from raftos.levels import LEVEL
 from tests.cluster.daemons import wait_until
@@ -154,15 +156,19 @@ def test_tls_replaces_and_rejects_the_first_release_token(releases, home):
         secret = releases[FIRST].cli("token", "show", home=home).strip()
     with running(CURRENT, home, "--tls"):
         assert CURRENT.cli("token", "show", home=home).startswith("raftos_")
-        with Client(context="dev", token=secret) as client, pytest.raises(Unauthorized):
+        contexts.put("dev", structs.replace(contexts.load().contexts["dev"], token=secret))
+        with Client() as client, pytest.raises(Unauthorized):
             client.status()
 
 
 def test_joining_a_first_release_cluster_is_refused(releases, home):
     with running(releases[FIRST], home, "--nodes", "1"), Client() as client:
         (member,) = client.members.list()
-        done = CURRENT.run("raftos", "start", "--join", member.endpoint, "--prepare", home=home, check=False)
-        assert (done.returncode, b"first release" in done.stderr) == (Conflict.exit_code, True), done.stderr
+        join = ("start", "--join", member.endpoint, "--prepare")
+        for command in ((*join, "--agent"), join, ("dev", "add")):
+            done = CURRENT.run("raftos", *command, home=home, check=False)
+            assert done.returncode == Conflict.exit_code, done.stderr
+            assert b"first release" in done.stderr
         assert [each.id for each in client.members.show().items] == [member.id]
 
 

@@ -18,6 +18,7 @@ import click
 from raftos.errors import Conflict, InvalidInput, NotFound, NotReady, RaftosError, Unavailable
 from raftos_cli.common.asking import confirm, yes_option
 from raftos_cli.common.base import Command, Invocation, pass_invocation
+from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.home import Role, give_up
 from raftos_cli.dev.commands import MOST_MEMBERS, number_argument, show, tell
 from raftos_cli.dev.place import Place, changing
@@ -52,6 +53,7 @@ def add(run: Invocation, learner: bool, agent: bool) -> None:
         raise InvalidInput("an agent is no member, so it does not learn; leave --learner out")
     with changing(run) as cluster:
         refuse_stopped(cluster)
+        require_joinable(cluster.endpoints, cluster.record.cluster, run.timeout_s)
         if agent:
             added = _add_agent(run, cluster)
             show(run, cluster)
