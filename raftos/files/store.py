@@ -86,6 +86,7 @@ class Store:
         self._folder = folder
         self.disk = Disk(folder, buffers, floor_bytes)
         self._threads = ThreadPoolExecutor(THREADS, "chunks")
+        self._is_closed = False
         self._leaving: set[bytes] = set()
         self._asked: dict[object, set[bytes]] = {}
         """For each question under way, what has been leaving at any moment since it was asked."""
@@ -192,9 +193,12 @@ class Store:
             await self._decided.wait()
 
     def run(self, job: Callable[[*Given], Value], *given: *Given) -> asyncio.Future[Value]:
+        if self._is_closed:
+            raise NotReady("this member is stopping; retry at another one")
         return asyncio.get_running_loop().run_in_executor(self._threads, job, *given)
 
     async def close(self) -> None:
+        self._is_closed = True
         await asyncio.to_thread(self._threads.shutdown)
         await asyncio.to_thread(self.disk.close)
 
