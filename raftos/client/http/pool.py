@@ -23,6 +23,7 @@ from raftos.client.http.trust import Trust
 from raftos.errors import (
     Compacted,
     ErrorBody,
+    Fault,
     NodeDown,
     NoQuorum,
     NotReady,
@@ -188,7 +189,7 @@ class Pool:
         head = self._head(endpoint.address, request, timeout_s)
         answer = await self._connections.exchange(endpoint.address, head + request.body, timeout_s)
         if isinstance(outcome := self._understood(answer, endpoint), RaftosError):
-            raise outcome
+            raise _retryable_if_stopping(outcome, request.path)
         return outcome
 
     def begin(
@@ -256,7 +257,7 @@ class Pool:
         ).encode("ascii")
         async with self._bulk.exchange(address, head, body, patience_s) as reply:
             if reply.status not in {200, 206}:
-                raise _error_in(await reply.answer(), endpoint)
+                raise _retryable_if_stopping(_error_in(await reply.answer(), endpoint), path)
             yield reply
 
     def learn(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:
@@ -320,4 +321,11 @@ def error_from(body: ErrorBody) -> RaftosError:
         return NodeDown(body.message, leader=body.leader)
     if isinstance(error, Compacted) and body.oldest_revision is not msgspec.UNSET:
         error.oldest_revision = body.oldest_revision
+    return error
+
+
+def _retryable_if_stopping(error: RaftosError, path: str) -> RaftosError:
+    """A stopping member of version 0.1.0 answers chunk requests, which are idempotent, with this fault."""
+    if isinstance(error, Fault) and path.startswith("/v1/chunks/") and "RuntimeError" in error.message:
+        return NotReady(error.message)
     return error

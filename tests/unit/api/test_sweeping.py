@@ -6,7 +6,10 @@ import asyncio
 import random
 from pathlib import Path
 
+import pytest
+
 from raftos.chunks.content import name_of
+from raftos.errors import NotReady
 from raftos.files.store import Store
 from tests.unit.api.harness import Api
 from tests.unit.api.test_content import URL, run
@@ -92,3 +95,10 @@ def test_a_deletion_that_is_cancelled_is_waited_for_all_the_same(tmp_path: Path)
         await store.close()
 
     asyncio.run(scenario())
+
+
+async def test_closed_store_answers_with_a_retryable_error(tmp_path):
+    store = Store(tmp_path, floor_bytes=0)
+    await store.close()
+    with pytest.raises(NotReady):
+        await store.keep_small([(bytes(32), b"x")])

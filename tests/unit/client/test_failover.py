@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from raftos.client import AsyncClient
+from raftos.client.http.pool import Request
 from raftos.errors import (
     Conflict,
     NoQuorum,
@@ -19,6 +20,7 @@ from raftos.errors import (
     RaftosError,
     Unauthorized,
     Unreachable,
+    error_for,
 )
 from tests.unit.client.double import GARBAGE, HANG, NO_QUORUM, RESET, UNKNOWN, Fault, Member, members
 
@@ -209,3 +211,13 @@ async def test_stale_reads_are_answered_while_writes_wait() -> None:
         listed[0].faults = []
         assert (await asyncio.wait_for(client.kv.get("a", stale=True), 0.3)).value == b"1"
         await asyncio.gather(*writes)
+
+
+async def test_fault_of_a_stopping_old_member_is_retryable_only_for_chunks():
+    async with members(1) as listed, client_of(listed) as client:
+        listed[0].always = error_for("fault", "a bug in raftos: RuntimeError; the member's log says more")
+        pool = client._core.open_pool()
+        for path, retryable in (("/v1/chunks/store", True), ("/v1/status", False)):
+            with pytest.raises(RaftosError) as raised:
+                await pool.send(pool.pick(), Request("GET", path), 5)
+            assert raised.value.retryable == retryable
