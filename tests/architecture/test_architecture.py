@@ -38,7 +38,7 @@ MAY_IMPORT = {
         "package", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
-    "agent": {"client", "services", "state", "config", "errors"},
+    "agent": {"client", "services", "state", "levels", "config", "errors"},
     "client": {
         "client.http", "backup", "chunks.content", "services", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
@@ -424,14 +424,18 @@ def test_the_replica_neither_waits_nor_touches_the_world(file: Path) -> None:
 
 
 def test_the_keeper_needs_the_standard_library_alone() -> None:
-    """It runs beside every daemon and starts without what is installed; it shares only the form of output."""
+    """It runs beside every daemon and starts without what is installed; it shares only output and levels."""
     agent = ROOT / "raftos" / "agent"
     wrong = [
         f"{short(file)}:{line} imports {module}"
-        for file in (*sorted((agent / "keeper").glob("*.py")), agent / "output.py")
+        for file in (
+            *sorted((agent / "keeper").glob("*.py")),
+            agent / "output.py",
+            agent.parent / "levels.py",
+        )
         for line, module in imports(file)
         if module.split(".")[0] not in sys.stdlib_module_names
-        and not module.startswith(("raftos.agent.keeper", "raftos.agent.output"))
+        and not module.startswith(("raftos.agent.keeper", "raftos.agent.output", "raftos.levels"))
     ]
     assert not wrong, "\n".join(wrong)
 
