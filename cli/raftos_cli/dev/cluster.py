@@ -45,6 +45,7 @@ from raftos_cli.common.ports import hold_port
 State = Literal["running", "paused", "dead", "removed"]
 """`removed`: it does not run, and would not start again, as it belongs to the cluster no more."""
 
+BACKUP_SECRETS = ("RAFTOS_BACKUP_PASSPHRASE", "AWS_")
 FORMAT = 1
 RECORD = "cluster.json"
 SECRET_BYTES = 32
@@ -381,7 +382,7 @@ class DevCluster:
                     stderr=log,
                     cwd=home.folder,
                     # Tasks can read a member's environment in /proc, and `backup restore` has secrets there.
-                    env={k: v for k, v in os.environ.items() if not k.startswith(("RAFTOS_BACKUP_", "AWS_"))},
+                    env={k: v for k, v in os.environ.items() if not k.startswith(BACKUP_SECRETS)},
                     start_new_session=True,
                 )
         except OSError as error:
