@@ -154,7 +154,9 @@ def rm(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
     For a while `raftos fs restore` brings them back.
     """
     with run.client() as client:
-        removed = [client.files.rm(each, recursive=recursive) for each in matching(client, path)]
+        # Repeating `rm 'a[1]'` must not turn the name into a pattern that deletes `a1`.
+        paths = matching(client, path, with_deleted=True)
+        removed = [client.files.rm(each, recursive=recursive) for each in paths]
     run.output.data({"items": removed}, lambda: None)
 
 

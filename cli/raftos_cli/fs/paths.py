@@ -30,7 +30,7 @@ def name_of(path: str) -> str:
 def matching(client: Client, texts: tuple[str, ...], *, with_deleted: bool = False) -> list[str]:
     """Expand patterns. A path that exists as written means itself, and so do a pattern's leading folders.
 
-    `with_deleted`: a deleted file whose versions are still kept counts as existing.
+    `with_deleted`: a deleted file or folder that is still kept counts as existing.
     """
     found: list[str] = []
     for path in map(remote, texts):
@@ -46,8 +46,9 @@ def matching(client: Client, texts: tuple[str, ...], *, with_deleted: bool = Fal
 
 def _exists(client: Client, path: str, with_deleted: bool = False) -> bool:
     for look in (client.files.status, client.files.log) if with_deleted else (client.files.status,):
-        with suppress(NotFound, Conflict, InvalidInput):
-            look(path)
+        with suppress(NotFound, InvalidInput):
+            with suppress(Conflict):  # `log` found a deleted folder.
+                look(path)
             return True
     return False
 

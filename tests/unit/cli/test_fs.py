@@ -93,6 +93,9 @@ def test_existing_path_is_not_a_pattern(raftos, folder):
     assert raftos("fs", "cat", "/g/r[1]").stdout == "b.md"
     assert names(raftos, "/[g]/*") == names(raftos, "/[g]") == ["x"]
     assert raftos("fs", "rm", "/g/r[1]").exit_code == 0
+    assert raftos("fs", "rm", "-r", "/[g]").exit_code == 0
+    for deleted in ("/g/r[1]", "/[g]"):
+        assert "there is no file" in raftos("fs", "rm", "-r", deleted).stderr
     assert names(raftos, "/g") == names(raftos, "/g/r[0-9]") == ["r1"]
     assert raftos("fs", "cat", "/g/r[1]", "--version", "1").stdout == "b.md"
 
