@@ -24,7 +24,7 @@ from raftos.consensus.recovery import TERMS_AHEAD, make_sole_voter
 from raftos.consensus.snapshots import Header, SnapshotStore, Stored, pieces_of
 from raftos.errors import StartupError
 from raftos.levels import FORMAT, LEVEL, OLDEST_FORMAT
-from raftos.state import place
+from raftos.state import migrations, place
 from raftos.state.command import encode_entry, encode_request, new_request_id
 from raftos.state.domains.kv import Get, Put
 from raftos.state.machine import Machine
@@ -282,6 +282,8 @@ def test_a_snapshot_of_a_level_to_come_never_becomes_the_state(
     trimmed(tmp_path / "a", giver(tmp_path / "b"))
     lose_state(tmp_path / "a")
     monkeypatch.setattr(levels, "LEVEL", LEVEL - 1)
+    steps = [each._replace(level=LEVEL - 1) for each in migrations.MIGRATIONS]
+    monkeypatch.setattr(migrations, "MIGRATIONS", steps)
     for _ in range(2):
         with pytest.raises(StartupError, match=f"knows up to {LEVEL - 1}"), opened(tmp_path / "a"):
             pass
