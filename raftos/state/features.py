@@ -40,7 +40,7 @@ def required_level(value: object) -> int:
         return level
     if isinstance(value, dict):
         value = list(value.values())
-    if isinstance(value, list | tuple):
+    if isinstance(value, list | tuple | set | frozenset):
         return max(map(required_level, value), default=FIRST_LEVEL)
     return FIRST_LEVEL
 

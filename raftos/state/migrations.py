@@ -7,7 +7,8 @@ to a feature level, and runs in the transaction of the log entry that enables th
 * all members migrate at the same index, and new and upgraded members run the same steps;
 * until the level is enabled, the previous release can open the state and its snapshots.
 
-Code for a level must not touch its new tables and columns below that level.
+Code for a level must not touch its new tables and columns below that level. A step must not drop or rename a
+table or index of format 10, because the frozen schema creates what is missing at every start.
 """
 
 from __future__ import annotations
