@@ -28,12 +28,12 @@ import msgspec
 import structlog
 
 from raftos.agent import standin
-from raftos.agent.attempts import Attempts, Taken, attempt_of
+from raftos.agent.attempts import Allocation, Attempts, attempt_of
 from raftos.agent.keeper.commands import is_own_folder
 from raftos.agent.keeper.run import Order, boot_s
-from raftos.agent.keeping import End, Ended, Keeping, Running
+from raftos.agent.keeping import End, Ended, Running, SupervisorClient
 from raftos.agent.sessions import SESSION
-from raftos.agent.shelf import Shelf
+from raftos.agent.shelf import OutputStore
 from raftos.client.contexts import Target
 from raftos.errors import InvalidInput, RaftosError
 from raftos.levels import AGENT_LEVELS_SINCE, TASK_OUTPUT_SINCE
@@ -105,8 +105,8 @@ class Agent:
         self._settings = settings
         self._cluster = cluster
         self._load = load
-        self.keeping = Keeping(folder, self._heard, kind=kind, stand_in=_stand_in(settings))
-        self.shelf = Shelf(folder / "output")
+        self.keeping = SupervisorClient(folder, self._heard, kind=kind, stand_in=_stand_in(settings))
+        self.shelf = OutputStore(folder / "output")
         self.on_errands: Callable[[Sequence[Errand]], None] | None = None
         """Takes requests for a machine that does not listen."""
         self._attempts = Attempts(self, settings.about.capacity, settings.gpus, pick_ports)
@@ -280,7 +280,7 @@ class Agent:
 
     # What `Attempts` has done.
 
-    def start(self, run: str, assigned: Assigned, taken: Taken, until_s: float) -> None:
+    def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None:
         spec, needs = assigned.spec, taken.needs
         self.keeping.start(Order(
             run=run,
@@ -316,7 +316,7 @@ class Agent:
             self.keeping.forget(event.run)
             return
         if isinstance(event, Running):
-            self._attempts.found(event.run, msgspec.convert(event.note, Taken))
+            self._attempts.found(event.run, msgspec.convert(event.note, Allocation))
             return
         self._attempts.ended(event.run, ended_of(event))
         self._attempts.begin(boot_s())
@@ -360,7 +360,7 @@ async def first_of(helper: asyncio.Task[None], awaited: Coroutine[Any, Any, Any]
         helper.result()
 
 
-def environment(assigned: Assigned, taken: Taken, *, has_gpus: bool) -> dict[str, str]:
+def environment(assigned: Assigned, taken: Allocation, *, has_gpus: bool) -> dict[str, str]:
     """The variables by which a task knows itself; docs/configuration.md lists them."""
     _, _, number = assigned.task.partition(".")
     own = {

@@ -36,7 +36,7 @@ LEASE_SHARE = 0.8
 """Of the time after which the cluster gives an attempt up."""
 
 
-class Taken(msgspec.Struct, frozen=True):
+class Allocation(msgspec.Struct, frozen=True):
     """The share of the machine that an attempt has while it runs. The keeper tells it the next daemon."""
 
     needs: dict[str, int]
@@ -46,10 +46,10 @@ class Taken(msgspec.Struct, frozen=True):
     """A task may go on for so long without the cluster, if that is longer than usual."""
 
 
-class Hands(Protocol):
+class Executor(Protocol):
     """The means by which an agent acts on its machine."""
 
-    def start(self, run: str, assigned: Assigned, taken: Taken, until_s: float) -> None: ...
+    def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None: ...
 
     def cover(self, leases: dict[str, float]) -> None: ...
 
@@ -63,7 +63,7 @@ class Held(msgspec.Struct):
 
     attempt: Attempt
     state: Literal["waiting", "running", "ended", "dropped"]
-    taken: Taken
+    taken: Allocation
     assigned: Assigned | None = None
     wanted: bool = False
     """There is room, and the cluster is asked."""
@@ -89,7 +89,7 @@ class Attempts:
 
     def __init__(
         self,
-        hands: Hands,
+        hands: Executor,
         capacity: Mapping[str, int],
         gpus: Sequence[int] = (),
         pick_ports: Callable[[Iterable[str]], dict[str, int]] = lambda _names: {},
@@ -180,7 +180,9 @@ class Attempts:
     def _take_on(self, assigned: Assigned, now_s: float) -> None:
         run, spec = run_of(assigned.task, assigned.attempt), assigned.spec
         if run not in self._held:
-            taken = Taken({"cpu": CORE, **spec.needs}, lease_s=LEASE_SHARE * (spec.lost_after_ms or 0) / 1000)
+            taken = Allocation(
+                {"cpu": CORE, **spec.needs}, lease_s=LEASE_SHARE * (spec.lost_after_ms or 0) / 1000
+            )
             attempt = Attempt(assigned.task, assigned.attempt)
             self._held[run] = Held(
                 attempt, "waiting", taken, assigned, granted=assigned.granted, since_s=now_s
@@ -193,7 +195,7 @@ class Attempts:
             self._held.pop(run, None)
             if cancelled:  # Somebody waits for its end.
                 end = Ended(attempt.task, attempt.attempt, reason="cancelled before it began")
-                self._held[run] = Held(attempt, "ended", Taken({}), end=end)
+                self._held[run] = Held(attempt, "ended", Allocation({}), end=end)
         elif held.state == "running":
             self._hands.stop(run, GRACE_S if cancelled else 0.0)
             if not cancelled:
@@ -249,14 +251,14 @@ class Attempts:
 
     # What happens on the machine.
 
-    def found(self, run: str, taken: Taken) -> None:
+    def found(self, run: str, taken: Allocation) -> None:
         """A command runs; if nobody here ordered it, an earlier daemon did."""
         if run not in self._held:
             self._held[run] = Held(attempt_of(run), "running", taken, granted=True)
 
     def ended(self, run: str, end: Ended) -> None:
         """A command does not run any more, nor anything it started."""
-        held = self._held.setdefault(run, Held(attempt_of(run), "ended", Taken({})))
+        held = self._held.setdefault(run, Held(attempt_of(run), "ended", Allocation({})))
         if held.state == "dropped":
             self._forget(run)
         else:

@@ -21,7 +21,7 @@ PATIENCE_S = 2.0
 _log = structlog.get_logger(__name__)
 
 
-class Errands:
+class CallHandler:
     """Does errands with the verbs that are `served` here, and returns each outcome to who waits for it."""
 
     def __init__(self, served: Iterable[Served], access: Target) -> None:

@@ -95,7 +95,7 @@ class Away(msgspec.Struct, frozen=True, tag_field="is", tag="away"):
 decode_event = msgspec.json.Decoder(Here | Running | Ended | Counted | Away).decode
 
 
-class Keeping:
+class SupervisorClient:
     """`heard` is called with everything the keeper says of a command, after a reconnect with all it knows."""
 
     def __init__(

@@ -43,7 +43,7 @@ Answer = TypeVar("Answer")
 Asked = TypeVar("Asked", bound=verbs.Relayable)
 
 
-class Machines:
+class NodeRouter:
     """`cluster` is a client of the cluster; `access` has the token with which machines ask each other."""
 
     def __init__(

@@ -15,7 +15,7 @@ import psutil
 SAMPLE_INTERVAL_S = 2.0
 
 
-class Probe:
+class LoadSampler:
     def __init__(self) -> None:
         psutil.cpu_percent(interval=None)  # The first call only starts the measurement.
         self._own = psutil.Process()

@@ -20,7 +20,7 @@ from typing import Literal
 import msgspec
 
 from raftos.agent.keeper.run import Order
-from raftos.agent.keeping import End, Ended, Keeping, connect, decode_event
+from raftos.agent.keeping import End, Ended, SupervisorClient, connect, decode_event
 from raftos.errors import InvalidInput, LimitReached, NotFound, Unavailable
 from raftos.services.machines import PAGE_BYTES, Execute, Execution, Piece, Read, Write, Written
 
@@ -206,7 +206,7 @@ async def _writable(pipe: int) -> None:
 class Sessions:
     """All such commands of this machine. `user` is the one they run as; None for the daemon's own."""
 
-    def __init__(self, keeping: Keeping, user: str | None) -> None:
+    def __init__(self, keeping: SupervisorClient, user: str | None) -> None:
         self._keeping = keeping
         self._user = user
         self._open: dict[str, Session] = {}

@@ -26,7 +26,7 @@ MOST_KEPT = 50_000
 MOST_READERS = 32
 
 
-class Shelf:
+class OutputStore:
     def __init__(self, folder: Path, *, spare_bytes: Callable[[Path], int] = free_bytes) -> None:
         self._folder = folder
         self._spare_bytes = spare_bytes

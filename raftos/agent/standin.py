@@ -22,7 +22,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftos.agent.attempts import GRACE_S, Taken, attempt_of, run_of
+from raftos.agent.attempts import GRACE_S, Allocation, attempt_of, run_of
 from raftos.agent.keeper.run import boot_s
 from raftos.agent.keeping import MOST_LINE_BYTES, Away, Ended, Running, connect, decode_event
 from raftos.agent.sessions import SESSION
@@ -46,12 +46,12 @@ class Part(msgspec.Struct, frozen=True):
     access: Target
 
 
-class StandIn:
+class LeaseRenewer:
     def __init__(self, part: Part, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._part = part
         self._reader = reader
         self._writer = writer
-        self._runs: dict[str, Taken] = {}
+        self._runs: dict[str, Allocation] = {}
         self._until_s = 0.0
         """When it gives up; 0 while the daemon is there."""
         self._news = asyncio.Event()
@@ -82,7 +82,7 @@ class StandIn:
         while line := await self._reader.readline():
             event = decode_event(line)
             if isinstance(event, Running) and not event.run.startswith(SESSION):
-                self._runs[event.run] = msgspec.convert(event.note, Taken)
+                self._runs[event.run] = msgspec.convert(event.note, Allocation)
             elif isinstance(event, Ended):
                 self._runs.pop(event.run, None)
             elif isinstance(event, Away):
@@ -112,7 +112,7 @@ class StandIn:
 async def stand_in(folder: Path, part: Part) -> None:
     """Take the place of the daemon at the keeper of a folder. Raises OSError if there is none."""
     reader, writer = await asyncio.open_unix_connection(sock=connect(folder), limit=MOST_LINE_BYTES)
-    await StandIn(part, reader, writer).run()
+    await LeaseRenewer(part, reader, writer).run()
 
 
 if __name__ == "__main__":

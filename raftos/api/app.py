@@ -16,10 +16,10 @@ import msgspec
 import structlog
 
 from raftos.api.auth import Gate, token_of
-from raftos.api.http.answers import Answer, MethodNotAllowed, error_answer, time_headers
+from raftos.api.http.answers import MethodNotAllowed, Response, error_answer, time_headers
 from raftos.api.http.connection import Request
 from raftos.api.openapi import OpenApi
-from raftos.api.repeated import Repeated
+from raftos.api.repeated import FastPath
 from raftos.api.routes import domains, page, services, ui
 from raftos.api.routes.access import AuthorityRoute, KeysRoute
 from raftos.api.routes.batch import BatchRoute
@@ -38,7 +38,7 @@ from raftos.member.access import AccessService
 from raftos.member.member import Member
 from raftos.member.membership import MembershipService
 from raftos.security.keys import pin_of
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.services.access import ENTER, ENTRANCES, LOGIN, LOGOUT
 from raftos.services.agents import RETURN, SYNC
 from raftos.services.history import HISTORY
@@ -111,7 +111,7 @@ class Foreign(Protocol):
     def takes(self, request: Request) -> bool:
         """Whether a request is one of its own."""
 
-    async def answer(self, request: Request) -> Answer:
+    async def answer(self, request: Request) -> Response:
         """Judge and answer one request, and never raise."""
 
 
@@ -129,7 +129,7 @@ class App:
         more: Iterable[Served] = (),
         *,
         authority: str = "",
-        refusals: Refusals | None = None,
+        refusals: AuthThrottle | None = None,
         files: Files | None = None,
         foreign: Foreign | None = None,
     ) -> None:
@@ -138,9 +138,9 @@ class App:
         self._gate = gate
         self._sessions = Sessions(tls=gate.tls)
         self.streams = Streams(member)
-        self.refusals = refusals or Refusals()
+        self.refusals = refusals or AuthThrottle()
         self._metrics = Metrics(member, self.streams, self.refusals, files.store if files else None)
-        self.repeated = Repeated(member, self._refusal, self._metrics.observe)
+        self.repeated = FastPath(member, self._refusal, self._metrics.observe)
         member.credentials.on_change(self.repeated.forget)
         self.routes: Mapping[str, Mapping[str, Handler]] = routes_of(
             member, more, self._metrics, self.streams, self._sessions, authority, files
@@ -155,7 +155,7 @@ class App:
                     return route
         return path
 
-    async def answer(self, request: Request) -> Answer:
+    async def answer(self, request: Request) -> Response:
         started, changes = time.perf_counter(), self.repeated.changes
         if self._foreign is not None and self._foreign.takes(request):
             answer = await self._foreign.answer(request)
@@ -189,7 +189,7 @@ class App:
         """End the streams: they would last for ever."""
         self.streams.close()
 
-    def _noted(self, request: Request, error: RaftosError) -> Answer | None:
+    def _noted(self, request: Request, error: RaftosError) -> Response | None:
         """Note who was refused; an answer that says to wait, where wrong credentials come in numbers."""
         if isinstance(error, Denied):
             self.refusals.note("permission", request.remote, error.message)
@@ -229,7 +229,7 @@ class App:
             raise MethodNotAllowed(f"{request.path} takes {' or '.join(methods)}, not {request.method}")
         return handler
 
-    def _refusal(self, error: RaftosError) -> Answer:
+    def _refusal(self, error: RaftosError) -> Response:
         answer = error_answer(error, leader=self._member.leader_name() if error.retryable else None)
         if error.http_status == 401:
             answer.headers = 'WWW-Authenticate: Bearer realm="raftos"\r\n'

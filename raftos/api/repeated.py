@@ -28,7 +28,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from raftos.api.http.answers import Answer, time_headers
+from raftos.api.http.answers import Response, time_headers
 from raftos.api.http.connection import Connection, Request
 from raftos.api.http.requests import timeout_ms
 from raftos.api.routes.domains import answer_of, path_of, read_write
@@ -66,13 +66,13 @@ class _Call(NamedTuple):
     began_s: float
 
 
-class Repeated:
+class FastPath:
     """The heads of one member's API. `refusal(error)` renders an error, `observe` counts a request served."""
 
     def __init__(
         self,
         member: Member,
-        refusal: Callable[[RaftosError], Answer],
+        refusal: Callable[[RaftosError], Response],
         observe: Callable[[str, int, float], None],
     ) -> None:
         self._member = member
@@ -167,5 +167,5 @@ class Repeated:
             call.connection.reply(answer)
             self._observe(call.route, answer.status, now_s - call.began_s)
 
-    def _answer(self, outcome: bytes | RaftosError) -> Answer:
+    def _answer(self, outcome: bytes | RaftosError) -> Response:
         return self._refusal(outcome) if isinstance(outcome, RaftosError) else answer_of(outcome)

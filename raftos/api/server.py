@@ -13,12 +13,12 @@ import time
 from collections import Counter
 from typing import Protocol
 
-from raftos.api.http.answers import Answer, error_answer
+from raftos.api.http.answers import Response, error_answer
 from raftos.api.http.connection import Connection, Request, Shortcut, render
 from raftos.config import is_loopback, split_address
 from raftos.errors import InvalidInput, LimitReached, StartupError
-from raftos.security.arrivals import Arrivals, bind
-from raftos.security.refusals import Refusals
+from raftos.security.arrivals import Acceptor, bind
+from raftos.security.refusals import AuthThrottle
 
 GRACE_S = 1.0
 PATIENCE_S = 10.0
@@ -37,13 +37,13 @@ MAX_HELD_BYTES = 256 * 1024 * 1024
 class Site(Protocol):
     """Answers the requests: the API of a member, or of one that still looks for its cluster."""
 
-    refusals: Refusals
+    refusals: AuthThrottle
 
     @property
     def repeated(self) -> Shortcut | None:
         """A faster way for known requests, if there is one."""
 
-    async def answer(self, request: Request) -> Answer:
+    async def answer(self, request: Request) -> Response:
         """Answer one request, and never raise."""
 
     def close(self) -> None:
@@ -64,7 +64,7 @@ def listen(address: str) -> socket.socket:
 class Shares(set[Connection]):
     """The open connections, and how many each address has."""
 
-    def __init__(self, refusals: Refusals) -> None:
+    def __init__(self, refusals: AuthThrottle) -> None:
         super().__init__()
         self._refusals = refusals
         self._of: Counter[str] = Counter()
@@ -96,7 +96,7 @@ class Server:
         self._app = app
         self._connections = Shares(app.refusals)
         self._looking: asyncio.Task[None]
-        self._arrivals = Arrivals(
+        self._arrivals = Acceptor(
             listener,
             lambda: Connection(self._app.answer, self._connections, self._app.repeated),
             lambda remote, reason: app.refusals.note("connection", remote, reason),

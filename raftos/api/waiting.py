@@ -14,18 +14,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from raftos.api.auth import token_of
-from raftos.api.http.answers import Answer, error_answer, json_answer
+from raftos.api.http.answers import Response, error_answer, json_answer
 from raftos.api.http.connection import Request
 from raftos.api.routes.access import AuthorityRoute
 from raftos.api.routes.health import livez
 from raftos.errors import NotReady, RaftosError, Unauthorized
 from raftos.member.credentials import Credentials
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.services.cluster import SEED, Seed
 from raftos.services.verbs import HOLDER
 
 
-class WaitingRoom:
+class BootstrapApp:
     """`seed()` is this member as it is now, `reason()` a sentence about what it waits for."""
 
     repeated = None
@@ -33,19 +33,19 @@ class WaitingRoom:
     def __init__(
         self, seed: Callable[[], Seed], reason: Callable[[], str], secrets: Sequence[bytes], authority: str
     ) -> None:
-        self.refusals = Refusals()
+        self.refusals = AuthThrottle()
         self._seed = seed
         self._reason = reason
         self._credentials = Credentials(secrets)
         self._authority = AuthorityRoute(authority)
 
-    async def answer(self, request: Request) -> Answer:
+    async def answer(self, request: Request) -> Response:
         try:
             return await self._answer(request)
         except RaftosError as error:
             return error_answer(error)
 
-    async def _answer(self, request: Request) -> Answer:
+    async def _answer(self, request: Request) -> Response:
         if request.path == "/livez":
             return await livez(request)
         if request.path == "/authority.pem":

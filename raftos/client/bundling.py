@@ -4,7 +4,7 @@ A file that finds the line free leaves at once. While FLIGHTS bundles are under 
 next one takes up to a hundred of them. Each has its own answer, or its own error.
 
 Clients and members have the same line; how commands are agreed on and chunks come to the disks is theirs
-(`Way`).
+(`BundleTransport`).
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Short(NamedTuple):
     headers: dict[str, str] = {}  # noqa: RUF012 - nobody changes it
 
 
-class Way(Protocol):
+class BundleTransport(Protocol):
     """`who` is whoever the files are written for, where that is not the same for all."""
 
     async def agree(self, who: Any, command: Command, answer: type[Value]) -> Value:
@@ -70,8 +70,8 @@ class _Waiting(NamedTuple):
     done: asyncio.Future[tuple[int, int]]
 
 
-class Bundling:
-    def __init__(self, way: Way) -> None:
+class Bundler:
+    def __init__(self, way: BundleTransport) -> None:
         self._way = way
         self._lines: dict[tuple[int, Any], deque[_Waiting]] = {}
         """By group and by whoever writes, in the order in which they came."""

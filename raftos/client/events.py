@@ -107,7 +107,7 @@ _decode_bookmark = msgspec.json.Decoder(Bookmark).decode
 _decode_end = msgspec.json.Decoder(_End).decode
 
 
-class Telling:
+class EventDecoder:
     """What one member tells in one stream: bytes in, whole revisions and bookmarks out."""
 
     def __init__(self, url: str) -> None:
@@ -161,7 +161,7 @@ class EventSource(Generic[Value]):
         """Complete up to here, handed out or not: where another member goes on."""
         self._endpoint: Endpoint | None = None
         self._stream: Stream | None = None
-        self._telling: Telling
+        self._telling: EventDecoder
         self._bookmark: Bookmark | None = None
         self._heard_at = 0.0
         self._search: Attempts | None = None
@@ -215,7 +215,7 @@ class EventSource(Generic[Value]):
         self._endpoint = pool.rotate()
         timeout_s = min(self._core.attempt_timeout_s, self._remaining_s())
         self._stream = await pool.stream(self._endpoint, path, timeout_s)
-        self._telling = Telling(self._endpoint.address.url)
+        self._telling = EventDecoder(self._endpoint.address.url)
 
     async def _read(self, stream: Stream) -> list[Event | Bookmark]:
         if self._telling.end is not None:

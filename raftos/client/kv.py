@@ -19,7 +19,7 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core, check
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, following
-from raftos.client.mirror import Aside, AsyncMirror, Copy, Mirror, OnChange
+from raftos.client.mirror import AsyncMirror, CallbackThread, Copy, Mirror, OnChange
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.command import MAX_ROWS, tag_of
 from raftos.state.domains.kv import (
@@ -290,7 +290,7 @@ class BlockingKv(Blocking):
 
         As `AsyncKv.mirror`, but `on_change` is called on a thread of its own.
         """
-        aside = None if on_change is None else Aside(on_change)
+        aside = None if on_change is None else CallbackThread(on_change)
         return Mirror(self._background, self._verbs.mirror(prefix, on_change=aside))
 
     list = blocking_pages(AsyncKv.pages)

@@ -305,13 +305,13 @@ class Mirror(Mirrored):
         self.close()
 
 
-class Aside:
+class CallbackThread:
     """Calls a callback on a thread of its own, where it may take its time and use the client."""
 
     def __init__(self, on_change: OnChange) -> None:
         self._on_change = on_change
         self._forked()
-        forking.tell(self, Aside._forked)
+        forking.tell(self, CallbackThread._forked)
 
     def _forked(self) -> None:
         self._thread = ThreadPoolExecutor(1, "raftos-mirror")

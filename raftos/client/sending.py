@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from raftos.client.bundling import Bundling, Chunk
+from raftos.client.bundling import Bundler, Chunk
 from raftos.client.core import Core
 from raftos.client.http.pool import Attempts
 from raftos.errors import RaftosError
@@ -60,7 +60,7 @@ class Sender:
         self._flights: set[asyncio.Task[None]] = set()
         self._puts = asyncio.Semaphore(FLIGHTS)
         self._known: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
-        self.bundling = Bundling(self)
+        self.bundling = Bundler(self)
         """The way of short files."""
         core.closes(self)
 

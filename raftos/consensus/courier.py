@@ -101,7 +101,7 @@ class _Serving:
         return self.asked_at + SERVING_S + installing_s
 
 
-class Courier:
+class SnapshotTransfer:
     """Both ends of the transfers of one member. All calls come on the event loop."""
 
     def __init__(

@@ -28,10 +28,10 @@ from raftos.consensus.calls import Calls, Handover, LeaderCall, chunks, decode_c
 from raftos.consensus.configuration import Change, Configuration, encode
 from raftos.consensus.disk import Disk, Removals
 from raftos.consensus.journal import DiskFull, Write
-from raftos.consensus.keeper import HeldSnapshot, Keeper, Policy
+from raftos.consensus.keeper import HeldSnapshot, Policy, SnapshotManager
 from raftos.consensus.links.transport import Transport, check_peer
 from raftos.consensus.opening import Opened, first_configuration
-from raftos.consensus.questions import Questions
+from raftos.consensus.questions import PeerRpc
 from raftos.consensus.raft import messages
 from raftos.consensus.raft.core import Output, Timings
 from raftos.consensus.raft.messages import Answered, Asked, Malformed, Message, SnapshotPiece, SnapshotWanted
@@ -92,7 +92,7 @@ class Driver:
         self._journal, self._snapshots, self._machine = opened.journal, opened.snapshots, opened.machine
         self._timings = Timings(config.heartbeat_ms / 1000, config.election_timeout_ms / 1000)
         self._replica: Replica
-        self._keeper: Keeper
+        self._keeper: SnapshotManager
         self._transport: Transport
         self._loop: asyncio.AbstractEventLoop
         self._disk: Disk
@@ -104,7 +104,7 @@ class Driver:
         self._timer: asyncio.TimerHandle | None = None
         self._handler: Handler | None = None
         self._calls = Calls()
-        self._questions: Questions
+        self._questions: PeerRpc
         self._worker: Worker
         self._followed: Configuration | None = None
         self._role_listeners: list[Callable[[Role, int], None]] = []
@@ -144,11 +144,11 @@ class Driver:
             contexts=self._links,
             refused=self._refused,
         )
-        self._questions = Questions(self._transport.send, self._answer)
+        self._questions = PeerRpc(self._transport.send, self._answer)
         self._disk = Disk(self._loop.call_soon_threadsafe)
         self._removals = Removals(self._disk, self._journal.writer.remove, self._not_removed)
         self._worker = Worker(self._fail)
-        self._keeper = Keeper(
+        self._keeper = SnapshotManager(
             self,
             self._snapshots,
             self._journal,

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, Protocol, Self
 import structlog
 
 from raftos.consensus.configuration import decode
-from raftos.consensus.courier import PIECE_BYTES, Courier
+from raftos.consensus.courier import PIECE_BYTES, SnapshotTransfer
 from raftos.consensus.journal import Journal
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.messages import Message, SnapshotPiece, SnapshotWanted
@@ -60,7 +60,7 @@ class Policy(NamedTuple):
         return self.log_bytes // 2
 
 
-class World(Protocol):
+class SnapshotIo(Protocol):
     """What the keeper needs done outside."""
 
     def send(self, peer: str, generation: int, message: Message) -> None: ...
@@ -131,12 +131,12 @@ class Waiting:
     done: Callable[[Stored | RaftosError], None]
 
 
-class Keeper:
+class SnapshotManager:
     """The snapshots of one running member. All calls come on the event loop."""
 
     def __init__(
         self,
-        world: World,
+        world: SnapshotIo,
         snapshots: SnapshotStore,
         journal: Journal,
         machine: Machine,
@@ -147,7 +147,7 @@ class Keeper:
         version: str = "",
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
-        self.courier = Courier(
+        self.courier = SnapshotTransfer(
             snapshots, world.send, world.work, self._arrived, self._lost, piece_bytes=piece_bytes
         )
         self._world = world

@@ -23,7 +23,7 @@ Answer = Callable[[str, int, bytes], Awaitable[bytes]]
 log = structlog.get_logger("raftos.consensus")
 
 
-class Questions:
+class PeerRpc:
     """The questions that one member has asked, and those that it is answering."""
 
     def __init__(self, send: Callable[[str, int, list[bytes]], bool], answer: Answer) -> None:

@@ -25,7 +25,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from raftos.control.board import ASSIGNED, NUMBER_BITS, RUNNING, STOPPING, Board, Node, Place
+from raftos.control.board import ASSIGNED, NUMBER_BITS, RUNNING, STOPPING, Node, SchedulerCache, TaskLocation
 from raftos.errors import UNDECODABLE
 from raftos.levels import LEVEL
 from raftos.services.agents import About, Assigned, Attempt, Ended, Stop, Sync, Told
@@ -55,11 +55,11 @@ Key = tuple[int, int]
 """A task and its attempt."""
 
 
-class Heard(msgspec.Struct):
+class LastHeartbeat(msgspec.Struct):
     """An agent as it spoke last."""
 
     at_s: float
-    """By the clock of `Agents._listen`."""
+    """By the clock of `HeartbeatTracker._listen`."""
     via: str
     """The member it came by."""
     held: set[Key]
@@ -68,12 +68,12 @@ class Heard(msgspec.Struct):
     """For news. One that does not will speak in a moment, and is told then."""
 
 
-class Agents:
+class HeartbeatTracker:
     """One leader's view of the agents; it has led since `leading_s`. `work_of` reads what tasks are about."""
 
     def __init__(
         self,
-        board: Board,
+        board: SchedulerCache,
         term: int,
         *,
         leading_s: float,
@@ -87,7 +87,7 @@ class Agents:
         """How long this leader has led, without the time in which it stood still itself."""
         self._down_after_ms = down_after_ms
         self._work_of = work_of
-        self._heard: dict[str, Heard] = {}
+        self._heard: dict[str, LastHeartbeat] = {}
         self._given_up: set[Key] = set()
         self._withheld: dict[Key, float] = {}
         """Since when each attempt has had no lease because its agent's level is too low to receive it."""
@@ -107,7 +107,7 @@ class Agents:
                 commands += self._register(sync.agent, sync.about)
             # By its id: whoever had its name before is somebody else.
             held = {(task_of(each.task), each.attempt) for each in sync.held}
-            self._heard[sync.agent] = Heard(listened_s, via, held, sync)
+            self._heard[sync.agent] = LastHeartbeat(listened_s, via, held, sync)
             for key in self._withheld.keys() & held:
                 del self._withheld[key]
             name = self.board.names.get(sync.agent)
@@ -339,7 +339,7 @@ class Agents:
             tasks.Lose(self._term, name, tuple(part)) for name, keys in lost.items() for part in _parts(keys)
         ]
 
-    def _patience_ms(self, task: int, place: Place) -> int:
+    def _patience_ms(self, task: int, place: TaskLocation) -> int:
         """How long its agent may be silent; only what was started may have a longer lease of its own."""
         own_ms = self.board.queues[task >> NUMBER_BITS].demand.lost_after_ms
         if own_ms is None or place.state == ASSIGNED:

@@ -21,7 +21,7 @@ from raftos.levels import TASKS_SINCE
 from raftos.state.domains.agents import Agent
 from raftos.state.domains.tasks import Demand, name_of, task_of
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 
 PENDING, ASSIGNED, RUNNING, STOPPING = range(4)
 """The states of open tasks, as in their table."""
@@ -36,7 +36,7 @@ LOAD_STEPS = 10
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
-class Place(msgspec.Struct, gc=False):
+class TaskLocation(msgspec.Struct, gc=False):
     """Where an open task is: its node, its attempt, and whether it may run."""
 
     node: str
@@ -102,7 +102,7 @@ class Queue(msgspec.Struct):
         return len(self.waiting) if parallel is None else min(len(self.waiting), parallel - self.under_way)
 
 
-class Line(msgspec.Struct):
+class DemandQueue(msgspec.Struct):
     """Submissions that want the same. `order` is a heap of their numbers, some of which left again."""
 
     key: LineKey
@@ -121,7 +121,7 @@ class Line(msgspec.Struct):
             self.known = set(self.members)
 
 
-class Board:
+class SchedulerCache:
     """Built for one leader. Times are milliseconds of cluster time."""
 
     def __init__(self) -> None:
@@ -129,8 +129,8 @@ class Board:
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""
         self.queues: dict[int, Queue] = {}
-        self.lines: dict[LineKey, Line] = {}
-        self.places: dict[int, Place] = {}
+        self.lines: dict[LineKey, DemandQueue] = {}
+        self.places: dict[int, TaskLocation] = {}
         self.ahead: set[int] = set()
         """Those of them that may not run yet."""
         self.avoid: dict[int, str] = {}
@@ -168,7 +168,7 @@ class Board:
             if task.state == PENDING:
                 self._wait(task.id, task.not_before_ms, now_ms)
             else:
-                self._place(task.id, Place(task.node or "", task.attempt, task.state))
+                self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state))
         for agent in agents:
             self.know(agent)
         self._rank_used()
@@ -209,7 +209,7 @@ class Board:
 
     # From the events
 
-    def follow(self, told: Told) -> list[str]:
+    def follow(self, told: EventBatch) -> list[str]:
         """Move the board on by the events of one entry; the names of agents to look up anew."""
         if b"tasks." not in told.body and b"agents." not in told.body:
             return []
@@ -243,7 +243,7 @@ class Board:
         for name, attempt in zip(event["tasks"], event["attempts"], strict=True):
             task = task_of(name)
             self._leave_queue(task)
-            self._place(task, Place(event["node"], attempt, state))
+            self._place(task, TaskLocation(event["node"], attempt, state))
         self._news.setdefault(event["node"], [])
 
     def _started(self, event: dict[str, Any], _now_ms: int) -> None:
@@ -319,12 +319,12 @@ class Board:
         line = self.lines.get(queue.line)
         if queue.most() > 0:
             if line is None:
-                line = self.lines[queue.line] = Line(queue.line)
+                line = self.lines[queue.line] = DemandQueue(queue.line)
             line.add(queue.number)
         elif line is not None:
             self._leave_line(line, queue.number)
 
-    def _leave_line(self, line: Line, number: int) -> None:
+    def _leave_line(self, line: DemandQueue, number: int) -> None:
         line.members.discard(number)
         if not line.members:
             del self.lines[line.key]
@@ -353,7 +353,7 @@ class Board:
         if queue is not None:
             queue.waiting.pop(task, None)
 
-    def _place(self, task: int, place: Place) -> None:
+    def _place(self, task: int, place: TaskLocation) -> None:
         queue = self.queues[task >> NUMBER_BITS]
         queue.under_way += 1
         self._line_up(queue)
@@ -364,7 +364,7 @@ class Board:
         node.tasks.add(task)
         self._use(node, queue.demand, 1)
 
-    def _lift(self, task: int) -> Place | None:
+    def _lift(self, task: int) -> TaskLocation | None:
         """Take a task from its node."""
         place = self.places.pop(task, None)
         if place is not None:

@@ -27,7 +27,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from itertools import chain, groupby, islice
 
-from raftos.control.board import NUMBER_BITS, Board, LineKey, Node, Queue
+from raftos.control.board import NUMBER_BITS, LineKey, Node, Queue, SchedulerCache
 from raftos.state.domains.tasks import CORE, Assignment, Demand
 
 MOST_PLACED = 1_000
@@ -50,7 +50,7 @@ MOST_NAMED = 5
 
 
 def plan(
-    board: Board, now_ms: int, most: int = MOST_PLACED, under_way: Iterable[Assignment] = ()
+    board: SchedulerCache, now_ms: int, most: int = MOST_PLACED, under_way: Iterable[Assignment] = ()
 ) -> list[Assignment]:
     """The tasks to assign now, at most `most`. The board changes only by the events that come of it.
 
@@ -109,7 +109,7 @@ def room_of(node: Node, demand: Demand) -> int:
 class _Round:
     """One round of planning: what it has given away so far, beside the board that does not know of it yet."""
 
-    def __init__(self, board: Board, now_ms: int, under_way: Iterable[Assignment]) -> None:
+    def __init__(self, board: SchedulerCache, now_ms: int, under_way: Iterable[Assignment]) -> None:
         self._board = board
         self._now_ms = now_ms
         self._ranking = board.ranking.copy()
@@ -364,7 +364,7 @@ class _Round:
         return [Assignment(node, tuple(tasks), start) for (node, start), tasks in self._placed.items()]
 
 
-def explain(board: Board, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
+def explain(board: SchedulerCache, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
     """Why submissions wait that no node could take, however long they wait; empty once one could.
 
     Only what is not noted yet: a cluster that is merely busy has nothing to note. `common` is a reason
@@ -384,7 +384,7 @@ def explain(board: Board, now_ms: int, common: str | None = None) -> list[tuple[
     return found[:MOST_EXPLAINED]
 
 
-def _obstacle(board: Board, demand: Demand) -> str:
+def _obstacle(board: SchedulerCache, demand: Demand) -> str:
     """The need that no node meets, and which comes nearest; empty if one meets all."""
     alive = [node for node in board.nodes.values() if node.alive and not node.draining]
     if not alive:

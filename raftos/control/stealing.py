@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import heapq
 
-from raftos.control.board import ASSIGNED, Board, Node
+from raftos.control.board import ASSIGNED, Node, SchedulerCache
 from raftos.control.placement import MOST_HELD, can_take, fits, matches
 
 Attempt = tuple[int, int]
@@ -23,7 +23,7 @@ Attempt = tuple[int, int]
 MOST_STOLEN = 100
 
 
-def plan(board: Board, now_ms: int) -> list[Attempt]:
+def plan(board: SchedulerCache, now_ms: int) -> list[Attempt]:
     """The attempts to take back."""
     if not board.ahead:
         return []
@@ -43,7 +43,7 @@ def plan(board: Board, now_ms: int) -> list[Attempt]:
     return (taken + _ahead(board, now_ms))[:MOST_STOLEN]
 
 
-def _ahead(board: Board, now_ms: int) -> list[Attempt]:
+def _ahead(board: SchedulerCache, now_ms: int) -> list[Attempt]:
     """Those who stand behind others, as far as there is room that nobody who waits could use."""
     full = [node for node in board.nodes.values() if node.alive and min(node.free.values(), default=0) < 0]
     if not full:
@@ -78,7 +78,7 @@ def _ahead(board: Board, now_ms: int) -> list[Attempt]:
     return taken
 
 
-def _not_started(board: Board, node: Node) -> list[Attempt]:
+def _not_started(board: SchedulerCache, node: Node) -> list[Attempt]:
     """The latest first: the others are likelier to start in a moment."""
     waiting = [(task, board.places[task]) for task in node.tasks if board.places[task].state == ASSIGNED]
     return [

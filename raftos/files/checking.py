@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from raftos.errors import RaftosError, Unavailable
 from raftos.files.groups import Groups, checked
-from raftos.files.keeping import Keeping
+from raftos.files.keeping import RepairWorker
 from raftos.files.peers import ASK_S, Peers
 from raftos.files.store import Store
 from raftos.services import chunks as verbs
@@ -21,8 +21,8 @@ from raftos.state.domains import files, members
 from raftos.state.domains.files.losses import Affected
 
 
-class Checking:
-    def __init__(self, store: Store, groups: Groups, peers: Peers, keeping: Keeping) -> None:
+class Fsck:
+    def __init__(self, store: Store, groups: Groups, peers: Peers, keeping: RepairWorker) -> None:
         self._store = store
         self._groups = groups
         self._peers = peers

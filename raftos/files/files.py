@@ -24,16 +24,16 @@ from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.client.contexts import Target
 from raftos.durable import write_file
 from raftos.errors import RaftosError
-from raftos.files.checking import Checking
+from raftos.files.checking import Fsck
 from raftos.files.download import Downloads
 from raftos.files.groups import Groups, checked
-from raftos.files.keeping import Keeping
+from raftos.files.keeping import RepairWorker
 from raftos.files.peers import Peers
 from raftos.files.placing import choose
-from raftos.files.settling import Settling
-from raftos.files.spreading import Spreading
+from raftos.files.settling import PreCommitRepair
+from raftos.files.spreading import QuorumWriter
 from raftos.files.store import Store
-from raftos.files.sweeping import Sweeping, spared_until
+from raftos.files.sweeping import GarbageCollector, spared_until
 from raftos.files.upload import Uploads
 from raftos.member.member import Member
 from raftos.services import chunks as verbs
@@ -62,11 +62,11 @@ class Files:
         )
         self.groups = Groups(member)
         self.peers = Peers(own_id, self.store, self.groups, access)
-        self.spreading = Spreading(self.groups, self.peers)
+        self.spreading = QuorumWriter(self.groups, self.peers)
         self.uploads = Uploads(member, self.store, self.groups, self.spreading)
         self.downloads = Downloads(self.store, self.groups, self.peers)
-        self.keeping = Keeping(self.store, self.groups, self.peers, self.downloads)
-        self.sweeping = Sweeping(self.store, self.groups, self.peers, spared_s)
+        self.keeping = RepairWorker(self.store, self.groups, self.peers, self.downloads)
+        self.sweeping = GarbageCollector(self.store, self.groups, self.peers, spared_s)
         self._unfilled = folder / "unfilled"
         """There from the first start with an empty disk until that has its copies, also after a restart."""
         if self.store.disk.is_empty():
@@ -83,7 +83,7 @@ class Files:
             verbs.HAS.by(self._has),
             verbs.KEEP.by(self._keep),
             verbs.READ.by(self._read),
-            *Checking(self.store, self.groups, self.peers, self.keeping).served,
+            *Fsck(self.store, self.groups, self.peers, self.keeping).served,
         )
         """Verbs, for the API."""
 
@@ -91,7 +91,7 @@ class Files:
         self.groups.on_event = self._hear
         self.groups.on_leap = self._leap
         self.store.on_damage = self._mend
-        self._member.settle = Settling(
+        self._member.settle = PreCommitRepair(
             self._member, self.store, self.spreading, self.downloads, self.peers
         ).settle
         self.downloads.on_loss = self._lose

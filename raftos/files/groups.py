@@ -21,7 +21,7 @@ from raftos.state.domains import files
 from raftos.state.domains.files.losses import Affected, versions_with
 from raftos.state.domains.files.queries import groups_in_use
 from raftos.state.domains.files.replication import pending_chunks
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 from raftos.state.limits import check_number
 
 PATIENCE_S = 10.0
@@ -113,7 +113,7 @@ class Groups:
                 return
             revision, name = page[-1].revision, page[-1].hash
 
-    def _hear(self, told: Sequence[Told]) -> None:
+    def _hear(self, told: Sequence[EventBatch]) -> None:
         for each in told:
             if b"files." not in each.body:
                 continue

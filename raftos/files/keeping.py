@@ -71,7 +71,7 @@ class _Backoff(NamedTuple):
     retry_s: float = 0.0
 
 
-class Keeping:
+class RepairWorker:
     def __init__(self, store: Store, groups: Groups, peers: Peers, downloads: Downloads) -> None:
         self._store = store
         self._groups = groups

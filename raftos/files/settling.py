@@ -19,7 +19,7 @@ from raftos.errors import Conflict, NotFound, NotReady, RaftosError
 from raftos.files.download import Downloads
 from raftos.files.peers import Peers
 from raftos.files.pools import abandon
-from raftos.files.spreading import Spreading
+from raftos.files.spreading import QuorumWriter
 from raftos.files.store import Store
 from raftos.member.member import Member
 from raftos.member.writing import Write
@@ -31,9 +31,9 @@ AT_ONCE = 3
 MOST_RESUMABLE = 256
 
 
-class Settling:
+class PreCommitRepair:
     def __init__(
-        self, member: Member, store: Store, spreading: Spreading, downloads: Downloads, peers: Peers
+        self, member: Member, store: Store, spreading: QuorumWriter, downloads: Downloads, peers: Peers
     ) -> None:
         self._peers = peers
         self._verified: dict[bytes, int] = {}

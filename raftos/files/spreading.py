@@ -22,7 +22,7 @@ from raftos.state.domains import files
 SLOW_S = 2.0
 
 
-class Spreading:
+class QuorumWriter:
     def __init__(self, groups: Groups, peers: Peers) -> None:
         self._groups = groups
         self._peers = peers

@@ -61,7 +61,7 @@ def spared_until(file: Path, cluster_id: str, member_id: str, *, is_empty: bool)
     return known.since_s + SPARE_S if known.since_s else 0.0
 
 
-class Sweeping:
+class GarbageCollector:
     """`spared_until_s` is of the wall clock."""
 
     def __init__(self, store: Store, groups: Groups, peers: Peers, spared_until_s: float) -> None:

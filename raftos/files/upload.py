@@ -26,13 +26,13 @@ import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
-from raftos.client.bundling import Bundling, Chunk, Short
+from raftos.client.bundling import Bundler, Chunk, Short
 from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.placing import choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
 from raftos.files.spooling import Fill, Receiver
-from raftos.files.spreading import Spreading
+from raftos.files.spreading import QuorumWriter
 from raftos.files.store import Store
 from raftos.member.member import Member
 from raftos.services.chunks import check_room
@@ -58,7 +58,7 @@ SAME_GROUP_S = 2.0
 Value = TypeVar("Value")
 
 
-class Wish(msgspec.Struct, frozen=True, kw_only=True):
+class UploadRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The file to be made, as far as the client has said what it is."""
 
     path: str
@@ -87,7 +87,7 @@ def is_short(size_bytes: int | None) -> TypeGuard[int]:
 class Uploads:
     """All uploads that this member takes as a stream."""
 
-    def __init__(self, member: Member, store: Store, groups: Groups, spreading: Spreading) -> None:
+    def __init__(self, member: Member, store: Store, groups: Groups, spreading: QuorumWriter) -> None:
         self._member = member
         self._store = store
         self._groups = groups
@@ -95,10 +95,10 @@ class Uploads:
         self._abandoning: set[asyncio.Task[None]] = set()
         self._chosen: dict[int, tuple[float, int]] = {}
         """By number of copies, the group of short files, and until when."""
-        self._bundling = Bundling(self)
+        self._bundling = Bundler(self)
         self._short = asyncio.Semaphore(SHORT_AT_ONCE)
 
-    async def receive(self, who: Identity, wish: Wish, fill: Fill) -> tuple[files.Written, int]:
+    async def receive(self, who: Identity, wish: UploadRequest, fill: Fill) -> tuple[files.Written, int]:
         """Make a file of a stream: its version, and the bytes that had to be stored. Raises RaftosError."""
         if is_short(wish.size_bytes):
             async with self.reading(wish.size_bytes, fill) as content:
@@ -213,7 +213,7 @@ class Uploads:
             task.add_done_callback(self._abandoning.discard)
             raise
 
-    async def _commit(self, who: Identity, wish: Wish, stored: Stored) -> files.Written:
+    async def _commit(self, who: Identity, wish: UploadRequest, stored: Stored) -> files.Written:
         _compare(wish, stored.size_bytes, stored.sha256)
         command = files.Commit(
             stored.upload, wish.path, stored.size_bytes, stored.sha256, wish.expect_version
@@ -261,7 +261,7 @@ class Uploads:
         await self._bundling.close()
 
 
-def _compare(wish: Wish, size_bytes: int, sha256: str) -> None:
+def _compare(wish: UploadRequest, size_bytes: int, sha256: str) -> None:
     """Hold what came against what was said. Raises InvalidInput."""
     if wish.size_bytes is not None and size_bytes != wish.size_bytes:
         raise InvalidInput(f"{size_bytes} bytes came, and {wish.size_bytes} were said; send it again")

@@ -62,7 +62,7 @@ FULL_DISK = ("No space left", "disk is full")
 """How a full disk is called by the system, and by SQLite."""
 
 
-class Picture(msgspec.Struct, frozen=True, kw_only=True):
+class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
     """All that alarms are made of. Members are named by their ids."""
 
     config: Config
@@ -90,12 +90,12 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
         return iter(sorted(found, key=lambda pair: pair[0]))
 
 
-def raised(picture: Picture) -> list[Alarm]:
+def raised(picture: AlarmInputs) -> list[Alarm]:
     """Every alarm there is reason for, the gravest kinds first."""
     return [alarm for rule in RULES for alarm in rule(picture)]
 
 
-def _corrupt(picture: Picture) -> Iterable[Alarm]:
+def _corrupt(picture: AlarmInputs) -> Iterable[Alarm]:
     for name, report in picture.reports():
         if report.lost is not None:
             yield Alarm(CORRUPT, report.lost, name)
@@ -112,7 +112,7 @@ def _corrupt(picture: Picture) -> Iterable[Alarm]:
         )
 
 
-def _own_trouble(picture: Picture) -> Iterable[Alarm]:
+def _own_trouble(picture: AlarmInputs) -> Iterable[Alarm]:
     for name, report in picture.reports():
         if report.trouble and report.lost is None:
             full = any(words in report.trouble for words in FULL_DISK)
@@ -120,7 +120,7 @@ def _own_trouble(picture: Picture) -> Iterable[Alarm]:
             yield Alarm(DISK_FULL if full else TROUBLE, f"{report.trouble}{help_is}", name)
 
 
-def _space(picture: Picture) -> Iterable[Alarm]:
+def _space(picture: AlarmInputs) -> Iterable[Alarm]:
     kept, limit = picture.tallies[STATE_BYTES], picture.limits[STATE_BYTES]
     holds = f"the state holds {kept} bytes of the {limit} that the quota `{STATE_BYTES}` allows"
     help_is = "delete something, or raise the quota (`raftos quota ls`)"
@@ -130,7 +130,7 @@ def _space(picture: Picture) -> Iterable[Alarm]:
         yield Alarm(SPACE_LOW, f"{holds}: soon only reads and deletes will be served; {help_is}")
 
 
-def _quorum(picture: Picture) -> Iterable[Alarm]:
+def _quorum(picture: AlarmInputs) -> Iterable[Alarm]:
     voters = len(picture.voters)
     reached = sum(voter in picture.readings for voter in picture.voters)
     majority = voters // 2 + 1
@@ -144,25 +144,25 @@ def _quorum(picture: Picture) -> Iterable[Alarm]:
         yield Alarm(NO_SPARE, f"{sentence}; start the others, or replace them")
 
 
-def _down(picture: Picture) -> Iterable[Alarm]:
+def _down(picture: AlarmInputs) -> Iterable[Alarm]:
     for name in sorted(picture.name(each) for each in picture.down if each not in picture.readings):
         yield Alarm(DOWN, "the member does not answer; start it, or remove it from the cluster", name)
 
 
-def _starts(picture: Picture) -> Iterable[Alarm]:
+def _starts(picture: AlarmInputs) -> Iterable[Alarm]:
     for name, reason in sorted(picture.failing.items()):
         sentence = "tasks cannot be started there, so it gets none for a minute"
         yield Alarm(NO_STARTS, f"{sentence}: {reason}" if reason else sentence, name)
 
 
-def _lagging(picture: Picture) -> Iterable[Alarm]:
+def _lagging(picture: AlarmInputs) -> Iterable[Alarm]:
     after_s = picture.config.lagging_after_ms / 1000
     for member_id, behind in sorted(picture.lagging.items()):
         sentence = f"the member is {behind} entries behind, and has been for {after_s:g} s and more"
         yield Alarm(LAGGING, f"{sentence}; look at its disk and its load", picture.name(member_id))
 
 
-def _clocks(picture: Picture) -> Iterable[Alarm]:
+def _clocks(picture: AlarmInputs) -> Iterable[Alarm]:
     reference = picture.readings.get(picture.clock)
     if reference is None:
         return
@@ -179,7 +179,7 @@ def _clocks(picture: Picture) -> Iterable[Alarm]:
             )
 
 
-def _files(picture: Picture) -> Iterable[Alarm]:
+def _files(picture: AlarmInputs) -> Iterable[Alarm]:
     stores = [(name, report.store) for name, report in picture.reports() if report.store]
     for name, store in stores:
         if store.damaged:
@@ -207,11 +207,11 @@ def _files(picture: Picture) -> Iterable[Alarm]:
             )
 
 
-def _old(picture: Picture) -> int:
+def _old(picture: AlarmInputs) -> int:
     return picture.tallies.get(OLD_BYTES, 0)
 
 
-RULES: tuple[Callable[[Picture], Iterable[Alarm]], ...] = (
+RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
     _corrupt,
     _quorum,
     _space,

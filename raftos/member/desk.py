@@ -66,7 +66,7 @@ class Waiting(msgspec.Struct, eq=False):
         return HOLDING_GATHER_S if sync.held else GATHER_S
 
 
-class Desk:
+class AgentRelay:
     """The desk of one member. It belongs to the event loop."""
 
     def __init__(self, member_id: str, consensus: Consensus) -> None:

@@ -32,7 +32,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[str, Errand]).decode
 
 
-class Errands:
+class AgentCaller:
     """The errands of one member; `reply_to` is the URL of its API."""
 
     def __init__(self, member_id: str, reply_to: str, consensus: Consensus) -> None:

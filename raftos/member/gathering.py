@@ -26,7 +26,7 @@ class _Call:
     future: asyncio.Future[list[Any]]
 
 
-class Gathering:
+class CallBatcher:
     """Calls that arrive within one turn of the event loop, answered together.
 
     `answer(items, deadline)` gives one result for each item, or raises for all of them.

@@ -49,7 +49,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[Row]).decode
 
 
-class Past:
+class LoadHistory:
     """The knowledge of one member. `status()` asks everybody."""
 
     def __init__(self, member_id: str, consensus: Consensus, status: Callable[[], Awaitable[Status]]) -> None:

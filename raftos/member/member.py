@@ -44,11 +44,11 @@ from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.member import beacons, desk, errands, history, ownership
 from raftos.member.credentials import Credentials
 from raftos.member.feature_gate import BOOTSTRAPPING, not_enabled
-from raftos.member.gathering import Gathering
-from raftos.member.overview import ASK_REPORT, TELL_VERDICT, Overview, wall_ms
+from raftos.member.gathering import CallBatcher
+from raftos.member.overview import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
-from raftos.member.trust import Trust
-from raftos.member.writing import Outcome, Settle, Write, Writing
+from raftos.member.trust import Quarantine
+from raftos.member.writing import Outcome, Proposer, Settle, Write
 from raftos.security.keys import login_of
 from raftos.services import roles
 from raftos.services.cluster import Alarm, Leader, StateHash, Status
@@ -91,7 +91,7 @@ class Member:
         endpoint: str | None = None,
         version: str = "",
         load: Callable[[], dict[str, int | float]] = dict,
-        trust: Trust | None = None,
+        trust: Quarantine | None = None,
         credentials: Credentials | None = None,
     ) -> None:
         self.config = config
@@ -102,7 +102,7 @@ class Member:
         self._load = load
         self.is_stopping = False
         """It was told to stop: it finishes what it has, and wants nothing new."""
-        self._trust = trust or Trust()
+        self._trust = trust or Quarantine()
         self.credentials = credentials or Credentials()
         self.credentials.find = self._find_credential
         self.credentials.cluster = config.cluster
@@ -116,16 +116,16 @@ class Member:
         self._loop_reader = machine.reader()
         self._thread_reader = machine.reader()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
-        self._writing = Writing(consensus)
-        self._reads = Gathering(self._answer_behind_barrier)
+        self._writing = Proposer(consensus)
+        self._reads = CallBatcher(self._answer_behind_barrier)
         self._fresh_at = time.monotonic()
         self.beacons = beacons.Beacons(config.member_id, consensus)
-        self.desk = desk.Desk(config.member_id, consensus)
-        self.errands = errands.Errands(config.member_id, self.endpoint, consensus)
-        self.overview = Overview(
+        self.desk = desk.AgentRelay(config.member_id, consensus)
+        self.errands = errands.AgentCaller(config.member_id, self.endpoint, consensus)
+        self.overview = ClusterMonitor(
             config, consensus, machine, report=self.report, records=self.records, heed=self._heed
         )
-        self.past = history.Past(config.member_id, consensus, self.status)
+        self.past = history.LoadHistory(config.member_id, consensus, self.status)
         self._peer_answers: Mapping[bytes, Handler] = {
             ASK_REPORT: self._answer_report,
             TELL_VERDICT: self._hear_verdict,

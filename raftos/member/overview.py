@@ -23,7 +23,7 @@ from raftos.config import Config
 from raftos.consensus import base
 from raftos.consensus.base import Consensus, Role
 from raftos.errors import UNDECODABLE, RaftosError, Unavailable
-from raftos.member.alarms import LEADERLESS, Heard, Picture, raised
+from raftos.member.alarms import LEADERLESS, AlarmInputs, Heard, raised
 from raftos.member.reports import (
     Judgement,
     Reading,
@@ -52,7 +52,7 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-class Overview:
+class ClusterMonitor:
     """Made by the member, which gives its own `report`, the `records` of its state, and heeds a verdict."""
 
     def __init__(
@@ -173,10 +173,10 @@ class Overview:
         clock: str = "",
         lagging: Mapping[str, int] = MappingProxyType({}),
         failing: Mapping[str, str] = MappingProxyType({}),
-    ) -> Picture:
+    ) -> AlarmInputs:
         reports = {member_id: reading.report for member_id, reading in readings.items()}
         belong = set(self.everyone())
-        return Picture(
+        return AlarmInputs(
             config=self._config,
             tallies=self._machine.tallies,
             limits=self._machine.limits,

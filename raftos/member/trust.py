@@ -35,7 +35,7 @@ class Record(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Trust:
+class Quarantine:
     """The verdict on one member's state, kept in `directory`; without one it is forgotten at the end."""
 
     def __init__(self, directory: Path | None = None) -> None:

@@ -23,7 +23,7 @@ from contextlib import suppress
 
 from raftos.consensus.base import Consensus
 from raftos.errors import Expired, Fault, OutcomeUnknown, RaftosError, Unavailable, error_for
-from raftos.member.gathering import Gathering
+from raftos.member.gathering import CallBatcher
 from raftos.state.command import (
     Command,
     Failed,
@@ -45,12 +45,12 @@ Settle = Callable[[Command, Sequence[Write], float], Awaitable[None]]
 """Given a commit, its batch and a deadline, waits until its chunks are stored. Raises RaftosError."""
 
 
-class Writing:
+class Proposer:
     """All deadlines are `time.monotonic()` seconds."""
 
     def __init__(self, consensus: Consensus) -> None:
         self._consensus = consensus
-        self._gathering = Gathering(consensus.propose)
+        self._gathering = CallBatcher(consensus.propose)
         self._alone = False
         self._ids = RequestIds()
 

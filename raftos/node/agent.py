@@ -19,9 +19,9 @@ import msgspec
 import structlog
 
 from raftos.agent.agent import Agent
-from raftos.agent.errands import Errands
-from raftos.agent.machines import Machines
-from raftos.agent.probe import SAMPLE_INTERVAL_S, Probe
+from raftos.agent.errands import CallHandler
+from raftos.agent.machines import NodeRouter
+from raftos.agent.probe import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import AgentConfig
@@ -45,11 +45,11 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     endpoints = tuple(random.sample(config.endpoints, len(config.endpoints)))
     access = Target(endpoints, config.token, authority=config.authority)
     core = Core(access, timeout_s=SYNC_S, attempt_timeout_s=SYNC_S)
-    data, probe = Path(config.data_dir), Probe()
+    data, probe = Path(config.data_dir), LoadSampler()
     lock = _lock(data)
     agent = Agent(settings_of(config, data, "", access), core, data / "agent", lambda: load_of(probe))
-    machines = Machines(config.name, agent, core, access)
-    errands = Errands(machines.served, access)
+    machines = NodeRouter(config.name, agent, core, access)
+    errands = CallHandler(machines.served, access)
     agent.on_errands = errands.take
     probe.count_tasks = lambda: agent.running
     work = [
@@ -85,7 +85,7 @@ def _lock(folder: Path) -> int:
     return lock
 
 
-async def _sample(probe: Probe) -> None:
+async def _sample(probe: LoadSampler) -> None:
     while True:
         await asyncio.sleep(SAMPLE_INTERVAL_S)
         probe.sample()

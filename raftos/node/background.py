@@ -30,7 +30,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import structlog
 
-from raftos.agent.probe import SAMPLE_INTERVAL_S, Probe
+from raftos.agent.probe import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.consensus.base import Role
 from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, Places, View, gather
@@ -69,7 +69,7 @@ class Background:
     def __init__(
         self,
         member: Member,
-        probe: Probe,
+        probe: LoadSampler,
         renew: Callable[[], None] | None = None,
         audit: Audit | None = None,
     ) -> None:

@@ -18,7 +18,7 @@ from raftos.durable import write_file
 _log = structlog.get_logger(__name__)
 
 
-class Begun:
+class JournalMarker:
     """`CONFIG.begun`, whose journal it was; without it, as where it cannot be written, nothing is noticed."""
 
     def __init__(self, configuration: Path, config: Config) -> None:

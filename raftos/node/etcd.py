@@ -25,7 +25,7 @@ from raftos.errors import RaftosError
 from raftos.gateways.etcd.gateway import Gateway
 from raftos.member.access import AccessService
 from raftos.member.member import Member
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.state.domains import etcd
 
 CHORES_S = 20.0
@@ -42,7 +42,7 @@ def listener_of(config: Config) -> socket.socket | None:
 async def served(
     member: Member,
     listener: socket.socket | None,
-    refusals: Refusals,
+    refusals: AuthThrottle,
     pin: str,
     context: ssl.SSLContext | None,
 ) -> AsyncIterator[None]:

@@ -18,8 +18,8 @@ import msgspec
 
 from raftos.agent import capacity
 from raftos.agent.agent import Agent, Settings
-from raftos.agent.machines import Machines, RunErrand
-from raftos.agent.probe import Probe
+from raftos.agent.machines import NodeRouter, RunErrand
+from raftos.agent.probe import LoadSampler
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import AgentConfig, Config
@@ -33,13 +33,15 @@ SYNC_S = 3.5
 """How long one sync is tried, at one member after the other."""
 
 
-class OwnMachine:
+class LocalAgent:
     """The machine of a member: its part in tasks, and the way to all the other ones. Raises StartupError.
 
     `access` is the way to this member's own API, `errand` the one to machines that do not listen.
     """
 
-    def __init__(self, config: Config, data: Path, access: Target, probe: Probe, errand: RunErrand) -> None:
+    def __init__(
+        self, config: Config, data: Path, access: Target, probe: LoadSampler, errand: RunErrand
+    ) -> None:
         endpoint = access.endpoints[0]
         others = tuple(voter.endpoint for voter in config.voters if voter.id != config.member_id)
         self._takes_tasks = config.tasks
@@ -52,7 +54,7 @@ class OwnMachine:
         away = msgspec.structs.replace(access, endpoints=(*others, endpoint))
         settings = settings_of(config, data, endpoint, away)
         self._agent = Agent(settings, self._core, data / "agent", lambda: load_of(probe))
-        self._machines = Machines(
+        self._machines = NodeRouter(
             config.name, self._agent, self._core, access, runs=config.tasks, errand=errand
         )
         self.served = self._machines.served
@@ -118,6 +120,6 @@ def user_of(config: Config | AgentConfig) -> str | None:
     return None if found == own else wanted
 
 
-def load_of(probe: Probe) -> Load:
+def load_of(probe: LoadSampler) -> Load:
     load = probe.load()
     return Load(load["cpu_percent"] / 100, load["memory_percent"] / 100)

@@ -34,7 +34,7 @@ import psutil
 import structlog
 import uvloop
 
-from raftos.agent.probe import Probe
+from raftos.agent.probe import LoadSampler
 from raftos.api.app import App
 from raftos.api.auth import Gate
 from raftos.api.server import Server, listen
@@ -50,18 +50,18 @@ from raftos.gateways.s3.gateway import Gateway
 from raftos.member.audit import Audit
 from raftos.member.credentials import Credentials
 from raftos.member.member import Member
-from raftos.member.trust import Trust
+from raftos.member.trust import Quarantine
 from raftos.node import etcd, offline
 from raftos.node.agent import serve_tasks
 from raftos.node.background import Background
-from raftos.node.begun import Begun
+from raftos.node.begun import JournalMarker
 from raftos.node.directory import DataDirectory, read_secrets
 from raftos.node.logs import configure_logs
-from raftos.node.machine import OwnMachine, user_of
+from raftos.node.machine import LocalAgent, user_of
 from raftos.node.start.folder import Folder
 from raftos.node.start.waiting import find_cluster
 from raftos.security.keys import administrator, pin_of
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.state.domains import members
 from raftos.state.machine import Machine
 
@@ -126,7 +126,7 @@ def _serve(file: Path, config: Config, belongs: Callable[[], None] | None = None
     configure_logs(config.log_level, config.name)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
-    uvloop.run(run(config, Begun(file, config), belongs))
+    uvloop.run(run(config, JournalMarker(file, config), belongs))
 
 
 def _allow_many_connections() -> None:
@@ -135,7 +135,7 @@ def _allow_many_connections() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
-async def run(config: Config, begun: Begun, belongs: Callable[[], None] | None = None) -> None:
+async def run(config: Config, begun: JournalMarker, belongs: Callable[[], None] | None = None) -> None:
     """Serve until SIGTERM or SIGINT. Raises StartupError, or Fault when this member may not go on.
 
     `belongs()` is called once the cluster has taken this member for one of its own.
@@ -176,12 +176,12 @@ async def running(
     secrets: tuple[bytes, ...],
     directory: DataDirectory,
     listener: socket.socket,
-    begun: Begun,
+    begun: JournalMarker,
 ) -> AsyncIterator[Driver]:
     """All parts of one member, started in order and stopped in reverse."""
     path, (host, port) = directory.path, listener.getsockname()[:2]
     foreign = etcd.listener_of(config)
-    certificates, refusals = _certificates(config, secrets), Refusals()
+    certificates, refusals = _certificates(config, secrets), AuthThrottle()
     async with AsyncExitStack() as stack:
         opened = open_data(path, config.cluster_id, config.member_id, begun=begun.is_remembered())
         machine = opened.machine
@@ -198,14 +198,14 @@ async def running(
             addresses=_addresses(machine),
             version=version("raftos-cluster"),
         )
-        probe = Probe()
+        probe = LoadSampler()
         member = Member(
             config,
             driver,
             machine,
             version=version("raftos-cluster"),
             load=probe.load,
-            trust=Trust(path),
+            trust=Quarantine(path),
             credentials=Credentials(secrets, accept_secret=not config.tls),
         )
         stack.callback(member.close)
@@ -217,7 +217,7 @@ async def running(
         authority = certificates.authorities_pem if certificates else ""
         token = str(administrator(secrets[0], pin_of(authority)))
         access = Target((member.endpoint,), token, authority=authority)
-        own = OwnMachine(config, path, access, probe, member.errands.run)
+        own = LocalAgent(config, path, access, probe, member.errands.run)
         gate = Gate(host, port, tls=config.tls)
         files = _open_files(member, path / "files", access)
         s3 = Gateway(member, files, refusals)

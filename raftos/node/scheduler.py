@@ -27,8 +27,8 @@ import structlog
 
 from raftos.consensus.base import Role
 from raftos.control import placement, stealing
-from raftos.control.agents import Agents
-from raftos.control.board import Board
+from raftos.control.agents import HeartbeatTracker
+from raftos.control.board import SchedulerCache
 from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
 from raftos.levels import LEVEL
 from raftos.member import desk
@@ -63,7 +63,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _log = structlog.get_logger(__name__)
 
 
-class Leadership:
+class SchedulerTerm:
     """One term of this member as the leader: it plans until it is cancelled."""
 
     def __init__(self, member: Member, term: int, wake_upkeep: Callable[[], None]) -> None:
@@ -71,10 +71,10 @@ class Leadership:
         self._term = term
         self._wake_upkeep = wake_upkeep
         self._leading_s = time.monotonic()
-        self._early: list[events.Told] | None = []
+        self._early: list[events.EventBatch] | None = []
         """Events that came before the board was built."""
-        self._board = Board()
-        self._agents: Agents | None = None
+        self._board = SchedulerCache()
+        self._agents: HeartbeatTracker | None = None
         self._stirred = asyncio.Event()
         self._telling: set[asyncio.Task[None]] = set()
         self._placing: dict[asyncio.Task[bool], list[tasks.Assignment]] = {}
@@ -120,10 +120,10 @@ class Leadership:
         # After the claim is applied: what earlier leaders had agreed on is in the tables.
         self._early = []
         revision, opened = await member.read_at_once(_read_all)
-        board, early = Board(), self._early
+        board, early = SchedulerCache(), self._early
         board.load(*opened, member.consensus.cluster_time_ms())
         self._board, self._early = board, None
-        self._agents = Agents(
+        self._agents = HeartbeatTracker(
             board,
             self._term,
             leading_s=self._leading_s,
@@ -135,7 +135,7 @@ class Leadership:
                 self._follow_one(told)
         _log.info("tasks: planning", term=self._term, nodes=len(board.nodes), tasks=len(board.places))
 
-    def follow(self, told: Sequence[events.Told]) -> None:
+    def follow(self, told: Sequence[events.EventBatch]) -> None:
         """Move the board on; called with the events of each turn."""
         if self._early is not None:
             self._early += told
@@ -148,7 +148,7 @@ class Leadership:
         if self._board.has_news:
             self._tell_soon()
 
-    def _follow_one(self, told: events.Told) -> None:
+    def _follow_one(self, told: events.EventBatch) -> None:
         changes = self._board.changes
         names = self._board.follow(told)
         for name in dict.fromkeys(names):
@@ -322,7 +322,7 @@ class Scheduler:
         self._wake_upkeep = wake_upkeep
         self._started = False
         self._term: int | None = None
-        self._leadership: Leadership | None = None
+        self._leadership: SchedulerTerm | None = None
         self._task: asyncio.Task[None] | None = None
         member.consensus.on_role(self._follow_role)
         member.machine.on_events(self._follow)
@@ -347,7 +347,7 @@ class Scheduler:
 
     def _begin(self) -> None:
         if self._started and self._term is not None and self._leadership is None:
-            self._leadership = Leadership(self._member, self._term, self._wake_upkeep)
+            self._leadership = SchedulerTerm(self._member, self._term, self._wake_upkeep)
             self._task = asyncio.get_running_loop().create_task(self._leadership.run(), name="tasks")
 
     def _end(self) -> None:
@@ -355,7 +355,7 @@ class Scheduler:
             self._task.cancel()
         self._leadership = self._task = None
 
-    def _follow(self, told: Sequence[events.Told]) -> None:
+    def _follow(self, told: Sequence[events.EventBatch]) -> None:
         if self._leadership is not None:
             self._leadership.follow(told)
 

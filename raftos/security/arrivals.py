@@ -48,7 +48,7 @@ def bind(host: str, port: int) -> socket.socket:
     return listener
 
 
-class Arrivals:
+class Acceptor:
     """Gives each connection of a listening socket a protocol made by `make`, once it may begin.
 
     `turned_away(remote, reason)` is told of the others. Who does not speak TLS although it takes TLS here is

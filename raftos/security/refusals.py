@@ -31,7 +31,7 @@ MAX_REMEMBERED = 10_000
 _log = structlog.get_logger(__name__)
 
 
-class Refusals:
+class AuthThrottle:
     """The refusals of one member since it started. `clock` gives monotonic seconds."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:

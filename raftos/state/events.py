@@ -60,7 +60,7 @@ _decode = msgspec.msgpack.Decoder(list[tuple[int, msgspec.Raw]]).decode
 EMPTY = _encode([])
 
 
-class Told(NamedTuple):
+class EventBatch(NamedTuple):
     """The events of one log entry: whole revisions, in order."""
 
     last_revision: int
@@ -77,7 +77,7 @@ class Told(NamedTuple):
 class Page(NamedTuple):
     """Some of the events kept, and whether more follow. What came up to `dropped` is kept no more."""
 
-    entries: list[Told]
+    entries: list[EventBatch]
     more: bool
     dropped: int
 
@@ -86,7 +86,7 @@ def encode_events(events: Sequence[Stamped]) -> bytes:
     return _encode(events) if events else EMPTY
 
 
-def append(db: sqlite3.Connection, told: Told) -> None:
+def append(db: sqlite3.Connection, told: EventBatch) -> None:
     """Keep the events of one entry that has some."""
     db.execute(_INSERT, told[:3])
 
@@ -105,13 +105,13 @@ def page(db: sqlite3.Connection, after_revision: int, most_bytes: int) -> Page:
 
     Of an entry that the revision lies in, there is only what follows.
     """
-    entries: list[Told] = []
+    entries: list[EventBatch] = []
     size_bytes, more = 0, False
     for row in db.execute(_AFTER, (after_revision,)):
         if size_bytes >= most_bytes:
             more = True
             break
-        entries.append(Told(*row) if entries else _following(Told(*row), after_revision))
+        entries.append(EventBatch(*row) if entries else _following(EventBatch(*row), after_revision))
         size_bytes += len(row[2])
     # Last, so that nothing can be dropped unnoticed before the events are read.
     (dropped,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
@@ -120,7 +120,7 @@ def page(db: sqlite3.Connection, after_revision: int, most_bytes: int) -> Page:
 
 def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | None], most_bytes: int) -> Page:
     """The page with the contents that `read(revision, event)` finds; it ends once they reach `most_bytes`."""
-    entries: list[Told] = []
+    entries: list[EventBatch] = []
     size_bytes = 0
     for entry in found.entries:
         if size_bytes >= most_bytes:
@@ -131,7 +131,7 @@ def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | Non
     return found._replace(entries=entries)
 
 
-def _following(entry: Told, revision: int) -> Told:
+def _following(entry: EventBatch, revision: int) -> EventBatch:
     """What of an entry comes after a revision."""
     stamped = _decode(entry.body)
     following = [each for each in stamped if each[0] > revision]

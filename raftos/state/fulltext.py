@@ -22,7 +22,7 @@ from contextlib import closing
 from typing import Any
 
 from raftos.state.domain import Context
-from raftos.state.searching import Sought, understood
+from raftos.state.searching import SearchQuery, understood
 
 STEP_TEXTS = 500
 STEP_BYTES = 256 * 1024
@@ -126,7 +126,7 @@ class FullText:
         return sorted(found, reverse=True)[:limit]
 
     def _among_the_newest(
-        self, db: sqlite3.Connection, sought: Sought, part: int | None, limit: int
+        self, db: sqlite3.Connection, sought: SearchQuery, part: int | None, limit: int
     ) -> set[int]:
         """What is found in the texts that are not indexed, and for a prefix in those before as well."""
         rows = db.execute(self._newest) if part is None else db.execute(self._newest_of_part, (part,))

@@ -34,11 +34,11 @@ from raftos.state import clock, copying, events, requests, storage, tally
 from raftos.state.copying import Copied
 from raftos.state.domain import Domain, upgrades_of
 from raftos.state.domains.table import DOMAINS
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 from raftos.state.place import Place, current_file, put_in_place, remove
 from raftos.state.reader import Reader
 from raftos.state.storage import CannotApply, StateIncomplete, is_own_trouble
-from raftos.state.turn import STAMPS, Position, Stamp, Turn, Vocabulary
+from raftos.state.turn import STAMPS, ApplyBatch, Position, Stamp, Vocabulary
 
 __all__ = ["CannotApply", "Copied", "Machine", "Reader", "StateIncomplete"]
 
@@ -85,7 +85,7 @@ class Machine:
         self._sync_trouble = ""
         self._disk_lock = threading.Lock()
         """A sync beside another one that fails could succeed without what that one lost."""
-        self._listeners: list[Callable[[Sequence[Told]], None]] = []
+        self._listeners: list[Callable[[Sequence[EventBatch]], None]] = []
         self._replaced_listeners: list[Callable[[], None]] = []
         self.tells_contents = False
         """Whether listeners are given what events are about, too: as long as somebody wants to know."""
@@ -105,7 +105,7 @@ class Machine:
             self._db.create_function("noted", 1, self._noted.append)
             self._position = Position(*self._db.execute(_LOAD).fetchone())
             self._stamps = deque([(self._position.applied_index, self._position.state_hash)], STAMPS)
-            self._memory = requests.RequestMemory(self._db, self._position.horizon_ms, self._max_requests)
+            self._memory = requests.DedupTable(self._db, self._position.horizon_ms, self._max_requests)
             declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
             self._tallies = tally.Tallies(self._db, declared)
 
@@ -159,7 +159,7 @@ class Machine:
         """Indexes with the `state_hash` there: that of this start, and the last of those all members note."""
         return tuple(self._stamps)
 
-    def on_events(self, listener: Callable[[Sequence[Told]], None]) -> None:
+    def on_events(self, listener: Callable[[Sequence[EventBatch]], None]) -> None:
         """Call `listener(told)` with the events of each turn, right after it was saved."""
         self._listeners.append(listener)
 
@@ -191,11 +191,11 @@ class Machine:
 
     def _take_turn(
         self, entries: Sequence[tuple[int, bytes]], *, guarded: bool
-    ) -> tuple[list[list[bytes]], Sequence[Told]]:
+    ) -> tuple[list[list[bytes]], Sequence[EventBatch]]:
         try:
             self._end_transaction()
             self._db.execute("BEGIN IMMEDIATE")
-            turn = Turn(
+            turn = ApplyBatch(
                 self._db,
                 self._vocabulary,
                 self._memory,

@@ -84,7 +84,7 @@ def join_results(results: Sequence[bytes]) -> bytes:
     return b"".join((b"\xdd", len(results).to_bytes(4, "big"), *results))
 
 
-class RequestMemory:
+class DedupTable:
     """The recent request ids of one machine. Not thread-safe; belongs to the writer."""
 
     def __init__(self, db: sqlite3.Connection, horizon_ms: int, max_requests: int = MAX_REQUESTS) -> None:

@@ -17,7 +17,7 @@ _PLAIN = re.compile("[a-z0-9]+")
 _TERM = re.compile(r'(-?)(?:"([^"]*)"|([^\s"]+))')
 
 
-class Sought(NamedTuple):
+class SearchQuery(NamedTuple):
     """What somebody searches for."""
 
     expression: str
@@ -45,7 +45,7 @@ class _Term(NamedTuple):
         return f'"{self.words}" *' if self.is_prefix else f'"{self.words}"'
 
 
-def understood(text: str, part: int | None = None) -> Sought:
+def understood(text: str, part: int | None = None) -> SearchQuery:
     """What is searched for, in one part or in all. Raises InvalidInput, TooLarge."""
     check_text("search", text, MAX_SEARCH_BYTES)
     if text.count('"') % 2:
@@ -64,7 +64,7 @@ def understood(text: str, part: int | None = None) -> Sought:
     within = "" if part is None else f'{{part}}: "{part}" AND '
     expression = f"{within}{{text}}: (({' AND '.join(term.quoted() for term in wanted)}){without})"
     plain = [word for term in wanted if term.words.isascii() for word in _PLAIN.findall(term.words.lower())]
-    return Sought(expression, plain, any(term.is_prefix for term in terms))
+    return SearchQuery(expression, plain, any(term.is_prefix for term in terms))
 
 
 def _term(minus: str, phrase: str | None, word: str | None) -> _Term:

@@ -40,8 +40,8 @@ from raftos.state.command import (
 )
 from raftos.state.compat import first_release, level2
 from raftos.state.domain import Apply, Context, Domain, decoder_of
-from raftos.state.events import Told
-from raftos.state.requests import RequestMemory, join_results
+from raftos.state.events import EventBatch
+from raftos.state.requests import DedupTable, join_results
 from raftos.state.storage import CannotApply, is_own_trouble
 from raftos.state.tally import CLUSTER_LEVEL, STATE_BYTES, Tallies
 
@@ -99,14 +99,14 @@ class Vocabulary:
         self.first_release_apply = {**self.apply, **first_release.APPLY}
 
 
-class Turn:
+class ApplyBatch:
     """Entries applied but not yet saved."""
 
     def __init__(
         self,
         db: sqlite3.Connection,
         vocabulary: Vocabulary,
-        memory: RequestMemory,
+        memory: DedupTable,
         tallies: Tallies,
         start: Position,
         noted: list[int],
@@ -129,7 +129,7 @@ class Turn:
         self._context = Context(db, noted, tallies, start.time_ms, start.revision + 1, contents)
         self._index = start.applied_index
         self._hash = start.state_hash
-        self.told: list[Told] = []
+        self.told: list[EventBatch] = []
         """What to tell the watchers once the turn is saved."""
         self.stamps: list[Stamp] = []
         """What to remember of the hash once the turn is saved."""
@@ -172,7 +172,7 @@ class Turn:
         body = events.encode_events(context.events)
         context.events.clear()
         if body is not events.EMPTY:
-            told = Told(
+            told = EventBatch(
                 context.revision - 1, time_ms, body, context.wall_of(time_ms), tuple(context.contents or ())
             )
             events.append(self._db, told)

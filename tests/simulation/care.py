@@ -60,7 +60,7 @@ from raftos.state.domains import chat, kv, tasks
 from raftos.state.domains.chat import apply as chat_apply
 from raftos.state.domains.kv import apply as kv_apply
 from raftos.state.domains.table import DOMAINS
-from raftos.state.events import Told, encode_events
+from raftos.state.events import EventBatch, encode_events
 from raftos.state.machine import Machine
 from raftos.state.tally import LEADING_TERM
 
@@ -109,13 +109,13 @@ class Care:
     claim: bool = True
 
 
-def foreseen(journal: Journal, machine: Machine) -> list[Told]:
+def foreseen(journal: Journal, machine: Machine) -> list[EventBatch]:
     """What a careless member would tell of the next entry in its log."""
     if journal.last_index <= machine.applied_index:
         return []
     revision = machine.revision + 1
     event = kv.KeyWritten("key0", 1)
-    return [Told(revision, machine.time_ms, encode_events([(revision, event)]), 0)]
+    return [EventBatch(revision, machine.time_ms, encode_events([(revision, event)]), 0)]
 
 
 def domains_with(care: Care) -> tuple[Domain, ...]:

@@ -16,13 +16,13 @@ from raftos.consensus import opening
 from raftos.consensus.journal import Journal, Mark
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.engine import Engine
-from raftos.consensus.raft.following import Following
+from raftos.consensus.raft.following import FollowerRole
 from raftos.consensus.raft.messages import Append, SnapshotOffered
 from raftos.consensus.raft.replication import Replication
 from tests.simulation.care import Care
 
 
-def _takes_an_offer_for_its_content(following: Following, peer: str, offer: SnapshotOffered) -> None:
+def _takes_an_offer_for_its_content(following: FollowerRole, peer: str, offer: SnapshotOffered) -> None:
     """15: each piece of a snapshot that comes raises the commit index to the follower's own last entry."""
     core = following._core
     core.engine.installed(core.journal.last_index)
@@ -67,11 +67,11 @@ def _append_of_what_is_counted(replication: Replication, start: int) -> tuple[Ap
 
 
 _append = Replication._append
-_offered, _install, _configure = Following.offered, Journal.install, Engine.configure
+_offered, _install, _configure = FollowerRole.offered, Journal.install, Engine.configure
 _take_configuration = Core._configure
 
 _REPLACED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
-    "whole_snapshots": (Following, "offered", _takes_an_offer_for_its_content),
+    "whole_snapshots": (FollowerRole, "offered", _takes_an_offer_for_its_content),
     "keeps_tail": (Journal, "install", _install_over_everything),
     "trusts_journal": (opening, "_is_ahead", lambda _journal, _newest: True),
     "snapshots_as_agreed": (Journal, "mark_at", _mark_of_now),

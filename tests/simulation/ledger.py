@@ -16,7 +16,7 @@ import msgspec
 from raftos.api.http import sse
 from raftos.client.events import Event
 from raftos.client.http.sse import MessageParser
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 from tests.simulation.history import Violation
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
@@ -47,12 +47,12 @@ class Ledger:
     """The events of all revisions, as they were first told."""
 
     def __init__(self) -> None:
-        self.entries: dict[int, Told] = {}
+        self.entries: dict[int, EventBatch] = {}
         """By their last revision."""
         self.events: list[Event] = []
         self._revisions: list[int] = []
 
-    def told(self, member: str, told: Sequence[Told]) -> None:
+    def told(self, member: str, told: Sequence[EventBatch]) -> None:
         """A member tells the events of a turn that it has saved."""
         for entry in told:
             first = self.entries.setdefault(entry.last_revision, entry)
@@ -61,7 +61,7 @@ class Ledger:
             elif first != entry:
                 raise Violation(f"{member} tells revision {entry.last_revision} as others did not")
 
-    def _add(self, member: str, entry: Told) -> None:
+    def _add(self, member: str, entry: EventBatch) -> None:
         for revision, fields in _decode(entry.body):
             if self._revisions and revision < self._revisions[-1]:
                 raise Violation(f"{member} tells of revision {revision} after {self._revisions[-1]}")

@@ -13,12 +13,12 @@ from typing import Protocol
 
 from raftos.consensus.configuration import Configuration
 from raftos.consensus.journal import Journal, Write
-from raftos.consensus.keeper import Keeper
+from raftos.consensus.keeper import SnapshotManager
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.guard import SafetyViolation
 from raftos.consensus.raft.messages import SnapshotPiece, SnapshotWanted
 from raftos.consensus.raft.replica import Replica
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 from raftos.state.machine import Machine
 from raftos.state.reader import Reader
 from tests.simulation.history import Violation
@@ -32,7 +32,7 @@ GATHER_S = 0.0005
 class Listening(Protocol):
     """An open stream of events."""
 
-    def tell(self, told: Sequence[Told]) -> None: ...
+    def tell(self, told: Sequence[EventBatch]) -> None: ...
 
     def cut(self) -> None: ...
 
@@ -40,7 +40,7 @@ class Listening(Protocol):
 class Shelving(Protocol):
     """What a member's life has to do with snapshots."""
 
-    keeper: Keeper
+    keeper: SnapshotManager
 
     def tick(self) -> None: ...
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from raftos.control import placement, stealing
-from raftos.control.agents import Agents
-from raftos.control.board import Board
+from raftos.control.agents import HeartbeatTracker
+from raftos.control.board import SchedulerCache
 from raftos.levels import LEVEL
 from raftos.services.agents import Sync, Told
 from raftos.state import events
@@ -77,14 +77,14 @@ class Leading:
     """One member in one term as the leader."""
 
     def __init__(self, planning: Planning, node: Node) -> None:
-        self.agents: Agents | None = None
+        self.agents: HeartbeatTracker | None = None
         self._planning = planning
         self._world = planning.world
         self._node = node
         self._life = node.incarnation
         self._term = node.replica.core.term
         self._began_s = self._world.now
-        self._board = Board()
+        self._board = SchedulerCache()
 
     def is_current(self) -> bool:
         core = self._node.replica.core
@@ -106,7 +106,7 @@ class Leading:
         _, opened = node.reader.at_once(lambda db: (open_submissions(db), open_tasks(db), everyone(db)))
         board.load(*opened, self._time_ms())
         node.machine.on_events(self._follow)
-        self.agents = Agents(
+        self.agents = HeartbeatTracker(
             board,
             self._term,
             leading_s=self._began_s,
@@ -118,7 +118,7 @@ class Leading:
     def _time_ms(self) -> int:
         return self._node.replica.cluster_time_ms(self._world.now)
 
-    def _follow(self, told: Sequence[events.Told]) -> None:
+    def _follow(self, told: Sequence[events.EventBatch]) -> None:
         if not self.is_current():
             return  # As the scheduler's: later the state may be replaced, and the board would miss events.
         for each in told:
@@ -126,7 +126,7 @@ class Leading:
                 _, agent = self._node.reader.at_once(lambda db, name=name: found(db, name))  # type: ignore[misc]
                 self._board.forget(name) if agent is None else self._board.know(agent)
 
-    def _round(self, known: Agents) -> None:
+    def _round(self, known: HeartbeatTracker) -> None:
         """Plan, and wait for the answer before the next round."""
         if not self.is_current():
             return
@@ -142,7 +142,7 @@ class Leading:
         else:
             again()
 
-    def answer(self, known: Agents, syncs: Sequence[Sync], via: str, reply: Reply) -> None:
+    def answer(self, known: HeartbeatTracker, syncs: Sequence[Sync], via: str, reply: Reply) -> None:
         """Note, agree, confirm, answer; an agent that is not answered asks again."""
         commands = known.hear(syncs, via, self._world.now)
         open_steps = 1 + bool(commands)

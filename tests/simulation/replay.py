@@ -18,7 +18,7 @@ from raftos.state.clock import DIFFERENCE_MS
 from raftos.state.command import Command, Ok, Result, decode_result, is_ok
 from raftos.state.domain import Domain
 from raftos.state.domains.table import command_decoder
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 from raftos.state.machine import Machine
 from raftos.state.place import current_file
 from tests.simulation.history import History, Violation
@@ -53,7 +53,7 @@ class Replay:
 
     def __init__(self, history: History, folder: Path, domains: Sequence[Domain]) -> None:
         self.done: dict[bytes, Done] = {}
-        self.told: list[Told] = []
+        self.told: list[EventBatch] = []
         self.folder = folder
         self._revision = self._time_ms = self._ahead_ms = 0
         machine = Machine(folder, cluster_id="simulated", domains=domains)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from raftos.consensus.journal import JournalFailed
-from raftos.consensus.keeper import Keeper, Policy
+from raftos.consensus.keeper import Policy, SnapshotManager
 from raftos.consensus.opening import Opened
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.messages import Message, SnapshotPiece, SnapshotWanted
@@ -34,7 +34,7 @@ PIECE_BYTES = 8_000
 class Shelf:
     """What the keeper of one member's life needs done; its thread and its disk."""
 
-    keeper: Keeper
+    keeper: SnapshotManager
 
     def __init__(self, node: Node, time: Timeline, wires: Wires, history: History, care: Care) -> None:
         self._node = node
@@ -48,7 +48,7 @@ class Shelf:
     def open(self, opened: Opened, policy: Policy) -> None:
         """Begin to keep the snapshots of a member that has just started."""
         node = self._node
-        self.keeper = Keeper(
+        self.keeper = SnapshotManager(
             self,
             opened.snapshots,
             opened.journal,

@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from raftos.api.http import sse
-from raftos.api.routes.streams import Wish, compacted, start_of
+from raftos.api.routes.streams import WatchOptions, compacted, start_of
 from raftos.errors import NotReady, RaftosError
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 from tests.simulation.caller import confirm
 from tests.simulation.care import foreseen
 from tests.simulation.world import World
@@ -37,7 +37,7 @@ class Listener(Protocol):
 class Stream:
     """One request for events at one member, until one of both ends it."""
 
-    def __init__(self, world: World, member: str, wish: Wish, listener: Listener) -> None:
+    def __init__(self, world: World, member: str, wish: WatchOptions, listener: Listener) -> None:
         self.member = member
         self.wish = wish
         self.began = False
@@ -49,7 +49,7 @@ class Stream:
         self._siblings.append(self)
         self._live = False
         self._position = 0
-        self._pending: list[Told] = []
+        self._pending: list[EventBatch] = []
         self._arrival = world.now
         self._lost_at: float | None = None
         if wish.stale or not world.care.confirms_first:
@@ -67,7 +67,7 @@ class Stream:
         self.close()
         self._world.after(0.005 * self._world.random.random(), lambda: self._listener.broken(self, None))
 
-    def tell(self, told: Sequence[Told]) -> None:
+    def tell(self, told: Sequence[EventBatch]) -> None:
         """The machine has saved a turn with these events."""
         if self._live:
             if not self._pending:

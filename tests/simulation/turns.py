@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from raftos.consensus.raft.core import Output
 from raftos.consensus.raft.replication import NOTICE_S
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 from tests.simulation.disks import RETRY_S, Disks
 from tests.simulation.history import History
 from tests.simulation.ledger import Ledger
@@ -111,7 +111,7 @@ class Turns:
         self._apply_stuck(node)
         node.kick()
 
-    def told(self, node: Node, told: Sequence[Told]) -> None:
+    def told(self, node: Node, told: Sequence[EventBatch]) -> None:
         """The machine of a member tells of what it has applied."""
         self._ledger.told(node.name, told)
         for stream in node.streams:

@@ -1,6 +1,6 @@
 """Users who follow events, and leave and resume all the time: held against the ledger, event by event.
 
-A watcher reads with the shipped client's `Telling`, and resumes on another member after its last
+A watcher reads with the shipped client's `EventDecoder`, and resumes on another member after its last
 complete revision. Whatever it is handed must be the next event that it wants in the ledger; a bookmark
 may not pass over one. So it is told everything, once and in order, or that it came too late: then it goes
 on where the kept events begin.
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from raftos.api.routes import streams
-from raftos.client.events import Event, Telling
+from raftos.client.events import Event, EventDecoder
 from raftos.client.following import Bookmark
 from raftos.errors import Compacted, InvalidInput, RaftosError
 from tests.simulation.caller import ATTEMPT_S
@@ -49,7 +49,7 @@ class Watcher:
         self._place: int | None = None
         """What comes next in the ledger, once it is known where to begin."""
         self._stream: Stream | None = None
-        self._telling: Telling
+        self._telling: EventDecoder
 
     @property
     def is_complete(self) -> bool:
@@ -76,8 +76,10 @@ class Watcher:
         world = self.world
         member = world.random.choice(world.names)
         since = self._since if self._position is None else self._position
-        self._telling = Telling(member)
-        self._stream = stream = Stream(world, member, streams.Wish(self.wish.filter, since, self.stale), self)
+        self._telling = EventDecoder(member)
+        self._stream = stream = Stream(
+            world, member, streams.WatchOptions(self.wish.filter, since, self.stale), self
+        )
         world.note("follow", self.name, member, since)
         self.visits += 1
         world.after(ATTEMPT_S, lambda: None if stream.began else self._leave(stream))

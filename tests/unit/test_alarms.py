@@ -8,7 +8,7 @@ import pytest
 
 from raftos.config import Config
 from raftos.member import alarms
-from raftos.member.alarms import NAMES, RULES, Heard, Picture, raised
+from raftos.member.alarms import NAMES, RULES, AlarmInputs, Heard, raised
 from raftos.member.reports import Judgement, Reading, Verdict
 from raftos.services.stores import StoreReport
 from raftos.state.tally import STATE_BYTES
@@ -32,7 +32,7 @@ VOTERS = ("m1", "m2", "m3")
 READINGS = {voter: Reading(report({9: A})) for voter in VOTERS}
 
 
-def picture(**seen: Any) -> Picture:
+def picture(**seen: Any) -> AlarmInputs:
     """Three members, all well, but for what is said."""
     usual: dict[str, Any] = {
         "config": CONFIG,
@@ -43,7 +43,7 @@ def picture(**seen: Any) -> Picture:
         "readings": READINGS,
         "clock": "m1",
     }
-    return Picture(**usual | seen)
+    return AlarmInputs(**usual | seen)
 
 
 def says(**said: Any) -> dict[str, Reading]:

@@ -27,7 +27,7 @@ from raftos.errors import (
     Unauthorized,
 )
 from raftos.levels import LEVEL
-from raftos.member.gathering import Gathering
+from raftos.member.gathering import CallBatcher
 from raftos.member.member import Member
 from raftos.member.reports import Verdict, decode_report, encode_report, encode_verdict, judge
 from raftos.member.writing import Outcome
@@ -98,7 +98,7 @@ def test_calls_with_distant_deadlines_are_answered_apart(tmp_path: Path) -> None
         return items
 
     async def scenario() -> None:
-        gathering = Gathering(answer)
+        gathering = CallBatcher(answer)
         results = await asyncio.gather(
             gathering.call([1], 10.0), gathering.call([2, 3], 10.001), gathering.call([4], 20.0)
         )
@@ -128,7 +128,7 @@ def test_a_bug_is_a_fault_for_every_caller() -> None:
         raise KeyError("a bug")
 
     async def scenario() -> None:
-        gathering = Gathering(answer)
+        gathering = CallBatcher(answer)
         calls = [gathering.call([number], 10.0) for number in range(2)]
         errors = await asyncio.gather(*calls, return_exceptions=True)
         assert [type(error) for error in errors] == [Fault] * 2

@@ -34,7 +34,7 @@ from typing import Any
 from raftos.agent.keeper import procfs
 from raftos.agent.keeper.commands import lost
 from raftos.agent.keeper.containment import MARK, Cgroups, Containment, Tree, open_cgroups
-from raftos.agent.keeper.loop import Keeper
+from raftos.agent.keeper.loop import Supervisor
 from raftos.agent.keeper.record import Record
 from raftos.agent.keeper.run import boot_s
 
@@ -82,7 +82,7 @@ def main(folder: str, kind: str) -> int:
         containment.clean_up()
     else:
         become_heir()
-        Keeper(listener, record, containment, lambda due_s: _DUE.pack_into(shared, 0, due_s)).run()
+        Supervisor(listener, record, containment, lambda due_s: _DUE.pack_into(shared, 0, due_s)).run()
     return 0
 
 

@@ -100,7 +100,7 @@ class Peer:
             os.close(stream)
 
 
-class Keeper:
+class Supervisor:
     """`due` is told until when something has to have been killed, 0 for nothing."""
 
     def __init__(

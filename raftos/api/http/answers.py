@@ -33,7 +33,7 @@ class TookTooLong(InvalidInput):
     http_status: ClassVar[int] = 408
 
 
-class Answer(msgspec.Struct):
+class Response(msgspec.Struct):
     """One response. `headers` are whole lines, each ending in CRLF."""
 
     status: int
@@ -65,7 +65,7 @@ class Outlet(Protocol):
         """
 
 
-class StreamAnswer(Answer, kw_only=True):
+class StreamAnswer(Response, kw_only=True):
     """A response whose body `run` writes, piece by piece, until it returns.
 
     Without `size_bytes` the body is of unknown length, and `run` writes chunks. With it, `run` writes just so
@@ -78,13 +78,13 @@ class StreamAnswer(Answer, kw_only=True):
     """Releases what the response holds. Called however it ends, even if `run` never starts."""
 
 
-def json_answer(value: Any, status: int = 200) -> Answer:
-    return Answer(status, encode_json(value))
+def json_answer(value: Any, status: int = 200) -> Response:
+    return Response(status, encode_json(value))
 
 
-def error_answer(error: RaftosError, *, leader: str | None = None) -> Answer:
+def error_answer(error: RaftosError, *, leader: str | None = None) -> Response:
     """The error in its JSON shape; `leader` is a hint for errors that may be tried elsewhere."""
-    return Answer(error.http_status, encode_json({"error": error_body(error, leader)}))
+    return Response(error.http_status, encode_json({"error": error_body(error, leader)}))
 
 
 def time_headers(time_ms: int, ahead_ms: int) -> str:

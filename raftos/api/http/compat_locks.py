@@ -14,7 +14,7 @@ import msgspec
 from raftos.state.command import tag_of
 from raftos.state.domains.kv import LOCKED, KeyDeleted, KeyWritten, LockFreed, LockTaken
 from raftos.state.domains.kv.queries import holder_of
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 
 WRITTEN, DELETED = tag_of(KeyWritten), tag_of(KeyDeleted)
 TAKEN, FREED = tag_of(LockTaken), tag_of(LockFreed)
@@ -30,7 +30,7 @@ def as_key_event(event: dict[str, Any]) -> dict[str, Any]:
     return {"type": DELETED, "key": key, "expired": event["expired"]}
 
 
-def with_holders(db: sqlite3.Connection, entries: Sequence[Told]) -> list[Told]:
+def with_holders(db: sqlite3.Connection, entries: Sequence[EventBatch]) -> list[EventBatch]:
     """Live entries with the values of their new locks, which the command `kv.lock` does not pass along."""
     completed = []
     for entry in entries:

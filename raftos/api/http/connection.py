@@ -24,7 +24,7 @@ import httptools
 import msgspec
 import structlog
 
-from raftos.api.http.answers import Answer, Block, Outlet, StreamAnswer, TookTooLong, error_answer
+from raftos.api.http.answers import Block, Outlet, Response, StreamAnswer, TookTooLong, error_answer
 from raftos.api.http.intake import Intake
 from raftos.errors import InvalidInput, RaftosError, TooLarge
 from raftos.services.verbs import NOBODY, Identity
@@ -78,7 +78,7 @@ class Connection(asyncio.Protocol):
 
     def __init__(
         self,
-        answer: Callable[[Request], Awaitable[Answer]],
+        answer: Callable[[Request], Awaitable[Response]],
         connections: set[Connection],
         shortcut: Shortcut | None = None,
     ) -> None:
@@ -180,7 +180,7 @@ class Connection(asyncio.Protocol):
         self._parsing, self._in_body, self._intake = False, False, None
         self._silent_bytes = 0
 
-    def reply(self, answer: Answer) -> None:
+    def reply(self, answer: Response) -> None:
         """Answer the request that the shortcut took."""
         self._taken = False
         if self._transport.is_closing():
@@ -196,7 +196,7 @@ class Connection(asyncio.Protocol):
     def turn_away(self, error: RaftosError) -> None:
         """Answer the first request with this error, whatever it is, and close."""
 
-        async def refuse(request: Request) -> Answer:
+        async def refuse(request: Request) -> Response:
             request.keep_alive = False
             return error_answer(error)
 
@@ -467,14 +467,14 @@ def _head(status: int, content_type: str, second: int) -> str:
     )
 
 
-def render(answer: Answer, *, last: bool, with_body: bool) -> bytes:
+def render(answer: Response, *, last: bool, with_body: bool) -> bytes:
     """The bytes of a response (RFC 9112)."""
     size_bytes = answer.size_bytes if isinstance(answer, StreamAnswer) else len(answer.body)
     head = render_head(answer, f"Content-Length: {size_bytes}\r\n", last=last)
     return head + answer.body if with_body else head
 
 
-def render_head(answer: Answer, framing: str, *, last: bool) -> bytes:
+def render_head(answer: Response, framing: str, *, last: bool) -> bytes:
     """The status line and the headers; `framing` says where the body ends."""
     common = _head(answer.status, answer.content_type, int(time.time()))
     close = "Connection: close\r\n" if last else ""

@@ -34,7 +34,7 @@ from raftos.api.http.compat_locks import KEY_EVENTS, LOCK_EVENTS, TAKEN, as_key_
 from raftos.errors import InvalidInput, RaftosError
 from raftos.state.domains.kv import LOCKED
 from raftos.state.domains.table import CONTENTS, EVENTS
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 
 CONTENT_TYPE = "text/event-stream"
 LEAST_DEFLATED_BYTES = 1024
@@ -101,7 +101,7 @@ def topics_of(text: str) -> frozenset[str]:
     return frozenset(found)
 
 
-def subjects_of(told: Sequence[Told]) -> frozenset[str]:
+def subjects_of(told: Sequence[EventBatch]) -> frozenset[str]:
     """All that these events are about: whoever watches another subject has nothing to hear."""
     subjects = set()
     for entry in told:
@@ -112,12 +112,12 @@ def subjects_of(told: Sequence[Told]) -> frozenset[str]:
     return frozenset(subjects)
 
 
-def render(told: Sequence[Told], wanted: Filter) -> bytes:
+def render(told: Sequence[EventBatch], wanted: Filter) -> bytes:
     """The events of whole log entries that a filter accepts."""
     return b"".join(_entry(entry, wanted) for entry in told)
 
 
-def _entry(entry: Told, wanted: Filter) -> bytes:
+def _entry(entry: EventBatch, wanted: Filter) -> bytes:
     # Backwards, because the last accepted event of a revision carries its id.
     parts: list[bytes] = []
     marked = None

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from raftos.api.http.answers import JSON, MSGPACK, Answer, encode_json
+from raftos.api.http.answers import JSON, MSGPACK, Response, encode_json
 from raftos.api.http.connection import Request
 from raftos.api.openapi import contents, fixed
 from raftos.api.openapi.examples import example
@@ -66,7 +66,7 @@ class OpenApi:
         self._given = (routes, open_routes, version)
         self._compressed = b""
 
-    async def __call__(self, request: Request) -> Answer:
+    async def __call__(self, request: Request) -> Response:
         if not self._compressed:
             # A quarter of a second of work, during which the member has to go on.
             self._compressed = await asyncio.to_thread(self._compress)

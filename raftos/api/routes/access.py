@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
 from raftos.errors import NotFound
 from raftos.member.credentials import Credentials
@@ -20,10 +20,10 @@ class AuthorityRoute:
     def __init__(self, authority: str) -> None:
         self._authority = authority
 
-    async def __call__(self, _request: Request) -> Answer:
+    async def __call__(self, _request: Request) -> Response:
         if not self._authority:
             raise NotFound("this cluster has no certificate, as it speaks without TLS")
-        return Answer(200, self._authority.encode(), PEM)
+        return Response(200, self._authority.encode(), PEM)
 
 
 class KeysRoute:
@@ -32,5 +32,5 @@ class KeysRoute:
     def __init__(self, credentials: Credentials) -> None:
         self._credentials = credentials
 
-    async def __call__(self, _request: Request) -> Answer:
-        return Answer(200, self._credentials.signer.public)
+    async def __call__(self, _request: Request) -> Response:
+        return Response(200, self._credentials.signer.public)

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from raftos.api.http import codec
-from raftos.api.http.answers import JSON, MSGPACK, Answer, encode_json, encode_msgpack, error_body
+from raftos.api.http.answers import JSON, MSGPACK, Response, encode_json, encode_msgpack, error_body
 from raftos.api.http.connection import Request
 from raftos.api.http.requests import checked_timeout_ms, content_type, timeout_ms
 from raftos.api.routes.domains import value_of
@@ -70,7 +70,7 @@ class BatchRoute:
     def __init__(self, member: Member) -> None:
         self._member = member
 
-    async def __call__(self, request: Request) -> Answer:
+    async def __call__(self, request: Request) -> Response:
         kind = content_type(request, JSON, MSGPACK)
         items, given_ms = _read(request.body, kind)
         if len(items) > MAX_ITEMS:
@@ -80,8 +80,8 @@ class BatchRoute:
         until = time.monotonic() + wait_ms / 1000
         outcomes = await self._run(request.who, items, until)
         if kind == MSGPACK:
-            return Answer(200, _render_msgpack(items, outcomes, self._member.leader_name), MSGPACK)
-        return Answer(200, _render_json(items, outcomes, self._member.leader_name))
+            return Response(200, _render_msgpack(items, outcomes, self._member.leader_name), MSGPACK)
+        return Response(200, _render_json(items, outcomes, self._member.leader_name))
 
     async def _run(self, who: Identity, items: Sequence[Item | RaftosError], until: float) -> list[Outcome]:
         outcomes: list[Outcome] = list(items)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftos.api.http.answers import Answer, TookTooLong
+from raftos.api.http.answers import Response, TookTooLong
 from raftos.api.http.connection import Request
 from raftos.api.routes import content
 from raftos.api.routes.chunks import ChunkRoutes
@@ -49,7 +49,7 @@ def byte_routes(member: Member, files: Files) -> dict[str, dict[str, Handler]]:
 
 
 def _allowed(member: Member, name: str, handler: Handler) -> Handler:
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         member.allow(request.who, name)
         try:
             return await handler(request)

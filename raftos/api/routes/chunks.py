@@ -12,7 +12,7 @@ from typing import Annotated
 
 import msgspec
 
-from raftos.api.http.answers import Answer, Outlet, StreamAnswer, json_answer
+from raftos.api.http.answers import Outlet, Response, StreamAnswer, json_answer
 from raftos.api.http.codec import parameters, typed
 from raftos.api.http.connection import Request
 from raftos.chunks.content import CHUNK_BYTES, NAME_BYTES, Mistaken
@@ -49,7 +49,7 @@ class ChunkRoutes:
     def __init__(self, files: Files) -> None:
         self._files = files
 
-    async def send(self, request: Request) -> Answer:
+    async def send(self, request: Request) -> Response:
         """A chunk for the holders of its group."""
         name, group = name_in(request), typed(parameters(request.query), Target, from_text=True).group
         with closing(Loan(self._files.store.from_clients)) as loan:
@@ -59,7 +59,7 @@ class ChunkRoutes:
             await self._files.spreading.keep(group, name, loan.buffer, size_bytes)
         return json_answer(Stored(1))
 
-    async def keep(self, request: Request) -> Answer:
+    async def keep(self, request: Request) -> Response:
         """A chunk for the disk of this member."""
         name = name_in(request)
         with closing(Loan(self._files.store.from_members)) as loan:
@@ -74,7 +74,7 @@ class ChunkRoutes:
             raise TooLarge(f"a chunk has from 1 to {CHUNK_BYTES} bytes, and a Content-Length")
         return await Receiver(self._files.store, intake.fill, intake.inflow).receive(loan)
 
-    async def read(self, request: Request) -> Answer:
+    async def read(self, request: Request) -> Response:
         """A chunk from the disk of this member; with `?group=`, from any member that has it."""
         store, name = self._files.store, name_in(request)
         relay = typed(parameters(request.query), Target, from_text=True) if request.query else None

@@ -27,13 +27,13 @@ import msgspec
 import structlog
 
 from raftos.api.http import codec
-from raftos.api.http.answers import Answer, Outlet, StreamAnswer, json_answer
+from raftos.api.http.answers import Outlet, Response, StreamAnswer, json_answer
 from raftos.api.http.connection import Request
 from raftos.api.http.requests import deadline
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.files.files import Files
 from raftos.files.groups import checked
-from raftos.files.upload import Wish
+from raftos.files.upload import UploadRequest
 from raftos.member.member import Member
 from raftos.state.domains import files
 
@@ -87,7 +87,7 @@ class ContentRoutes:
 
     # Downloads
 
-    async def read(self, request: Request) -> Answer:
+    async def read(self, request: Request) -> Response:
         opened = await self._open(request)
         etag = opened.etag
         _require(request, etag)
@@ -98,7 +98,7 @@ class ContentRoutes:
         )
         kind = _TYPES.guess_type(opened.path)[0] or OCTETS
         if _names(request.header(b"if-none-match"), etag):
-            return Answer(304, b"", kind, headers)
+            return Response(304, b"", kind, headers)
         status, start, stop = 200, 0, opened.size_bytes
         if (part := _range(request, opened.size_bytes, etag)) is not None:
             status, (start, stop) = 206, part
@@ -130,14 +130,16 @@ class ContentRoutes:
 
     # Changes
 
-    async def write(self, request: Request) -> Answer:
+    async def write(self, request: Request) -> Response:
         """The next version of a file. All that can be said against it is said before its body is read."""
         intake = request.intake
         assert intake is not None
         path = path_in(request)
         expected = await self._expected(request)
         files.check_path(path)
-        wish = Wish(path=path, size_bytes=intake.size_bytes, sha256=_digest(request), expect_version=expected)
+        wish = UploadRequest(
+            path=path, size_bytes=intake.size_bytes, sha256=_digest(request), expect_version=expected
+        )
         try:
             written, sent_bytes = await self._files.uploads.receive(request.who, wish, intake.fill)
         except Conflict as error:
@@ -146,7 +148,7 @@ class ContentRoutes:
         answer.headers = f'ETag: "{written.version}-{written.sha256[:16]}"\r\n'
         return answer
 
-    async def remove(self, request: Request) -> Answer:
+    async def remove(self, request: Request) -> Response:
         command = checked(files.Remove(path_in(request), expect_version=await self._expected(request)))
         return json_answer(await self._files.uploads.agree(request.who, command, files.Removed))
 

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from raftos.api.http import codec
-from raftos.api.http.answers import JSON, Answer, encode_json
+from raftos.api.http.answers import JSON, Response, encode_json
 from raftos.api.http.connection import Request
 from raftos.api.http.requests import content_type, deadline
 from raftos.errors import InvalidInput, RaftosError
@@ -20,7 +20,7 @@ from raftos.member.writing import Outcome, Write
 from raftos.state.command import Command, Query, tag_of
 from raftos.state.domains.table import OFFERED, QUERIES
 
-Handler = Callable[[Request], Awaitable[Answer]]
+Handler = Callable[[Request], Awaitable[Response]]
 
 _OK_KEY_BYTES = 4
 _decode = msgspec.msgpack.Decoder().decode
@@ -59,7 +59,7 @@ def consistency_of(value: Any) -> Consistency:
 def _command_handler(member: Member, kind: type[Command]) -> Handler:
     tag = tag_of(kind)
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         member.allow(request.who, tag)  # Before its body is looked at.
         content_type(request, JSON)
         write = read_write(kind, request.body)
@@ -78,15 +78,15 @@ def read_write(kind: type[Command], body: bytes) -> Write:
     return request_id, codec.typed(fields, kind)
 
 
-def answer_of(outcome: Outcome) -> Answer:
+def answer_of(outcome: Outcome) -> Response:
     """The answer to a command. Raises the error that the outcome is instead."""
-    return Answer(200, encode_json(codec.readable(value_of(outcome))))
+    return Response(200, encode_json(codec.readable(value_of(outcome))))
 
 
 def _query_handler(member: Member, kind: type[Query]) -> Handler:
     tag = tag_of(kind)
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         member.allow(request.who, tag)
         fields = codec.parameters(request.query)
         consistency = consistency_of(fields.pop("consistency", "linearizable"))
@@ -96,6 +96,6 @@ def _query_handler(member: Member, kind: type[Query]) -> Handler:
         if isinstance(value, RaftosError):
             raise value
         age = f"Raftos-Age-Ms: {member.age_ms()}\r\n" if consistency == "stale" else ""
-        return Answer(200, encode_json(codec.readable(codec.plain(value))), headers=age)
+        return Response(200, encode_json(codec.readable(codec.plain(value))), headers=age)
 
     return answer

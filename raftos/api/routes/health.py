@@ -7,14 +7,14 @@ has its copies of files, too.
 
 from __future__ import annotations
 
-from raftos.api.http.answers import Answer, json_answer
+from raftos.api.http.answers import Response, json_answer
 from raftos.api.http.connection import Request
 from raftos.errors import NotReady
 from raftos.files.files import Files
 from raftos.member.member import Member
 
 
-async def livez(_request: Request) -> Answer:
+async def livez(_request: Request) -> Response:
     return json_answer({"alive": True})
 
 
@@ -23,7 +23,7 @@ class Readyz:
         self._member = member
         self._files = files
 
-    async def __call__(self, _request: Request) -> Answer:
+    async def __call__(self, _request: Request) -> Response:
         reason = self._member.not_ready() or (self._files and self._files.not_ready)
         if reason:
             raise NotReady(reason)

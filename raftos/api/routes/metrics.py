@@ -14,14 +14,14 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
 from raftos.api.routes.streams import Streams
 from raftos.consensus.base import Role
 from raftos.files.store import Store
 from raftos.member import alarms
 from raftos.member.member import Member
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
@@ -50,7 +50,7 @@ class Metrics(Collector):
     """The handler of `/metrics`, and what the API tells it."""
 
     def __init__(
-        self, member: Member, streams: Streams, refusals: Refusals, store: Store | None = None
+        self, member: Member, streams: Streams, refusals: AuthThrottle, store: Store | None = None
     ) -> None:
         self._store = store
         self._member = member
@@ -61,8 +61,8 @@ class Metrics(Collector):
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
 
-    async def __call__(self, _request: Request) -> Answer:
-        return Answer(200, generate_latest(self._registry), TEXT_FORMAT)
+    async def __call__(self, _request: Request) -> Response:
+        return Response(200, generate_latest(self._registry), TEXT_FORMAT)
 
     def observe(self, route: str, status: int, seconds: float) -> None:
         """One request served. `route` is a known path or `unknown`, never what a client made up."""

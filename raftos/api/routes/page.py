@@ -13,7 +13,7 @@ import gzip
 from functools import cache, partial
 from pathlib import Path
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
 from raftos.api.routes.domains import Handler
 from raftos.api.routes.ui import FOLDER, compressed_answer
@@ -50,7 +50,7 @@ def _compressed(file: Path) -> bytes:
     return gzip.compress(file.read_bytes(), mtime=0)
 
 
-async def _answer(member: Member, file: Path, request: Request) -> Answer:
+async def _answer(member: Member, file: Path, request: Request) -> Response:
     answer = compressed_answer(request, _compressed(file), TYPES[file.suffix])
     others = "".join(f" {endpoint}" for endpoint in _endpoints(member))
     answer.headers += (

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from raftos.api.http import codec
-from raftos.api.http.answers import JSON, MSGPACK, Answer, encode_json, encode_msgpack
+from raftos.api.http.answers import JSON, MSGPACK, Response, encode_json, encode_msgpack
 from raftos.api.http.connection import Request
 from raftos.api.http.requests import content_type, deadline
 from raftos.api.routes.domains import Handler
@@ -38,7 +38,7 @@ def routes(
 def _handler(member: Member, served: Served, dress: Dress | None) -> Handler:
     verb, serve = served
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         if not verb.is_open:
             member.allow(request.who, verb.name)
         wanted, kind = _read(request, verb)
@@ -50,15 +50,15 @@ def _handler(member: Member, served: Served, dress: Dress | None) -> Handler:
             raise
         member.done(request.who, verb.name, wanted, None)
         given, headers = dress(request, wanted, given) if dress else (given, "")
-        if isinstance(given, Answer):  # It sends its body piece by piece.
+        if isinstance(given, Response):  # It sends its body piece by piece.
             return given
         if kind == MSGPACK:
-            return Answer(200, encode_msgpack(given), MSGPACK, headers)
+            return Response(200, encode_msgpack(given), MSGPACK, headers)
         body = encode_json(codec.readable(codec.plain(given)))
         if verb.is_long and "gzip" in (request.header(b"accept-encoding") or ""):
             body = await asyncio.to_thread(gzip.compress, body, 6)
             headers += "Content-Encoding: gzip\r\nVary: Accept-Encoding\r\n"
-        return Answer(200, body, JSON, headers)
+        return Response(200, body, JSON, headers)
 
     return answer
 

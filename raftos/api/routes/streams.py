@@ -41,7 +41,7 @@ from raftos.api.routes.domains import consistency_of
 from raftos.errors import Compacted, InvalidInput, LimitReached, NotReady, RaftosError, SlowWatcher
 from raftos.member.member import Member
 from raftos.services.verbs import Identity
-from raftos.state.events import Page, Told
+from raftos.state.events import EventBatch, Page
 from raftos.state.machine import Machine
 from raftos.state.tally import EVENTS_DROPPED
 
@@ -65,7 +65,7 @@ UNRESTED_S = 0.001
 """... unless it was shorter than this: few watchers hear of everything at once."""
 
 
-class Wish(msgspec.Struct, frozen=True):
+class WatchOptions(msgspec.Struct, frozen=True):
     """A request for events: which, from where, and whether a member without a leader will do."""
 
     wanted: sse.Filter
@@ -77,7 +77,7 @@ class Wish(msgspec.Struct, frozen=True):
 class Watcher(msgspec.Struct, eq=False):
     """One open stream. Everything up to `position` was sent; `ended` says why there is no more."""
 
-    wish: Wish
+    wish: WatchOptions
     identity: Identity
     position: int
     outlet: Outlet
@@ -108,7 +108,7 @@ class Streams:
         self._watchers: set[Watcher] = set()
         self._identities: Counter[Identity] = Counter()
         self._groups: dict[tuple[sse.Filter, bool], Group] = {}
-        self._pending: list[Told] = []
+        self._pending: list[EventBatch] = []
         self._deliveries: deque[tuple[Watcher, bytes]] = deque()
         self._round: asyncio.Handle | None = None
         self._worked_s = 0.0
@@ -244,7 +244,7 @@ class Streams:
 
     # All live watchers.
 
-    def _tell(self, told: Sequence[Told]) -> None:
+    def _tell(self, told: Sequence[EventBatch]) -> None:
         if self._groups:
             self._pending += told
             self._schedule()
@@ -268,7 +268,7 @@ class Streams:
             if data:
                 self._line_up(group, data, gzip=gzip)
 
-    def _with_holders(self, told: list[Told]) -> list[Told]:
+    def _with_holders(self, told: list[EventBatch]) -> list[EventBatch]:
         try:
             return self._member.read_now(lambda db: compat_locks.with_holders(db, told))
         except RaftosError as error:
@@ -365,7 +365,7 @@ class Streams:
         return sse.bookmark(member.machine.revision, member.config.name, member.age_ms())
 
 
-def read_wish(request: Request) -> Wish:
+def read_wish(request: Request) -> WatchOptions:
     """The parameters of a request for events. Raises InvalidInput."""
     fields = codec.parameters(request.query)
     stale = consistency_of(fields.pop("consistency", "linearizable")) == "stale"
@@ -380,7 +380,7 @@ def read_wish(request: Request) -> Wish:
             f"unknown parameter {next(iter(fields))!r}; there are since, topic, prefix, subject, values, "
             "consistency"
         )
-    return Wish(
+    return WatchOptions(
         sse.Filter(None if topics is None else sse.topics_of(topics), prefix, subject, values == "true"),
         None if since is None else _revision(since),
         stale,
@@ -396,7 +396,7 @@ def _revision(text: str) -> int:
     raise InvalidInput(f"{text!r} is not a revision; write a whole number, -20 for the last twenty")
 
 
-def start_of(wish: Wish, machine: Machine) -> int:
+def start_of(wish: WatchOptions, machine: Machine) -> int:
     """The revision after which the events are wanted. Raises InvalidInput, Compacted."""
     newest, dropped = machine.revision, machine.tallies[EVENTS_DROPPED]
     if wish.since is None:

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
 
 FOLDER = Path(__file__).parents[1] / "web"
@@ -38,23 +38,23 @@ POLICY = (
 HEADERS = f"Content-Security-Policy: {POLICY}\r\nReferrer-Policy: no-referrer\r\n"
 
 
-def routes() -> dict[str, dict[str, Callable[[Request], Awaitable[Answer]]]]:
+def routes() -> dict[str, dict[str, Callable[[Request], Awaitable[Response]]]]:
     """Path -> method -> handler."""
     return {path: {"GET": partial(_answer, *named)} for path, named in FILES.items()}
 
 
-async def _answer(name: str, content_type: str, request: Request) -> Answer:
+async def _answer(name: str, content_type: str, request: Request) -> Response:
     content = (FOLDER / name).read_bytes()
     if not name.endswith(".gz"):
-        return Answer(200, content, content_type, HEADERS)
+        return Response(200, content, content_type, HEADERS)
     answer = compressed_answer(request, content, content_type)
     answer.headers += HEADERS
     return answer
 
 
-def compressed_answer(request: Request, compressed: bytes, content_type: str) -> Answer:
+def compressed_answer(request: Request, compressed: bytes, content_type: str) -> Response:
     """An answer whose body is kept compressed, for whoever takes it so, and for whoever does not."""
     vary = "Vary: Accept-Encoding\r\n"
     if "gzip" in (request.header(b"accept-encoding") or ""):
-        return Answer(200, compressed, content_type, f"Content-Encoding: gzip\r\n{vary}")
-    return Answer(200, gzip.decompress(compressed), content_type, vary)
+        return Response(200, compressed, content_type, f"Content-Encoding: gzip\r\n{vary}")
+    return Response(200, gzip.decompress(compressed), content_type, vary)

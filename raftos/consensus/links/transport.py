@@ -53,7 +53,7 @@ from raftos.consensus.links.link import CLOSED_EARLY, DEFAULT_SETTINGS, Link, Se
 from raftos.errors import StartupError
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.security import tls
-from raftos.security.arrivals import Arrivals, bind
+from raftos.security.arrivals import Acceptor, bind
 
 MAX_HANDSHAKES = 256
 """Connections not yet authenticated. With one more the oldest is closed: strangers neither use up descriptors
@@ -125,7 +125,7 @@ class Transport:
         self._diallers: dict[str, asyncio.Task[None]] = {}
         self._tls = contexts
         self._listener: socket.socket | None = None
-        self._arrivals: Arrivals | None = None
+        self._arrivals: Acceptor | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_due_s = 0.0
         for peer, address in peers.items():
@@ -175,7 +175,7 @@ class Transport:
             self._listener = bind(host, port)
         except OSError as error:
             raise StartupError(_why_not_listening(self._listen_address, error)) from error
-        self._arrivals = Arrivals(
+        self._arrivals = Acceptor(
             self._listener,
             self._accepted,
             lambda remote, reason: self._links.complain("", remote, reason),

@@ -23,7 +23,7 @@ from raftos.consensus.raft.messages import Acknowledged, Append
 
 
 @dataclass
-class Follower:
+class FollowerProgress:
     """The progress of one follower in one term."""
 
     window_bytes: int
@@ -70,21 +70,21 @@ class Follower:
             self._probing = False
 
 
-class Flow:
+class ProgressTracker:
     """The followers' progress, as the leader of one term sees it."""
 
     def __init__(self, append_bytes: int) -> None:
         self._window_bytes = 2 * append_bytes
         self._term = 0
-        self._followers: dict[str, Follower] = {}
+        self._followers: dict[str, FollowerProgress] = {}
 
-    def follower(self, term: int, peer: str) -> Follower:
+    def follower(self, term: int, peer: str) -> FollowerProgress:
         """The progress of `peer` in this term; of a new term nothing is known."""
         if term != self._term:
             self._term, self._followers = term, {}
         follower = self._followers.get(peer)
         if follower is None:
-            follower = self._followers[peer] = Follower(self._window_bytes)
+            follower = self._followers[peer] = FollowerProgress(self._window_bytes)
         return follower
 
     def linked(self, peer: str) -> None:

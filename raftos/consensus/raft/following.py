@@ -1,6 +1,6 @@
 """A follower's side of the log: what it takes from a leader, and what it answers.
 
-Every append passes the guard, then PySyncObj, which answers through `Following.send`; the answer says no
+Every append passes the guard, then PySyncObj, which answers through `FollowerRole.send`; the answer says no
 more than the message proved, carries this member's term, and waits for the disk. What the leader has
 trimmed comes as a snapshot: it is offered, fetched by the outside in its own time, and `installed` here.
 """
@@ -13,7 +13,7 @@ from raftos.consensus.raft.elections import Elections
 from raftos.consensus.raft.messages import Acknowledged, Append, Message, SnapshotOffered, StaleTerm
 
 
-class Following:
+class FollowerRole:
     """What one member does with what leaders send. On a leader it is silent."""
 
     def __init__(self, core: Core, elections: Elections) -> None:

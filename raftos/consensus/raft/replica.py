@@ -5,7 +5,7 @@ time it is, `step` finishes the work and `take` hands out what the outside has t
 runs in the daemon (`driver.py`) and in the simulation, where time is virtual.
 
 Between PySyncObj (`engine.py`) and the world stand the guard's rules and seven parts that share a
-`Core`: `Elections` (when to campaign), `Following` (what a follower takes and answers), `Replication`
+`Core`: `Elections` (when to campaign), `FollowerRole` (what a follower takes and answers), `Replication`
 (what followers are sent), `Proposals` (writes), `Barriers` (linearizable reads), `Transfer` (leadership
 handed over) and `Changes` (members that come and go).
 
@@ -26,7 +26,7 @@ from raftos.consensus.raft.changes import Changes
 from raftos.consensus.raft.core import Core, Frame, Output, ReplicaLog, Timings
 from raftos.consensus.raft.elections import Elections
 from raftos.consensus.raft.engine import Engine
-from raftos.consensus.raft.following import Following
+from raftos.consensus.raft.following import FollowerRole
 from raftos.consensus.raft.messages import (
     Acknowledged,
     Append,
@@ -86,7 +86,7 @@ class Replica:
         core.now = now
         self._journal = journal
         self.elections = Elections(core)
-        self.following = Following(core, self.elections)
+        self.following = FollowerRole(core, self.elections)
         self.replication = Replication(core)
         core.engine = Engine(
             member_id,

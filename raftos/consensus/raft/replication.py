@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from raftos.consensus.raft import guard
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.engine import MAX_APPEND_ENTRIES
-from raftos.consensus.raft.flow import Flow, Follower
+from raftos.consensus.raft.flow import FollowerProgress, ProgressTracker
 from raftos.consensus.raft.guard import FIRST_INDEX
 from raftos.consensus.raft.messages import Acknowledged, Append, Entry, SnapshotOffered
 
@@ -31,7 +31,7 @@ class Replication:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._log = core.journal
-        self._flow = Flow(core.timings.append_bytes)
+        self._flow = ProgressTracker(core.timings.append_bytes)
         self._waiting: dict[str, None] = {}
         """Followers that have acknowledged more than our own disk has, in order."""
         self._behind: dict[str, None] = {}
@@ -59,7 +59,7 @@ class Replication:
         self._behind.pop(peer, None)
         self._watching.discard(peer)
 
-    def _follower(self, peer: str) -> Follower:
+    def _follower(self, peer: str) -> FollowerProgress:
         return self._flow.follower(self._core.term, peer)
 
     # Sending.
@@ -108,7 +108,7 @@ class Replication:
         append = Append(core.term, core.commit_index, start - 1, prev_term, list(entries))
         return append, sum([len(command) for command, _, _ in entries])
 
-    def _send_heartbeat(self, peer: str, follower: Follower) -> None:
+    def _send_heartbeat(self, peer: str, follower: FollowerProgress) -> None:
         """Let a follower that can take no more hear its leader, on ground known to be common."""
         core = self._core
         if core.now - follower.sent_at >= core.timings.heartbeat_s:
@@ -120,7 +120,7 @@ class Replication:
                 index, term = FIRST_INDEX, 0
             core.send(peer, Append(core.term, min(core.commit_index, index), index, term, []))
 
-    def _offer_snapshot(self, peer: str, follower: Follower) -> None:
+    def _offer_snapshot(self, peer: str, follower: FollowerProgress) -> None:
         """The log does not reach back so far: the follower fetches a snapshot, in its own time."""
         core, snapshot = self._core, self._core.snapshot
         self._send_heartbeat(peer, follower)

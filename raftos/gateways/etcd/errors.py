@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.errors import (
     Conflict,
     Denied,
@@ -55,5 +55,5 @@ def body_of(error: RaftosError) -> dict[str, str | int]:
     return {"error": sentence, "message": sentence, "code": code}
 
 
-def refusal(error: RaftosError) -> Answer:
-    return Answer(_STATUS[code_of(error)], msgspec.json.encode(body_of(error)))
+def refusal(error: RaftosError) -> Response:
+    return Response(_STATUS[code_of(error)], msgspec.json.encode(body_of(error)))

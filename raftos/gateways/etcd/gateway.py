@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 import msgspec
 import structlog
 
-from raftos.api.http.answers import Answer, StreamAnswer
+from raftos.api.http.answers import Response, StreamAnswer
 from raftos.api.http.connection import Request, Shortcut
 from raftos.errors import (
     Conflict,
@@ -42,7 +42,7 @@ from raftos.gateways.etcd.errors import NoToken, refusal
 from raftos.gateways.etcd.watching import Watching
 from raftos.member.access import AccessService
 from raftos.member.member import Member
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.services.access import LOGIN, LogIn
 from raftos.services.verbs import Identity
 from raftos.state.command import Command, Query, new_request_id
@@ -71,7 +71,7 @@ class Gateway:
     """A site for a `Server` (raftos/api/server.py). `url` is where clients find it; `is_open`: no login."""
 
     def __init__(
-        self, member: Member, access: AccessService, refusals: Refusals, url: str, *, is_open: bool
+        self, member: Member, access: AccessService, refusals: AuthThrottle, url: str, *, is_open: bool
     ) -> None:
         self.refusals = refusals
         self.repeated: Shortcut | None = None
@@ -111,7 +111,7 @@ class Gateway:
 
     # Requests
 
-    async def answer(self, request: Request) -> Answer:
+    async def answer(self, request: Request) -> Response:
         try:
             return await self._answer(request)
         except RaftosError as error:
@@ -122,7 +122,7 @@ class Gateway:
             _log.exception("a request to the etcd API ended in a bug", path=request.path)
             return refusal(Fault(f"etcdserver: a bug in raftos: {type(error).__name__}"))
 
-    async def _answer(self, request: Request) -> Answer:
+    async def _answer(self, request: Request) -> Response:
         if request.path in {"/version", "/health"}:
             return _json(
                 await self._health()
@@ -314,8 +314,8 @@ class Gateway:
         return {"header": self._header(self._member.machine.tallies[etcd.REVISION] + 1), "token": str(token)}
 
 
-def _json(value: Json) -> Answer:
-    return Answer(200, msgspec.json.encode(value))
+def _json(value: Json) -> Response:
+    return Response(200, msgspec.json.encode(value))
 
 
 def _number(name: str) -> int:

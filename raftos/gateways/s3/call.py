@@ -10,7 +10,7 @@ import time
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.files.files import Files
@@ -157,8 +157,8 @@ def names(condition: str, etag: str) -> bool:
     return any(each.strip().strip('"') in {"*", etag} for each in condition.split(","))
 
 
-def document(root: str, children: list[Element], headers: str = "", status: int = 200) -> Answer:
-    return Answer(status, render(root, children), XML, headers)
+def document(root: str, children: list[Element], headers: str = "", status: int = 200) -> Response:
+    return Response(status, render(root, children), XML, headers)
 
 
 def told(value: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.errors import (
     Conflict,
     Denied,
@@ -62,7 +62,7 @@ def s3_error(error: RaftosError) -> S3Error:
     return S3Error("InternalError", error.message, 500)
 
 
-def refusal(error: RaftosError, resource: str, request_id: str) -> Answer:
+def refusal(error: RaftosError, resource: str, request_id: str) -> Response:
     found = s3_error(error)
     told = ("Code", found.s3_code), ("Message", found.message), ("Resource", resource)
-    return Answer(found.status, render("Error", [*told, ("RequestId", request_id)], is_error=True), XML)
+    return Response(found.status, render("Error", [*told, ("RequestId", request_id)], is_error=True), XML)

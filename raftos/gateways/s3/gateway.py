@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
 from raftos.errors import Conflict, Denied, Fault, NotFound, RaftosError, Unauthorized
 from raftos.files.files import Files
@@ -26,20 +26,20 @@ from raftos.gateways.s3.call import Call, Space, document, lines
 from raftos.gateways.s3.errors import S3Error, not_there, refusal
 from raftos.gateways.s3.xml import XML
 from raftos.member.member import Member
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.state.domains import files
 
 IDENTIFY_S = 1.0
 REGION = "us-east-1"
 MAX_DOCUMENT_BYTES = 64 * 1024
 
-Handler = Callable[[Call], Awaitable[Answer]]
+Handler = Callable[[Call], Awaitable[Response]]
 
 _BUCKET = re.compile(r"(?!.*\.\.)(?!\d+\.\d+\.\d+\.\d+$)[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _log = structlog.get_logger(__name__)
 
 
-async def create_bucket(call: Call) -> Answer:
+async def create_bucket(call: Call) -> Response:
     """A bucket keeps nothing of what is deleted or replaced, as programs for S3 expect."""
     call.allow("files.mkdir")
     if (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true":
@@ -52,10 +52,10 @@ async def create_bucket(call: Call) -> Answer:
         await call.do(files.Mkdir(f"/{call.bucket}", keep_ms=0), files.Status)
     except Conflict:
         raise S3Error("BucketAlreadyExists", "a file has this name", 409) from None
-    return Answer(200, b"", XML, lines({"Location": f"/{call.bucket}"}))
+    return Response(200, b"", XML, lines({"Location": f"/{call.bucket}"}))
 
 
-async def delete_bucket(call: Call) -> Answer:
+async def delete_bucket(call: Call) -> Response:
     call.allow("files.remove")
     await call.require_bucket()
     try:
@@ -64,21 +64,21 @@ async def delete_bucket(call: Call) -> Answer:
         raise S3Error("NoSuchBucket", f"there is no bucket {call.bucket}", 404) from None
     except Conflict:
         raise S3Error("BucketNotEmpty", "delete the objects of the bucket first", 409) from None
-    return Answer(204, b"")
+    return Response(204, b"")
 
 
-async def head_bucket(call: Call) -> Answer:
+async def head_bucket(call: Call) -> Response:
     await call.require_bucket()
-    return Answer(200, b"", XML, lines({"x-amz-bucket-region": REGION}))
+    return Response(200, b"", XML, lines({"x-amz-bucket-region": REGION}))
 
 
-async def locate(call: Call) -> Answer:
+async def locate(call: Call) -> Response:
     """GetBucketLocation: empty stands for the first region."""
     await call.require_bucket()
     return document("LocationConstraint", [])
 
 
-async def show_versioning(call: Call) -> Answer:
+async def show_versioning(call: Call) -> Response:
     """GetBucketVersioning: it was never enabled."""
     await call.require_bucket()
     return document("VersioningConfiguration", [])
@@ -139,7 +139,7 @@ UNSET: Final = {
 class Gateway:
     """Answers the requests that are S3's."""
 
-    def __init__(self, member: Member, contents: Files, refusals: Refusals) -> None:
+    def __init__(self, member: Member, contents: Files, refusals: AuthThrottle) -> None:
         self._member = member
         self._space = Space(member, contents)
         self._refusals = refusals
@@ -147,7 +147,7 @@ class Gateway:
     def takes(self, request: Request) -> bool:
         return signing.is_signed(request)
 
-    async def answer(self, request: Request) -> Answer:
+    async def answer(self, request: Request) -> Response:
         """Answer one request, and never raise."""
         request_id = secrets.token_hex(8).upper()
         try:
@@ -162,7 +162,7 @@ class Gateway:
         answer.headers += f"x-amz-request-id: {request_id}\r\n"
         return answer
 
-    async def _answer(self, request: Request) -> Answer:
+    async def _answer(self, request: Request) -> Response:
         if request.method == "OPTIONS":
             raise S3Error("BadRequest", "pages of other origins may not read objects")
         pairs = signing.pairs_in(request.query)

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.errors import NotFound
 from raftos.gateways.s3.call import Call, document, etag_of
 from raftos.gateways.s3.errors import S3Error
@@ -150,7 +150,7 @@ def number_in(call: Call, name: str, most: int) -> int:
     return min(int(text), most)
 
 
-async def objects(call: Call) -> Answer:
+async def objects(call: Call) -> Response:
     """ListObjects, and its second version."""
     if call.parameters.get("list-type") == "2":
         return await _second(call)
@@ -164,7 +164,7 @@ async def objects(call: Call) -> Answer:
     return document("ListBucketResult", found)
 
 
-async def _second(call: Call) -> Answer:
+async def _second(call: Call) -> Response:
     listing, parameters = _Listing(call), call.parameters
     token, start = parameters.get("continuation-token"), parameters.get("start-after", "")
     page = await listing.page(_read_token(call, token) if token else start)
@@ -195,7 +195,7 @@ def _read_token(call: Call, token: str) -> str:
     return name
 
 
-async def versions(call: Call) -> Answer:
+async def versions(call: Call) -> Response:
     """ListObjectVersions: each object has one, `null`."""
     listing, marker = _Listing(call), call.parameters.get("key-marker", "")
     page = await listing.page(marker)
@@ -207,7 +207,7 @@ async def versions(call: Call) -> Answer:
     return document("ListVersionsResult", found)
 
 
-async def buckets(call: Call) -> Answer:
+async def buckets(call: Call) -> Response:
     """ListBuckets."""
     limit = number_in(call, "max-buckets", MOST_KEYS) or MOST_KEYS
     prefix, token = call.parameters.get("prefix", ""), call.parameters.get("continuation-token", "")

@@ -10,7 +10,7 @@ import hashlib
 import os
 from collections.abc import Mapping, Sequence
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.errors import Conflict, NotFound
 from raftos.files.upload import Stored
 from raftos.gateways.s3 import checksums
@@ -29,7 +29,7 @@ LEAST_BYTES = 5 * 1024 * 1024
 """Of every part but the last."""
 
 
-async def create(call: Call) -> Answer:
+async def create(call: Call) -> Response:
     """CreateMultipartUpload."""
     call.allow("files.begin")
     call.refuse_what_is_not_there()
@@ -85,7 +85,7 @@ async def _keep(
         raise _unknown() from None
 
 
-async def upload_part(call: Call) -> Answer:
+async def upload_part(call: Call) -> Response:
     """UploadPart."""
     call.allow("files.part")
     _number(call)
@@ -100,10 +100,10 @@ async def upload_part(call: Call) -> Answer:
     await call.files.uploads.take_in(
         call.path, body.size_bytes, body.fill, end, body.look, with_sha256=body.needs_sha256
     )
-    return Answer(200, b"", headers=lines({"ETag": f'"{body.etag}"', **body.checksum}))
+    return Response(200, b"", headers=lines({"ETag": f'"{body.etag}"', **body.checksum}))
 
 
-async def copy_part(call: Call) -> Answer:
+async def copy_part(call: Call) -> Response:
     """UploadPartCopy: some bytes of an object, which this member reads and stores."""
     call.allow("files.part")
     _number(call)
@@ -159,7 +159,7 @@ def _read_list(body: bytes) -> list[dict[str, str]]:
     return wanted
 
 
-async def complete(call: Call) -> Answer:
+async def complete(call: Call) -> Response:
     """CompleteMultipartUpload."""
     call.allow("files.join")
     wanted = _read_list(call.request.body)
@@ -206,7 +206,7 @@ async def complete(call: Call) -> Answer:
 _SAID = tuple(checksums.PREFIX + name for name in checksums.NAMES)
 
 
-async def _completed_before(call: Call) -> Answer:
+async def _completed_before(call: Call) -> Response:
     """The same answer again, if the object is that of this upload. Raises S3Error."""
     try:
         opened = await call.open()
@@ -217,7 +217,7 @@ async def _completed_before(call: Call) -> Answer:
     return _completed(call, opened.headers)
 
 
-def _completed(call: Call, headers: Mapping[str, str]) -> Answer:
+def _completed(call: Call, headers: Mapping[str, str]) -> Response:
     found: list[Element] = [
         ("Location", call.request.path),
         ("Bucket", call.bucket),
@@ -233,7 +233,7 @@ def _checksums(headers: Mapping[str, str]) -> Sequence[Element]:
     return [(checksum_name(name), headers[name]) for name in known]
 
 
-async def abort(call: Call) -> Answer:
+async def abort(call: Call) -> Response:
     """AbortMultipartUpload."""
     call.allow("files.abandon")
     begun = await _begun(call)
@@ -241,10 +241,10 @@ async def abort(call: Call) -> Answer:
         await call.do(files.Abandon(begun.upload), files.Abandoned)
     except NotFound:
         raise _unknown() from None
-    return Answer(204, b"")
+    return Response(204, b"")
 
 
-async def parts(call: Call) -> Answer:
+async def parts(call: Call) -> Response:
     """ListParts."""
     begun = await _begun(call)
     limit = number_in(call, "max-parts", MAX_ROWS)
@@ -277,7 +277,7 @@ async def parts(call: Call) -> Answer:
     return document("ListPartsResult", found)
 
 
-async def uploads(call: Call) -> Answer:
+async def uploads(call: Call) -> Response:
     """ListMultipartUploads. The marker of an upload is the number of its contents."""
     await call.require_bucket()
     if call.parameters.get("delimiter"):

@@ -13,7 +13,7 @@ from itertools import groupby
 
 import structlog
 
-from raftos.api.http.answers import Answer, Outlet, StreamAnswer
+from raftos.api.http.answers import Outlet, Response, StreamAnswer
 from raftos.errors import RaftosError
 from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.call import KEPT, META, Call, document, etag_of, lines, names, told
@@ -30,7 +30,7 @@ _RANGE = re.compile(r"bytes=(\d*)-(\d*)")
 _log = structlog.get_logger(__name__)
 
 
-async def read(call: Call) -> Answer:
+async def read(call: Call) -> Response:
     """GET and HEAD of an object."""
     if call.parameters.get("versionId", "null") != "null":
         raise S3Error("NoSuchVersion", "there is one version of each object here, `null`", 404)
@@ -45,7 +45,7 @@ async def read(call: Call) -> Answer:
         "Content-Security-Policy": "sandbox",
     }
     if not check_conditions(call, etag, opened.modified_ms):
-        return Answer(304, b"", OCTETS, lines(headers))
+        return Response(304, b"", OCTETS, lines(headers))
     status, start, stop, of_part = await _chosen(call, opened, headers)
     kept = {name: value for name, value in opened.headers.items() if name in KEPT or name.startswith(META)}
     kept |= _overridden(call)
@@ -63,7 +63,7 @@ async def read(call: Call) -> Answer:
     return await _sent(call, opened, start, stop, StreamAnswer(status, b"", kind, shown, run=_nothing))
 
 
-async def _sent(call: Call, opened: files.Opened, start: int, stop: int, answer: StreamAnswer) -> Answer:
+async def _sent(call: Call, opened: files.Opened, start: int, stop: int, answer: StreamAnswer) -> Response:
     download = await call.files.downloads.begin(opened, start, stop)
 
     async def run(outlet: Outlet) -> None:
@@ -81,14 +81,14 @@ async def _nothing(_outlet: Outlet) -> None:
     """The body of an answer to HEAD."""
 
 
-async def _read_folder(call: Call) -> Answer:
+async def _read_folder(call: Call) -> Response:
     """A key that ends in `/` is a folder that was made on purpose, and has no bytes."""
     await call.require_bucket()
     found = await call.ask(files.Walk(f"/{call.bucket}", prefix=call.key, limit=1))
     if not found.items or found.items[0].name != call.key:
         raise S3Error("NoSuchKey", f"there is no object {call.key}", 404)
     modified = formatdate(found.items[0].modified_ms // 1000, usegmt=True)
-    return Answer(200, b"", FOLDER_TYPE, lines({"ETag": f'"{EMPTY_MD5}"', "Last-Modified": modified}))
+    return Response(200, b"", FOLDER_TYPE, lines({"ETag": f'"{EMPTY_MD5}"', "Last-Modified": modified}))
 
 
 def check_conditions(call: Call, etag: str, modified_ms: int, prefix: str = "") -> bool:
@@ -194,7 +194,7 @@ def _overridden(call: Call) -> dict[str, str]:
     return {name: value for name, value in wanted.items() if value is not None}
 
 
-async def attributes(call: Call) -> Answer:
+async def attributes(call: Call) -> Response:
     """GetObjectAttributes: those that are asked for."""
     opened = await call.open()
     wanted = {each.strip() for each in (call.header("x-amz-object-attributes") or "").split(",")}
@@ -213,7 +213,7 @@ async def attributes(call: Call) -> Answer:
     return document("GetObjectAttributesResponse", found, lines({"Last-Modified": modified}))
 
 
-async def tags(call: Call) -> Answer:
+async def tags(call: Call) -> Response:
     """GetObjectTagging: there are none."""
     await call.open()
     return document("Tagging", [("TagSet", [])])

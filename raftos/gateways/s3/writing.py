@@ -11,7 +11,7 @@ import asyncio
 import hashlib
 import time
 
-from raftos.api.http.answers import Answer
+from raftos.api.http.answers import Response
 from raftos.errors import Conflict, NotFound, RaftosError
 from raftos.files.upload import Stored, is_short
 from raftos.gateways.s3.bodies import Body
@@ -28,7 +28,7 @@ MOST_DELETED = 1_000
 COPY_TRIES = 5
 
 
-async def put(call: Call) -> Answer:
+async def put(call: Call) -> Response:
     """PutObject."""
     call.allow("files.commit")
     call.refuse_what_is_not_there()
@@ -42,7 +42,7 @@ async def put(call: Call) -> Answer:
         await (_put_short if is_short(body.size_bytes) else _put_long)(call, body, expected)
     except Conflict as error:
         raise lost(error, with_condition=expected is not None) from None
-    return Answer(200, b"", headers=lines({"ETag": f'"{body.etag}"', **body.checksum}))
+    return Response(200, b"", headers=lines({"ETag": f'"{body.etag}"', **body.checksum}))
 
 
 async def _put_short(call: Call, body: Body, expected: int | None) -> None:
@@ -79,7 +79,7 @@ def lost(error: Conflict, *, with_condition: bool) -> S3Error:
     return s3_error(error)
 
 
-async def _make_folder(call: Call) -> Answer:
+async def _make_folder(call: Call) -> Response:
     """A key that ends in `/`, as many programs put them to have empty folders."""
     if call.header("if-match") or call.header("if-none-match"):
         raise not_there("a folder is made whether there is one or not, so it takes no condition")
@@ -87,7 +87,7 @@ async def _make_folder(call: Call) -> Answer:
     if await body.fill(memoryview(bytearray(1))):
         raise S3Error("InvalidArgument", "a key that ends in `/` is a folder, and has no bytes")
     await call.do(files.Mkdir(call.path.removesuffix("/")), files.Status)
-    return Answer(200, b"", headers=lines({"ETag": f'"{EMPTY_MD5}"'}))
+    return Response(200, b"", headers=lines({"ETag": f'"{EMPTY_MD5}"'}))
 
 
 async def expected_version(call: Call) -> int | None:
@@ -128,7 +128,7 @@ async def source_of(call: Call) -> files.Opened:
     return opened
 
 
-async def copy(call: Call) -> Answer:
+async def copy(call: Call) -> Response:
     """CopyObject."""
     call.allow("files.copy")
     call.refuse_what_is_not_there()
@@ -181,7 +181,7 @@ async def _copy(
 # Deletions
 
 
-async def delete(call: Call) -> Answer:
+async def delete(call: Call) -> Response:
     """DeleteObject: fine as well if there is none."""
     call.refuse_what_is_not_there()
     if call.parameters.get("versionId", "null") != "null":
@@ -193,7 +193,7 @@ async def delete(call: Call) -> Answer:
     except Conflict as error:
         raise lost(error, with_condition=expected is not None) from None
     await _keep_bucket(call)
-    return Answer(204, b"")
+    return Response(204, b"")
 
 
 async def _delete(call: Call, key: str, expected: int | None = None) -> None:
@@ -216,7 +216,7 @@ async def _keep_bucket(call: Call) -> None:
         await call.do(files.Mkdir(folder), files.Status)
 
 
-async def delete_many(call: Call) -> Answer:
+async def delete_many(call: Call) -> Response:
     """DeleteObjects."""
     call.allow("files.remove")
     try:

@@ -21,7 +21,7 @@ ANSWER_S = 1.0
 _decode = msgspec.json.Decoder(Seed).decode
 
 
-class Asking:
+class SeedClient:
     """Keeps a connection to each that answers. `access` has the credential that follows from the secret."""
 
     def __init__(self, start: Start, access: Target) -> None:

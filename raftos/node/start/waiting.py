@@ -25,14 +25,14 @@ import msgspec
 import structlog
 
 from raftos.api.server import Server, listen
-from raftos.api.waiting import WaitingRoom
+from raftos.api.waiting import BootstrapApp
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import Config, Start, Voter, split_address
 from raftos.errors import Busy, Conflict, NotEnabled, RaftosError, StartupError
 from raftos.node.directory import read_secrets
 from raftos.node.start import decision
-from raftos.node.start.asking import Asking
+from raftos.node.start.asking import SeedClient
 from raftos.node.start.folder import Folder
 from raftos.security.certificates import Certificates
 from raftos.security.keys import administrator, pin_of
@@ -90,8 +90,8 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder) -> Con
     if (config := folder.config()) is not None:
         await _refuse_other_secret(start, access, config)
         return folder.addressed(config)
-    seeker = Seeker(start, folder, access)
-    room = WaitingRoom(seeker.seed, lambda: seeker.reason, secrets, certificates.authorities_pem)
+    seeker = Bootstrapper(start, folder, access)
+    room = BootstrapApp(seeker.seed, lambda: seeker.reason, secrets, certificates.authorities_pem)
     with listen(start.listen) as listener:
         server = Server(room, listener, certificates.api)
         server.start()
@@ -106,7 +106,7 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder) -> Con
 
 async def _refuse_other_secret(start: Start, access: Target, config: Config) -> None:
     """A member with another secret than all others would never be heard, and nobody would see why."""
-    asking = Asking(start, access)
+    asking = SeedClient(start, access)
     began_s = time.monotonic()
     try:
         while reason := decision.other_secret(await asking.ask_seeds(), config.member_id):
@@ -117,7 +117,7 @@ async def _refuse_other_secret(start: Start, access: Target, config: Config) -> 
         await asking.close()
 
 
-class Seeker:
+class Bootstrapper:
     """Looks for the cluster of an empty folder; `reason` says what it waits for."""
 
     def __init__(self, start: Start, folder: Folder, access: Target) -> None:
@@ -125,7 +125,7 @@ class Seeker:
         self._start = start
         self._folder = folder
         self._access = access
-        self._asking = Asking(start, access)
+        self._asking = SeedClient(start, access)
         self._own_id = ""
         self._silent_since: dict[str, float] = {}
         """By id, when one of the same name was first found silent."""

@@ -16,7 +16,7 @@ import psutil
 
 from raftos.agent.keeper import procfs
 from raftos.agent.keeper.run import Order, boot_s
-from raftos.agent.keeping import End, Ended, Keeping, Running
+from raftos.agent.keeping import End, Ended, Running, SupervisorClient
 from raftos.agent.output import STDOUT, Reader
 
 LIMIT_S = 20.0
@@ -27,7 +27,7 @@ class Kept:
 
     def __init__(self, folder: Path, kind: str = "cgroup") -> None:
         self.folder = folder
-        self.keeping = Keeping(folder, self._hear, kind=kind)
+        self.keeping = SupervisorClient(folder, self._hear, kind=kind)
         self.said: dict[str, list[Running | Ended]] = {}
         self._news = asyncio.Event()
         self._numbers = count(1)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftos.agent.attempts import MOST_RESULTS, Attempts, Taken
+from raftos.agent.attempts import MOST_RESULTS, Allocation, Attempts
 from raftos.services.agents import Assigned, Attempt, Ended, Stop, Sync, Told
 from raftos.state.domains.tasks import Spec
 
@@ -15,7 +15,7 @@ class Hands:
     def __init__(self) -> None:
         self.done: list[tuple[object, ...]] = []
 
-    def start(self, run: str, assigned: Assigned, taken: Taken, until_s: float) -> None:
+    def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None:
         self.done.append(("start", run, taken.gpus, until_s))
 
     def cover(self, leases: dict[str, float]) -> None:
@@ -65,7 +65,7 @@ def test_a_grant_that_came_late_waits_for_the_next_answer() -> None:
 def test_a_card_belongs_to_one_task_at_a_time() -> None:
     """Those that a task of an earlier daemon has are taken too."""
     attempts, hands = machine(gpus=[0, 1, 2])
-    attempts.found("7-1", Taken({"gpu": 1}, gpus=(1,)))
+    attempts.found("7-1", Allocation({"gpu": 1}, gpus=(1,)))
     attempts.told(
         Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1", gpu=1), assigned("2", gpu=1))), 10
     )

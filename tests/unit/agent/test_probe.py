@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from raftos.agent.probe import Probe
+from raftos.agent.probe import LoadSampler
 
 
 def test_the_load_has_its_figures_in_range() -> None:
     """The shape that status shows; percent are 0 to 100."""
-    probe = Probe()
+    probe = LoadSampler()
     probe.sample()
     load = probe.load()
     assert list(load)[:3] == ["tasks_running", "cpu_percent", "memory_percent"]
@@ -20,6 +20,6 @@ def test_the_load_has_its_figures_in_range() -> None:
 
 def test_asking_for_the_load_does_not_measure() -> None:
     """The last sample is given, as a copy."""
-    probe = Probe()
+    probe = LoadSampler()
     probe.load()["tasks_running"] = 7
     assert probe.load()["tasks_running"] == 0

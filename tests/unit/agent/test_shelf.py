@@ -8,7 +8,7 @@ import pytest
 
 from raftos.agent import shelf
 from raftos.agent.output import STDOUT, Writer
-from raftos.agent.shelf import Shelf
+from raftos.agent.shelf import OutputStore
 from raftos.errors import NotFound
 
 
@@ -23,7 +23,7 @@ def test_the_oldest_output_makes_room(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setattr(shelf, "MOST_BYTES", 2_500)
     monkeypatch.setattr(shelf, "LEAST_BYTES", 1_500)
     spare = 10**9
-    made = Shelf(tmp_path, spare_bytes=lambda _: spare)
+    made = OutputStore(tmp_path, spare_bytes=lambda _: spare)
     for run in ("1-1", "2-1", "3-1"):
         printed(tmp_path, run, 1_000)
         made.ended(run)
@@ -31,7 +31,7 @@ def test_the_oldest_output_makes_room(tmp_path: Path, monkeypatch: pytest.Monkey
         made.page("1-1", 0, 100)
     assert made.page("2-1", 0, 100)[1] == 1_000
     spare = -5_000
-    made = Shelf(tmp_path, spare_bytes=lambda _: spare)
+    made = OutputStore(tmp_path, spare_bytes=lambda _: spare)
     made.find()
     with pytest.raises(NotFound):
         made.page("2-1", 0, 100)
@@ -45,7 +45,7 @@ def test_a_daemon_that_comes_back_leaves_the_output_of_what_runs(
     monkeypatch.setattr(shelf, "LEAST_BYTES", 0)
     for run in ("1-1", "2-1"):
         printed(tmp_path, run, 1_000)
-    made = Shelf(tmp_path, spare_bytes=lambda _: -5_000)
+    made = OutputStore(tmp_path, spare_bytes=lambda _: -5_000)
     made.find(lambda run: run == "1-1")
     assert made.page("1-1", 0, 100)[1] == 1_000
     with pytest.raises(NotFound):
@@ -55,12 +55,12 @@ def test_a_daemon_that_comes_back_leaves_the_output_of_what_runs(
 def test_short_outputs_make_room_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each takes a folder and a file, and a disk has only so many, the daemon's own among them."""
     monkeypatch.setattr(shelf, "MOST_KEPT", 3)
-    made = Shelf(tmp_path, spare_bytes=lambda _: 10**9)
+    made = OutputStore(tmp_path, spare_bytes=lambda _: 10**9)
     for number in range(10):
         printed(tmp_path, f"{number}-1", 10)
         made.ended(f"{number}-1")
     assert sorted(folder.name for folder in tmp_path.iterdir()) == ["7-1", "8-1", "9-1"]
-    made = Shelf(tmp_path, spare_bytes=lambda _: 10**9)
+    made = OutputStore(tmp_path, spare_bytes=lambda _: 10**9)
     monkeypatch.setattr(shelf, "MOST_KEPT", 2)
     made.find()
     assert made.page("8-1", 0, 100)[1] == 10
@@ -69,7 +69,7 @@ def test_short_outputs_make_room_too(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 def test_pages_follow_each_other(tmp_path: Path) -> None:
     """Each goes on where the one before ended; one that was lost may be asked for again."""
-    writer, made = Writer(tmp_path / "1-1"), Shelf(tmp_path)
+    writer, made = Writer(tmp_path / "1-1"), OutputStore(tmp_path)
     assert made.page("1-1", 0, 1) == ([], 0)
     for word in (b"one", b"two", b"three"):
         writer.write(STDOUT, word, 1_000)

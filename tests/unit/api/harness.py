@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import msgspec
 
-from raftos.agent.probe import Probe
+from raftos.agent.probe import LoadSampler
 from raftos.api.app import App
 from raftos.api.auth import Gate
 from raftos.api.http.connection import Connection
@@ -23,9 +23,9 @@ from raftos.files.files import Files
 from raftos.gateways.s3.gateway import Gateway
 from raftos.member.credentials import Credentials
 from raftos.member.member import Member
-from raftos.node.machine import OwnMachine
+from raftos.node.machine import LocalAgent
 from raftos.security.keys import administrator
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.state.domains import files
 from raftos.state.machine import Machine
 from tests.unit.enabling import enabled
@@ -135,9 +135,9 @@ class Api:
         endpoint = f"http://{host}:{self.port}"
         config = self.member.config
         access = Target((endpoint,), TOKEN)
-        own = OwnMachine(config, Path(config.data_dir), access, Probe(), self.member.errands.run)
+        own = LocalAgent(config, Path(config.data_dir), access, LoadSampler(), self.member.errands.run)
         self.files = Files(self.member, Path(config.data_dir) / "files", access, floor_bytes=0)
-        refusals = Refusals()
+        refusals = AuthThrottle()
         self.app = App(
             self.member,
             Gate(host, self.port),

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.agent.probe import Probe
+from raftos.agent.probe import LoadSampler
 from raftos.member.alarms import NAMES
 from raftos.node import background
 from raftos.node.background import Background
@@ -65,7 +65,7 @@ def test_a_scan_finds_damage_and_leaves_a_sound_state_alone(
     async def scenario(api: Api) -> None:
         for number in range(200):
             await api.member.submit(MEMBER, [(None, kv.Put(f"k{number}", bytes(500)))], 2.0**40)
-        scanning = Background(api.member, Probe())
+        scanning = Background(api.member, LoadSampler())
         await scanning.scan()
         assert api.member.not_ready() is None
         api.machine.checkpoint()

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from raftos.api.http import connection
-from raftos.api.http.answers import Answer, Outlet, StreamAnswer
+from raftos.api.http.answers import Outlet, Response, StreamAnswer
 from raftos.api.http.connection import (
     BODY_S,
     HEAD_S,
@@ -28,15 +28,15 @@ Scenario = Callable[[Peer], Awaitable[None]]
 def converse(scenario: Scenario, *, delay_s: float = 0.0) -> None:
     """Run a scenario against a server that answers with what it was asked."""
 
-    async def echo(request: Request) -> Answer:
+    async def echo(request: Request) -> Response:
         await asyncio.sleep(delay_s)
         text = f"{request.method} {request.path}?{request.query} ".encode()
-        return Answer(200, text + request.body, "text/plain")
+        return Response(200, text + request.body, "text/plain")
 
     serve(scenario, echo)
 
 
-def serve(scenario: Scenario, answer: Callable[[Request], Awaitable[Answer]]) -> None:
+def serve(scenario: Scenario, answer: Callable[[Request], Awaitable[Response]]) -> None:
     """Run a scenario against a server with these answers."""
 
     async def run() -> None:
@@ -196,9 +196,9 @@ def test_finish_lets_the_request_at_hand_end() -> None:
         peer.send(b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n")
         await asyncio.sleep(0.02)
 
-    async def slow(request: Request) -> Answer:
+    async def slow(request: Request) -> Response:
         await asyncio.sleep(0.1)
-        return Answer(200, b"done", "text/plain")
+        return Response(200, b"done", "text/plain")
 
     async def run() -> None:
         connections: set[Connection] = set()
@@ -223,10 +223,10 @@ def test_finish_lets_a_request_that_took_the_shortcut_end() -> None:
 
     class Slow:
         def take(self, connection: Connection, _head: bytes, body: bytes) -> bool:
-            asyncio.get_running_loop().call_later(0.1, connection.reply, Answer(200, body, "text/plain"))
+            asyncio.get_running_loop().call_later(0.1, connection.reply, Response(200, body, "text/plain"))
             return True
 
-    async def never(_request: Request) -> Answer:
+    async def never(_request: Request) -> Response:
         raise AssertionError("it took the shortcut")
 
     async def run() -> None:
@@ -252,7 +252,7 @@ def test_finish_lets_a_request_that_took_the_shortcut_end() -> None:
 def stream(scenario: Scenario, run: Callable[[Outlet], Awaitable[None]]) -> None:
     """Run a scenario against a server that answers everything with one stream."""
 
-    async def answer(_request: Request) -> Answer:
+    async def answer(_request: Request) -> Response:
         return StreamAnswer(200, b"", "text/plain", run=run)
 
     serve(scenario, answer)
@@ -337,7 +337,7 @@ def test_a_stream_that_breaks_off_is_never_taken_for_whole(trouble: BaseExceptio
 def test_an_answer_that_is_given_up_ends_the_connection() -> None:
     """Its own task was cancelled, not the connection: nobody waits for ever."""
 
-    async def given_up(_request: Request) -> Answer:
+    async def given_up(_request: Request) -> Response:
         raise asyncio.CancelledError
 
     async def scenario(peer: Peer) -> None:
@@ -352,9 +352,9 @@ def test_who_drips_or_says_nothing_is_sent_away() -> None:
     """A head has 10 s, a body 30 and a silence 75, however many bytes arrive; what is served has time."""
 
     async def scenario() -> None:
-        async def slow(_request: Request) -> Answer:
+        async def slow(_request: Request) -> Response:
             await asyncio.sleep(0.2)
-            return Answer(200, b"{}")
+            return Response(200, b"{}")
 
         connections: set[Connection] = set()
         server = await asyncio.get_running_loop().create_server(

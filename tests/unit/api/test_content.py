@@ -16,7 +16,7 @@ import pytest
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.errors import InvalidInput
 from raftos.files.keeping import BEGINNING
-from raftos.files.upload import Wish
+from raftos.files.upload import UploadRequest
 from raftos.services.verbs import MEMBER
 from raftos.state.domains import files
 from tests.unit.api.harness import Api
@@ -100,7 +100,7 @@ def test_a_chunk_is_stored_while_the_next_one_is_long_in_coming(tmp_path: Path) 
             buffer[:] = LONG[(fills - 1) * len(buffer) : fills * len(buffer)]
             return len(buffer)
 
-        written, _ = await api.files.uploads.receive(MEMBER, Wish(path="/f"), fill)
+        written, _ = await api.files.uploads.receive(MEMBER, UploadRequest(path="/f"), fill)
         assert written.size_bytes == CHUNK_BYTES
 
     run(tmp_path, scenario)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from raftos.api.http.answers import Answer, Outlet, StreamAnswer, error_answer
+from raftos.api.http.answers import Outlet, Response, StreamAnswer, error_answer
 from raftos.api.http.connection import Connection, Request
 from raftos.errors import Denied
 from raftos.security import tls
@@ -30,7 +30,7 @@ def serve(request: pytest.FixtureRequest) -> Callable[[Scenario, Any], None]:
     own = Certificates((bytes(32),), ["127.0.0.1"]).api if has_tls else None
     trust = tls.believing_anybody() if has_tls else None
 
-    async def run(scenario: Scenario, answer: Callable[[Request], Awaitable[Answer]]) -> None:
+    async def run(scenario: Scenario, answer: Callable[[Request], Awaitable[Response]]) -> None:
         connections: set[Connection] = set()
         loop = asyncio.get_running_loop()
         server = await loop.create_server(lambda: Connection(answer, connections), "127.0.0.1", 0, ssl=own)
@@ -46,7 +46,7 @@ def serve(request: pytest.FixtureRequest) -> Callable[[Scenario, Any], None]:
             peer.writer.transport.abort()
             await asyncio.sleep(0.01)
 
-    def serve(scenario: Scenario, answer: Callable[[Request], Awaitable[Answer]]) -> None:
+    def serve(scenario: Scenario, answer: Callable[[Request], Awaitable[Response]]) -> None:
         loop_factory = asyncio.new_event_loop if request.param == "asyncio" else uvloop.new_event_loop
         with asyncio.Runner(loop_factory=loop_factory) as runner:
             runner.run(run(scenario, answer))
@@ -54,13 +54,13 @@ def serve(request: pytest.FixtureRequest) -> Callable[[Scenario, Any], None]:
     return serve
 
 
-async def gathered(request: Request) -> Answer:
+async def gathered(request: Request) -> Response:
     """Answer with the body, read through one buffer that is used again and again."""
     assert request.intake is not None
     buffer, body = memoryview(bytearray(BUFFER_BYTES)), bytearray()
     while got := await request.intake.fill(buffer):
         body += buffer[:got]
-    return Answer(200, bytes(body))
+    return Response(200, bytes(body))
 
 
 def test_a_large_body_goes_through_a_small_buffer_and_the_connection_stays(serve: Any) -> None:
@@ -89,7 +89,7 @@ def test_a_large_body_goes_through_a_small_buffer_and_the_connection_stays(serve
 def test_a_request_is_judged_before_its_body_is_sent(serve: Any) -> None:
     """Whoever may not is told so instead of `100 Continue`; whoever may is told to go on."""
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         return error_answer(Denied("no")) if request.path == "/secret" else await gathered(request)
 
     async def scenario(peer: Peer) -> None:
@@ -112,7 +112,7 @@ def test_whoever_sends_on_all_the_same_reads_the_refusal(serve: Any) -> None:
         peer.send(HEAD % (b"a", 10**12, b"") + CONTENT * 4)
         assert (await peer.response()).status == 403
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         return error_answer(Denied("no"))
 
     serve(scenario, answer)
@@ -122,7 +122,7 @@ def test_a_body_is_read_no_faster_than_it_is_stored(serve: Any) -> None:
     """A sender of 64 MiB waits while nobody takes them."""
     go = asyncio.Event()
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         await go.wait()
         return await gathered(request)
 
@@ -143,7 +143,7 @@ def test_a_sender_that_leaves_ends_its_handler(serve: Any) -> None:
     """A part of the body is not taken for the whole."""
     ended = asyncio.Event()
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         try:
             return await gathered(request)
         except BaseException:
@@ -162,7 +162,7 @@ def test_a_sender_that_leaves_ends_its_handler(serve: Any) -> None:
 def test_a_download_of_known_length_leaves_the_connection_open(serve: Any) -> None:
     """Its memory may be used again once it is drained; one that fails in the middle breaks the connection."""
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         async def run(outlet: Outlet) -> None:
             buffer = bytearray(len(CONTENT))
             for _ in range(4):

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from raftos.api.http import sse
 from raftos.errors import Conflict, InvalidInput
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 
 WRITTEN_A: dict[str, Any] = {"type": "kv.written", "key": "a", "version": 1}
 WRITTEN_B = {"type": "kv.written", "key": "b/1", "version": 2}
@@ -20,8 +20,8 @@ DELETED_A = {"type": "kv.deleted", "key": "a", "expired": False}
 MARKED = {"type": "members.marked", "id": "a", "state": "down"}
 
 
-def told(*stamped: tuple[int, dict[str, Any]], time_ms: int = 5) -> Told:
-    return Told(stamped[-1][0], 0, msgspec.msgpack.encode(stamped), time_ms)
+def told(*stamped: tuple[int, dict[str, Any]], time_ms: int = 5) -> EventBatch:
+    return EventBatch(stamped[-1][0], 0, msgspec.msgpack.encode(stamped), time_ms)
 
 
 def test_an_event_carries_its_type_revision_time_and_fields() -> None:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 import uvloop
 
-from raftos.api.http.answers import Answer, Outlet, StreamAnswer, error_answer
+from raftos.api.http.answers import Outlet, Response, StreamAnswer, error_answer
 from raftos.api.http.connection import Connection, Request
 from raftos.client.http.pool import Pool
 from raftos.client.http.trust import Trust
@@ -22,14 +22,14 @@ def talk(scenario: Callable[[Pool, set[Connection]], Awaitable[None]]) -> None:
     """Run a scenario against a server that gives back what it got, errors, or silence."""
     kept = memoryview(bytearray(len(CONTENT)))
 
-    async def answer(request: Request) -> Answer:
+    async def answer(request: Request) -> Response:
         if request.path == "/error":
             return error_answer(NotFound("there is none"))
         if request.path == "/silence":
             await asyncio.sleep(60)
         if request.intake is not None:
             got = await request.intake.fill(kept)
-            return Answer(200, b"%d" % got)
+            return Response(200, b"%d" % got)
 
         async def run(outlet: Outlet) -> None:
             outlet.write(kept)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftos.consensus import courier
-from raftos.consensus.courier import BURST_S, PIECES_UNDER_WAY, SERVING_S, STALLED_S, Courier
+from raftos.consensus.courier import BURST_S, PIECES_UNDER_WAY, SERVING_S, STALLED_S, SnapshotTransfer
 from raftos.consensus.raft import messages
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.messages import Message, SnapshotPiece, SnapshotWanted
@@ -36,7 +36,7 @@ class End:
         self.lost = 0
         self.jobs: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
         self.is_busy = False
-        self.courier = Courier(
+        self.courier = SnapshotTransfer(
             self.store, self._send, self._work, self.arrived.append, self._lose, piece_bytes=PIECE_BYTES
         )
 

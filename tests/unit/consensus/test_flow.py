@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftos.consensus.raft.flow import Flow, Follower
+from raftos.consensus.raft.flow import FollowerProgress, ProgressTracker
 from raftos.consensus.raft.messages import Acknowledged, Append
 
 APPEND_BYTES = 1_000
@@ -16,7 +16,7 @@ def append(after: int, *sizes: int, commit_index: int = 90) -> Append:
     return Append(1, commit_index, after, 1, entries)
 
 
-def send(follower: Follower, after: int, *sizes: int) -> None:
+def send(follower: FollowerProgress, after: int, *sizes: int) -> None:
     follower.sent(0.0, append(after, *sizes), sum(sizes))
 
 
@@ -28,16 +28,16 @@ def rejection(next_index: int) -> Acknowledged:
     return Acknowledged(1, next_index, success=False, reset=True)
 
 
-def replicating() -> Follower:
+def replicating() -> FollowerProgress:
     """A follower that has answered its probe at 10."""
-    follower = Follower(WINDOW_BYTES)
+    follower = FollowerProgress(WINDOW_BYTES)
     send(follower, 10)
     follower.acknowledged(success(10))
     return follower
 
 
 def test_one_probe_is_under_way_until_it_is_answered() -> None:
-    follower = Follower(WINDOW_BYTES)
+    follower = FollowerProgress(WINDOW_BYTES)
     full = [follower.full]
     send(follower, 10, 5)
     full.append(follower.full)
@@ -48,7 +48,7 @@ def test_one_probe_is_under_way_until_it_is_answered() -> None:
 
 
 def test_each_rejection_allows_one_new_probe() -> None:
-    follower = Follower(WINDOW_BYTES)
+    follower = FollowerProgress(WINDOW_BYTES)
     send(follower, 50, 5)
     for after in (40, 30, 20):
         follower.acknowledged(rejection(after + 1))
@@ -68,14 +68,14 @@ def test_a_window_of_two_appends_is_under_way_and_acknowledgements_make_room() -
 
 
 def test_what_was_under_way_on_a_closed_link_does_not_fill_the_window_of_the_next() -> None:
-    flow = Flow(APPEND_BYTES)
+    flow = ProgressTracker(APPEND_BYTES)
     send(flow.follower(1, "b"), 10, WINDOW_BYTES)
     flow.linked("b")
     assert not flow.follower(1, "b").full
 
 
 def test_a_new_term_begins_with_probes_and_knows_of_no_match() -> None:
-    flow = Flow(APPEND_BYTES)
+    flow = ProgressTracker(APPEND_BYTES)
     send(flow.follower(1, "b"), 10)
     flow.follower(1, "b").acknowledged(success(10))
     assert flow.follower(1, "b").matched == 10
@@ -85,7 +85,7 @@ def test_a_new_term_begins_with_probes_and_knows_of_no_match() -> None:
 
 
 def test_followers_do_not_share_a_window() -> None:
-    flow = Flow(APPEND_BYTES)
+    flow = ProgressTracker(APPEND_BYTES)
     send(flow.follower(1, "b"), 10, WINDOW_BYTES)
     assert not flow.follower(1, "c").full
 
@@ -100,7 +100,7 @@ def test_late_and_repeated_acknowledgements_do_not_lower_the_match() -> None:
 
 def test_what_a_follower_was_told_is_forgotten_where_it_may_have_missed_it() -> None:
     """It rejected a message, or the link that carried one is gone."""
-    ends: list[Callable[[Follower], None]] = [
+    ends: list[Callable[[FollowerProgress], None]] = [
         lambda follower: follower.acknowledged(rejection(5)),
         lambda follower: follower.probe(),
     ]

@@ -18,7 +18,7 @@ from raftos.config import Config
 from raftos.consensus.configuration import Configuration, encode
 from raftos.consensus.driver import Driver
 from raftos.consensus.journal import Journal
-from raftos.consensus.keeper import RETRY_S, Keeper, Policy
+from raftos.consensus.keeper import RETRY_S, Policy, SnapshotManager
 from raftos.consensus.opening import Opened
 from raftos.consensus.raft.guard import NO_OP
 from raftos.consensus.raft.messages import Message, SnapshotWanted
@@ -316,12 +316,16 @@ def test_a_snapshot_being_written_while_the_state_is_found_wrong_is_not_kept(tmp
 
 
 @contextmanager
-def following(folder: Path) -> Iterator[tuple[Opened, Keeper, AtOnce]]:
+def following(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, AtOnce]]:
     """A member that follows, its keeper, and what is done for that."""
     with test_opening.opened(folder) as parts:
         replica = replica_of(parts.journal, parts.machine.applied_index)
         world, policy = AtOnce(parts.machine, replica), Policy(keep=2)
-        yield parts, Keeper(world, parts.snapshots, parts.journal, parts.machine, replica, policy), world
+        yield (
+            parts,
+            SnapshotManager(world, parts.snapshots, parts.journal, parts.machine, replica, policy),
+            world,
+        )
 
 
 def received(parts: Opened, folder: Path, count: int) -> Stored:
@@ -347,7 +351,7 @@ def test_a_snapshot_of_another_version_changes_nothing(tmp_path: Path, changes: 
     with test_opening.opened(tmp_path / "a") as parts:
         replica = replica_of(parts.journal)
         world = AtOnce(parts.machine, replica)
-        keeper = Keeper(world, parts.snapshots, parts.journal, parts.machine, replica, Policy())
+        keeper = SnapshotManager(world, parts.snapshots, parts.journal, parts.machine, replica, Policy())
         [file] = test_opening.giver(tmp_path / "b", **changes).iterdir()
         incoming = parts.snapshots.incoming(file.name, file.stat().st_size)
         incoming.write(0, file.read_bytes())
@@ -492,7 +496,7 @@ def test_a_damaged_snapshot_is_replaced_at_once(tmp_path: Path) -> None:
 
 
 @contextmanager
-def trimming(folder: Path) -> Iterator[tuple[Opened, Keeper, AtOnce]]:
+def trimming(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, AtOnce]]:
     """A member of whose log nothing stays that need not, in segments of a few entries."""
     with test_opening.opened(folder) as parts:
         test_opening.fill(parts, 1)

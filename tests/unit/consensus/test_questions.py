@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from raftos.consensus.links.link import MAX_FRAME_BYTES, join_frames
-from raftos.consensus.questions import Answer, Questions
+from raftos.consensus.questions import Answer, PeerRpc
 from raftos.consensus.raft import messages
 from raftos.consensus.raft.messages import Answered, Asked
 from raftos.errors import NotFound, RaftosError, Unreachable
@@ -18,8 +18,8 @@ class Pair:
     """A asks b, which answers with what the test gives."""
 
     def __init__(self, answer: Answer) -> None:
-        self.b = Questions(self._to_a, answer)
-        self.a = Questions(self._to_b, _nobody)
+        self.b = PeerRpc(self._to_a, answer)
+        self.a = PeerRpc(self._to_b, _nobody)
 
     def _to_a(self, _peer: str, _generation: int, frames: list[bytes]) -> bool:
         join_frames(frames)
@@ -94,7 +94,7 @@ def test_whoever_is_cancelled_as_the_answer_comes_ends() -> None:
     """A loop that asks again and again would otherwise go on, and its member never stop."""
 
     async def scenario() -> None:
-        questions = Questions(lambda *_: True, _echo)
+        questions = PeerRpc(lambda *_: True, _echo)
         asking = asyncio.create_task(questions.ask("b", 1, 0, b"", 600))
         await asyncio.sleep(0)
         questions.answered(Answered(1, False, b"answer"))

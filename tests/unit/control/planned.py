@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from raftos.control import placement
-from raftos.control.agents import Agents
-from raftos.control.board import Board
+from raftos.control.agents import HeartbeatTracker
+from raftos.control.board import SchedulerCache
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks import Ending, Spec, Submit, name_of, task_of
 from raftos.state.domains.tasks.queries import is_ending, work_of
-from raftos.state.events import Told
+from raftos.state.events import EventBatch
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
 
@@ -28,11 +28,11 @@ class Cluster(Feeder):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         enabled(self.machine)
-        self.board = Board()
+        self.board = SchedulerCache()
         self._reader = self.machine.reader()
         self.machine.on_events(self._follow)
 
-    def _follow(self, told: Sequence[Told]) -> None:
+    def _follow(self, told: Sequence[EventBatch]) -> None:
         for each in told:
             for name in self.board.follow(each):
                 _, agent = self._reader.at_once(partial(found, name=name))
@@ -59,9 +59,9 @@ class Cluster(Feeder):
     def end(self, node: str, name: str, attempt: int = 1, **ending: Any) -> None:
         self.ok(tasks.Finish((Ending(node, task_of(name), attempt, **ending),)))
 
-    def agents(self) -> Agents:
+    def agents(self) -> HeartbeatTracker:
         """The leader's side of the talk with the machines."""
-        return Agents(
+        return HeartbeatTracker(
             self.board,
             1,
             leading_s=0.0,

@@ -12,7 +12,7 @@ from raftos.errors import NotReady
 from raftos.files import spreading
 from raftos.files.groups import Groups
 from raftos.files.peers import Chunk, Peers
-from raftos.files.spreading import Spreading
+from raftos.files.spreading import QuorumWriter
 from raftos.state.domains.files import GroupHolders
 
 MEMBERS = ("a", "b", "c")
@@ -46,8 +46,8 @@ class Disks:
         await self._answer(member)
         self.stored[member] |= {name for name, _ in chunks}
 
-    def spreading(self) -> Spreading:
-        return Spreading(cast("Groups", self), cast("Peers", self))
+    def spreading(self) -> QuorumWriter:
+        return QuorumWriter(cast("Groups", self), cast("Peers", self))
 
 
 def test_a_slow_holder_that_ends_with_its_substitute_does_no_harm(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from raftos.member.access import AccessService
 from raftos.member.beacons import MAX_BEACONS
 from raftos.node import etcd
 from raftos.security import keys
-from raftos.security.refusals import Refusals
+from raftos.security.refusals import AuthThrottle
 from raftos.state.domains.access import RevokeToken
 from raftos.state.requests import REFUSED_AFTER_MS
 from tests.unit.api.harness import TOKEN, Api, run
@@ -29,7 +29,7 @@ from tests.unit.api.test_roles import agreed, token_of
 def gateway_of(api: Api, name: str = "n1", *, is_open: bool = False) -> Gateway:
     member = api.members[name]
     access = AccessService(member, keys.PLAIN)
-    return Gateway(member, access, Refusals(), "http://127.0.0.1:1", is_open=is_open)
+    return Gateway(member, access, AuthThrottle(), "http://127.0.0.1:1", is_open=is_open)
 
 
 def asked(path: str, body: Any, bearer: str = "") -> Request:

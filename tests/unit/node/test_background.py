@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.agent.probe import Probe
+from raftos.agent.probe import LoadSampler
 from raftos.errors import Conflict, Expired, NoQuorum
 from raftos.node import background
 from raftos.node.background import Background
@@ -35,7 +35,7 @@ def test_registering_is_tried_until_it_is_done(
             await register()
 
         monkeypatch.setattr(api.member, "register", refused)
-        working = Background(api.member, Probe())
+        working = Background(api.member, LoadSampler())
         working.start()
         await asyncio.wait_for(done.wait(), 5)
         await working.stop()
@@ -54,7 +54,7 @@ def test_a_scan_under_way_does_not_hold_up_the_end(tmp_path: Path, monkeypatch: 
 
         monkeypatch.setattr(api.machine, "damage", slow)
         monkeypatch.setattr(background, "SCAN_REST_S", 0.0)
-        working = Background(api.member, Probe())
+        working = Background(api.member, LoadSampler())
         scan = asyncio.create_task(working.scan())
         assert await asyncio.to_thread(looking.wait, 5)
         scan.cancel()

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from raftos.agent.probe import Probe
+from raftos.agent.probe import LoadSampler
 from raftos.node.background import Background
 from raftos.services.agents import About, Assigned, Sync, Told
 from raftos.services.verbs import HOLDER
@@ -30,7 +30,7 @@ async def acting(
     """All members at work, unless they are already, and agents that speak with the first one."""
     for member in api.members.values():
         member.config = msgspec.structs.replace(member.config, down_after_ms=1_000)
-    background = [] if beside else [Background(member, Probe()) for member in api.members.values()]
+    background = [] if beside else [Background(member, LoadSampler()) for member in api.members.values()]
     for each in background:
         each.start()
     if not beside:

@@ -11,7 +11,7 @@ import pytest
 import uvloop
 
 from raftos.security import arrivals
-from raftos.security.arrivals import Arrivals, bind
+from raftos.security.arrivals import Acceptor, bind
 from raftos.security.certificates import Certificates
 from raftos.security.tls import trusting
 
@@ -34,7 +34,7 @@ class Port:
         self.refused: list[str] = []
         listener = bind("127.0.0.1", 0)
         self.number: int = listener.getsockname()[1]
-        self.arrivals = Arrivals(
+        self.arrivals = Acceptor(
             listener,
             Echo,
             lambda _remote, reason: self.refused.append(reason),

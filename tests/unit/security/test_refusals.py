@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import structlog
 
-from raftos.security.refusals import ALLOWED, Refusals
+from raftos.security.refusals import ALLOWED, AuthThrottle
 
 
 def test_who_guesses_is_told_to_wait_and_forgiven_with_time() -> None:
     """Each address for itself: ten at once, then one a second."""
     now = [0.0]
-    refusals = Refusals(lambda: now[0])
+    refusals = AuthThrottle(lambda: now[0])
     assert [refusals.wait_s("a") for _ in range(ALLOWED + 2)] == [*[0] * ALLOWED, 1, 2]
     assert refusals.wait_s("b") == 0
     now[0] += 3
@@ -24,7 +24,7 @@ def test_who_guesses_is_told_to_wait_and_forgiven_with_time() -> None:
 def test_the_same_refusal_is_logged_once_a_minute() -> None:
     """All of them are counted."""
     now = [0.0]
-    refusals = Refusals(lambda: now[0])
+    refusals = AuthThrottle(lambda: now[0])
     with structlog.testing.capture_logs() as logs:
         for second in range(120):
             now[0] = second

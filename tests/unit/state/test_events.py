@@ -116,7 +116,7 @@ def test_events_dropped_while_a_page_is_read_are_not_passed_over_in_silence(
 
 def test_contents_stay_beside_their_events(feeder: Feeder) -> None:
     """Also when a command between them turns out to be a bug, and is taken back."""
-    told: list[events.Told] = []
+    told: list[events.EventBatch] = []
     feeder.machine.on_events(told.extend)
     feeder.machine.tells_contents = True
 
