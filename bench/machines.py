@@ -24,7 +24,7 @@ from bench.client import VALUE, key, load_of
 from bench.figures import Load
 from raftos import AsyncClient
 from raftos.client.contexts import resolve
-from raftos_cli.bench.acting import Actor
+from raftos_cli.bench.fake_agents import Actor
 from raftos_cli.bench.tasks import ACTING, acting
 
 RATE = 300

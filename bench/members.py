@@ -26,7 +26,7 @@ from raftos import Client, config
 from raftos.consensus.snapshots import Header, read_header
 from raftos.durable import write_json
 from raftos_cli.dev.cluster import DevCluster, Member
-from raftos_cli.dev.starting import Leader, Status, ask, bring_up, is_ready
+from raftos_cli.dev.startup import Leader, Status, ask, bring_up, is_ready
 
 START_S = 60.0
 WAIT_S = 900.0

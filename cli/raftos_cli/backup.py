@@ -14,7 +14,7 @@ from raftos.backup.results import Backup, DamagedBackup, RestoredContents, no_pr
 from raftos.errors import InvalidInput, RaftosError
 from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
-from raftos_cli.common.following import timestamp
+from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, one_line, print_table
 from raftos_cli.common.sizes import counted, progress_bar, readable_size
 from raftos_cli.dev.commands import MOST_MEMBERS

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from raftos_cli.common.base import Command, Invocation, pass_invocation
-from raftos_cli.common.completing import SHELLS, script
+from raftos_cli.common.completion import SHELLS, script
 
 
 @click.command(

@@ -1,7 +1,7 @@
 """The program `raftos`: nothing is imported before Ctrl-C is caught.
 
 Loading the rest takes a tenth of a second or two, in which an impatient person is to see no traceback either.
-`quick.py` answers what needs none of it.
+`fast_get.py` answers what needs none of it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def main() -> None:
         whole = Whole(sys.stdout.fileno(), "wb", closefd=False)
         sys.stdout = io.TextIOWrapper(whole, sys.stdout.encoding, sys.stdout.errors, write_through=True)
     try:
-        from raftos_cli.quick import answered
+        from raftos_cli.fast_get import answered
 
         if answered(sys.argv[1:]):
             return

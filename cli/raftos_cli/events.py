@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
-from raftos_cli.common.following import Revision, timestamp, told
+from raftos_cli.common.follow import Revision, timestamp, told
 from raftos_cli.common.output import one_line
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ import click
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation, Pair, Text, pass_invocation
 from raftos_cli.common.names import machines
+from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.streams import FAILED, write_piece
-from raftos_cli.common.wrapping import Wrapping, words_of
 
 READ_BYTES = 64 * 1024
 

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import Conflict
-from raftos_cli.common.asking import confirm, yes_option
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, print_table
-from raftos_cli.common.wrapping import Wrapping, words_of
+from raftos_cli.common.passthrough import Wrapping, words_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -107,12 +107,12 @@ def acquire(
     if period is not None:
         if not words or (ttl, wait) != (None, None):
             raise click.UsageError("--once-per takes a CMD after --, and neither --ttl nor --wait.")
-        from raftos_cli.holding import run_once
+        from raftos_cli.lock_run import run_once
 
         return run_once(run, words, name, ttl_s=period * HELD_SHARE, owner=owner)
     ttl = ttl or TTL_S
     if words:
-        from raftos_cli.holding import hold
+        from raftos_cli.lock_run import hold
 
         return hold(run, words, name, ttl_s=ttl, wait_s=wait, owner=owner)
     with run.client() as client:

@@ -11,9 +11,9 @@ import click
 
 from raftos.errors import Denied, NotFound, Unreachable
 from raftos.security import keys
-from raftos_cli.common.asking import confirm, read_line, yes_option
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
-from raftos_cli.common.reaching import (
+from raftos_cli.common.confirm import confirm, read_line, yes_option
+from raftos_cli.common.connect import (
     endpoint_of,
     given_token,
     remember,
@@ -24,7 +24,7 @@ from raftos_cli.token import until
 
 if TYPE_CHECKING:
     from raftos.client.contexts import Context, Target
-    from raftos.services.access import Myself
+    from raftos.rpc.access import Myself
 
 LOGIN_S = 10.0
 
@@ -84,8 +84,8 @@ async def _context(access: Target, timeout_s: float) -> tuple[Myself, Context]:
     """Whom a token stands for, and everything to keep of its cluster."""
     from raftos.client.contexts import Context
     from raftos.client.core import Core
-    from raftos.services.access import WHOAMI, WhoAmI
-    from raftos.services.cluster import MEMBERS, ShowMembers
+    from raftos.rpc.access import WHOAMI, WhoAmI
+    from raftos.rpc.cluster import MEMBERS, ShowMembers
 
     core = Core(access, timeout_s=timeout_s, attempt_timeout_s=timeout_s)
     try:
@@ -132,7 +132,7 @@ def _authority(endpoint: str, *, yes: bool) -> str:
 
 async def _token(access: Target, user: str, password: str) -> str:
     from raftos.client.core import Core
-    from raftos.services.access import LOGIN, LogIn
+    from raftos.rpc.access import LOGIN, LogIn
 
     core = Core(access, timeout_s=LOGIN_S, attempt_timeout_s=LOGIN_S)
     try:

@@ -27,7 +27,7 @@ from raftos_cli.common.output import AS_JSON, report_error
 
 INTERRUPTED = 130
 COMPLETE = "_RAFTOS_COMPLETE"
-"""The variable with which a shell asks what could be typed next; see completing.py."""
+"""The variable with which a shell asks what could be typed next; see completion.py."""
 REPORT_TO = "the project's issue tracker"
 FULL = {errno.ENOSPC, errno.EDQUOT}
 """Of a file system, or of what this user may keep on it."""
@@ -36,10 +36,10 @@ FILES = {
     "dev": "raftos_cli.dev.commands",
     "status": "raftos_cli.status",
     "node": "raftos_cli.node",
-    "init": "raftos_cli.joining",
-    "join": "raftos_cli.joining",
+    "init": "raftos_cli.membership",
+    "join": "raftos_cli.membership",
     "start": "raftos_cli.start",
-    "leave": "raftos_cli.joining",
+    "leave": "raftos_cli.membership",
     "leader": "raftos_cli.leader",
     "backup": "raftos_cli.backup",
     "snapshot": "raftos_cli.snapshot",
@@ -74,7 +74,7 @@ class Root(Group):
 
     def main(self, args: Sequence[str] | None = None, prog_name: str | None = None, **_: Any) -> NoReturn:  # type: ignore[override]
         if instruction := os.environ.get(COMPLETE):
-            from raftos_cli.common.completing import answer
+            from raftos_cli.common.completion import answer
 
             sys.exit(answer(self, instruction))
         sys.exit(self.run(list(sys.argv[1:] if args is None else args)))

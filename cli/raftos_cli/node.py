@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import NotFound, RaftosError
-from raftos_cli.common.asking import confirm, yes_option
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
+from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, cell, print_table
 from raftos_cli.status import ask_status, skew

@@ -14,8 +14,8 @@ from raftos_cli.common.names import machines
 from raftos_cli.common.output import Column, print_table, table_lines
 
 if TYPE_CHECKING:
-    from raftos.services.cluster import Status
-    from raftos.services.machines import Process, Processes
+    from raftos.rpc.cluster import Status
+    from raftos.rpc.machines import Process, Processes
 
 COLUMNS = (
     Column("NODE"),

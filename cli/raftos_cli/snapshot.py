@@ -11,7 +11,7 @@ import click
 
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
-from raftos_cli.common.following import timestamp
+from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import cell
 from raftos_cli.common.sizes import progress_bar, readable_size
 from raftos_cli.dev.commands import MOST_MEMBERS

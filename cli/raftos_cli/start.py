@@ -24,9 +24,9 @@ from raftos.errors import InvalidInput
 from raftos.home import home
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
-from raftos_cli.common.home import Home, Role, give_up
-from raftos_cli.common.reaching import renew, take_seat
-from raftos_cli.seeding import seeds_options, start_of
+from raftos_cli.common.connect import renew, take_seat
+from raftos_cli.common.member_dir import Home, Role, give_up
+from raftos_cli.seed_options import seeds_options, start_of
 
 if TYPE_CHECKING:
     from raftos.client import Client

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from raftos_cli.common.asking import read_line
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
+from raftos_cli.common.confirm import read_line
 from raftos_cli.common.output import Column, print_table
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
     cluster <-- sync, regularly and with news --> agent <-- orders, events --> keeper --> commands
 
-It talks to the cluster like any client. `attempts.py` decides, `keeping.py` has the commands run, this file
+It talks to the cluster like any client. `attempts.py` decides, `supervisor_client.py` has the commands run, this file
 waits: for answers, for events, for the next second. Whatever stops it stops no command before its lease ends.
 
 Several syncs may be under way, as one with news does not wait for the one before. An answer counts only if
@@ -27,19 +27,19 @@ from typing import Any, Protocol
 import msgspec
 import structlog
 
-from raftos.agent import standin
+from raftos.agent import lease_renewer
 from raftos.agent.attempts import Allocation, Attempts, attempt_of
-from raftos.agent.keeper.commands import is_own_folder
-from raftos.agent.keeper.run import Order, boot_s
-from raftos.agent.keeping import End, Ended, Running, SupervisorClient
-from raftos.agent.sessions import SESSION
-from raftos.agent.shelf import OutputStore
+from raftos.agent.exec import SESSION
+from raftos.agent.output_store import OutputStore
+from raftos.agent.supervisor.commands import is_own_folder
+from raftos.agent.supervisor.run import Order, boot_s
+from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
 from raftos.client.contexts import Target
 from raftos.errors import InvalidInput, RaftosError
 from raftos.levels import AGENT_LEVELS_SINCE, TASK_OUTPUT_SINCE
-from raftos.services import agents
-from raftos.services.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
-from raftos.services.verbs import Given, Verb, Wanted
+from raftos.rpc import agents
+from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
+from raftos.rpc.base import Given, Verb, Wanted
 from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, MAX_REASON_BYTES, RESULT_DROPPED, Usage
 
 GATHER_S = 0.005
@@ -345,8 +345,8 @@ def _stand_in(settings: Settings) -> tuple[Sequence[str], str] | None:
     """How the keeper starts a stand-in for this daemon."""
     if settings.access is None:
         return None
-    command = (sys.executable, "-P", "-m", standin.__name__)
-    return command, msgspec.json.encode(standin.Part(settings.id, settings.access)).decode()
+    command = (sys.executable, "-P", "-m", lease_renewer.__name__)
+    return command, msgspec.json.encode(lease_renewer.Part(settings.id, settings.access)).decode()
 
 
 async def first_of(helper: asyncio.Task[None], awaited: Coroutine[Any, Any, Any]) -> None:

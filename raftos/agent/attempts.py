@@ -10,7 +10,7 @@
 Of short tasks more are granted than there is room for, so that one begins as soon as another ends, without
 asking. One that waits for room for a second all the same, as something long came before it, is given back.
 
-`raftos/services/agents.py` has the rules both sides keep. There is no I/O, no clock and no waiting here: the
+`raftos/rpc/agents.py` has the rules both sides keep. There is no I/O, no clock and no waiting here: the
 agent hands in the time, the simulation a virtual one. Seconds are those of CLOCK_BOOTTIME.
 """
 
@@ -21,7 +21,7 @@ from typing import Literal, Protocol
 
 import msgspec
 
-from raftos.services.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
+from raftos.rpc.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
 from raftos.state.domains.tasks import CORE
 
 GRACE_S = 10.0

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 
 import psutil
 
-from raftos.services.machines import ListProcesses, Process
+from raftos.rpc.machines import ListProcesses, Process
 
 MOMENT_S = 0.2
 LONG_AGO_S = 5.0

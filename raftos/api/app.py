@@ -16,11 +16,12 @@ import msgspec
 import structlog
 
 from raftos.api.auth import Gate, token_of
-from raftos.api.http.answers import MethodNotAllowed, Response, error_answer, time_headers
+from raftos.api.cookies import Sessions
+from raftos.api.fast_path import FastPath
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import MethodNotAllowed, Response, error_answer, time_headers
 from raftos.api.openapi import OpenApi
-from raftos.api.repeated import FastPath
-from raftos.api.routes import domains, page, services, ui
+from raftos.api.routes import dashboard, domains, rpc, swagger
 from raftos.api.routes.access import AuthorityRoute, KeysRoute
 from raftos.api.routes.batch import BatchRoute
 from raftos.api.routes.beacons import BeaconService
@@ -30,28 +31,36 @@ from raftos.api.routes.domains import Handler
 from raftos.api.routes.health import Readyz, livez
 from raftos.api.routes.metrics import Metrics
 from raftos.api.routes.snapshots import SnapshotService
-from raftos.api.routes.streams import Streams
-from raftos.api.sessions import Sessions
+from raftos.api.routes.watch import Streams
 from raftos.errors import Denied, Fault, LimitReached, NotFound, RaftosError, Unauthorized
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.member.access import AccessService
 from raftos.member.member import Member
 from raftos.member.membership import MembershipService
+from raftos.rpc.access import ENTER, ENTRANCES, LOGIN, LOGOUT
+from raftos.rpc.agents import RETURN, SYNC
+from raftos.rpc.base import Identity, Served
+from raftos.rpc.history import HISTORY
 from raftos.security.keys import pin_of
-from raftos.security.refusals import AuthThrottle
-from raftos.services.access import ENTER, ENTRANCES, LOGIN, LOGOUT
-from raftos.services.agents import RETURN, SYNC
-from raftos.services.history import HISTORY
-from raftos.services.verbs import Identity, Served
+from raftos.security.throttle import AuthThrottle
 
 KEYS = "/.well-known/jwks.json"
 OPEN_ROUTES = frozenset(
-    {"/livez", "/readyz", "/openapi.json", "/authority.pem", KEYS, *ENTRANCES, *ui.FILES, *page.FILES}
+    {
+        "/livez",
+        "/readyz",
+        "/openapi.json",
+        "/authority.pem",
+        KEYS,
+        *ENTRANCES,
+        *swagger.FILES,
+        *dashboard.FILES,
+    }
 )
 """Health checks carry no credential, the API's description tells none, and who logs in has none yet."""
 
 NAMED = {"/metrics": "metrics", "/v1/batch": "batch"}
-"""The names in `services/roles.py` of routes whose handlers do not ask for permission themselves."""
+"""The names in `rpc/roles.py` of routes whose handlers do not ask for permission themselves."""
 IDENTIFY_S = 1.0
 """How long a token that is not known here may take to be found out about."""
 
@@ -95,10 +104,10 @@ def routes_of(
         KEYS: {"GET": KeysRoute(member.credentials)},
         "/v1/batch": {"POST": BatchRoute(member)},
         "/v1/events": {"GET": streams},
-        **services.routes(member, served, dressed),
+        **rpc.routes(member, served, dressed),
         **domains.routes(member),
-        **ui.routes(),
-        **page.routes(member),
+        **swagger.routes(),
+        **dashboard.routes(member),
         **(byte_routes(member, files) if files else {}),
     }
     routes["/openapi.json"] = {"GET": OpenApi(routes, OPEN_ROUTES, member.version)}

@@ -6,7 +6,7 @@
 2. **Origin**, when a browser sends one, is this listener's own.
 
 Then the credential in **Authorization** says who asks (`member/credentials.py`), of pages together with a
-cookie (`sessions.py`). Whether they may is decided by `Member.allow`.
+cookie (`cookies.py`). Whether they may is decided by `Member.allow`.
 """
 
 from __future__ import annotations

@@ -13,12 +13,12 @@ import time
 from collections import Counter
 from typing import Protocol
 
-from raftos.api.http.answers import Response, error_answer
 from raftos.api.http.connection import Connection, Request, Shortcut, render
+from raftos.api.http.responses import Response, error_answer
 from raftos.config import is_loopback, split_address
 from raftos.errors import InvalidInput, LimitReached, StartupError
-from raftos.security.arrivals import Acceptor, bind
-from raftos.security.refusals import AuthThrottle
+from raftos.security.acceptor import Acceptor, bind
+from raftos.security.throttle import AuthThrottle
 
 GRACE_S = 1.0
 PATIENCE_S = 10.0

@@ -20,7 +20,7 @@ from raftos.backup.index import ChunkIndex, open_index
 from raftos.backup.repository import PACK_BYTES, PACK_CHUNKS, Manifest, Repository
 from raftos.backup.results import Backup, Progress, TargetError
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
-from raftos.services.chunks import MAX_TOGETHER_BYTES
+from raftos.rpc.chunks import MAX_TOGETHER_BYTES
 from raftos.state.domains.files import MAX_CHUNKS
 
 MAX_SNAPSHOTS = 4

@@ -12,8 +12,7 @@ import msgspec
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import InvalidInput
-from raftos.security import keys
-from raftos.services.access import (
+from raftos.rpc.access import (
     CODE,
     JWT,
     LOGIN,
@@ -31,6 +30,7 @@ from raftos.services.access import (
     S3Keys,
     WhoAmI,
 )
+from raftos.security import keys
 from raftos.state.domains import audit
 from raftos.state.domains.access import (
     CreateToken,

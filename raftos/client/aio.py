@@ -18,9 +18,9 @@ from raftos.client.contexts import resolve
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing
-from raftos.client.nouns import AsyncNouns
+from raftos.client.namespaces import AsyncNouns
 from raftos.errors import RaftosError
-from raftos.services.cluster import STATUS, ShowStatus, Status
+from raftos.rpc.cluster import STATUS, ShowStatus, Status
 from raftos.state.command import Answers, Command, Query
 
 

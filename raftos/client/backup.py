@@ -15,9 +15,9 @@ from raftos.client.blocking import Blocking, blocking
 from raftos.client.chunk_reader import decode_groups, decode_members
 from raftos.client.core import Core
 from raftos.client.quota import AsyncQuota
-from raftos.client.replacing import begun, place_of, put_in_place, sync, sync_folder
+from raftos.client.transfer.atomic_file import begun, place_of, put_in_place, sync, sync_folder
 from raftos.errors import Denied, NotReady
-from raftos.services.chunks import CHECK, HAS, AskStore, Checked, CheckFiles
+from raftos.rpc.chunks import CHECK, HAS, AskStore, Checked, CheckFiles
 from raftos.state.domains import files, members
 from raftos.state.tally import SCHEDULING
 

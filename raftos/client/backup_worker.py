@@ -12,12 +12,12 @@ import msgspec
 
 from raftos.backup.results import Progress
 from raftos.chunks.content import Content
-from raftos.client.bundling import Chunk
 from raftos.client.chunk_reader import ChunkReader
 from raftos.client.core import Core
-from raftos.client.sending import Sender
 from raftos.client.snapshot import AsyncSnapshot
-from raftos.services.chunks import LACKING, FindLacking
+from raftos.client.transfer.bundler import Chunk
+from raftos.client.transfer.sender import Sender
+from raftos.rpc.chunks import LACKING, FindLacking
 from raftos.state.domains.files import MAX_CHUNKS, Needed, NeededChunks
 
 Value = TypeVar("Value")

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
-from raftos.services.beacons import ANNOUNCE, LIST, Announce, Beacon, ListTopic
+from raftos.rpc.beacons import ANNOUNCE, LIST, Announce, Beacon, ListTopic
 
 
 class AsyncBeacons:

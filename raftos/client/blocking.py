@@ -23,7 +23,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import uvloop
 
-from raftos.client import forking
+from raftos.client import at_fork
 from raftos.errors import InvalidInput
 
 Params = ParamSpec("Params")
@@ -68,7 +68,7 @@ class _Worker:
         self._open = True
         self._loop: uvloop.Loop | None = None
         self._thread: threading.Thread | None = None
-        forking.tell(self, _Worker._forked)
+        at_fork.tell(self, _Worker._forked)
 
     def _forked(self) -> None:
         loop, self._loop, self._thread = self._loop, None, None
@@ -76,7 +76,7 @@ class _Worker:
         if loop is not None:
             with suppress(OSError):  # Without /proc the copies stay open, which does no harm to this process.
                 # uvloop says it in no other way.
-                forking.let_go(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
+                at_fork.let_go(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
 
     def start(self, work: Work[Value]) -> Future[Value]:
         if threading.current_thread() is self._thread:

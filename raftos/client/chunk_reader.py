@@ -16,8 +16,8 @@ from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.client.core import Core
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.errors import Denied, NotFound, RaftosError, Unauthorized
-from raftos.services.chunks import PATIENCE_S, READ, Contained, ReadStore
-from raftos.services.cluster import STATUS, ShowStatus
+from raftos.rpc.chunks import PATIENCE_S, READ, Contained, ReadStore
+from raftos.rpc.cluster import STATUS, ShowStatus
 from raftos.state.domains import files, members
 
 PROBE_S = 2.0

@@ -34,7 +34,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftos.client import holder
+from raftos.client import secret_auth
 from raftos.durable import write_json
 from raftos.errors import InvalidInput
 from raftos.home import home
@@ -186,12 +186,12 @@ def resolve(
 
 def _of_secret(endpoints: Sequence[str] | None) -> Target | None:
     """The way that the environment of a member has; None if it names no secret, or a token besides."""
-    if not os.environ.get(holder.SECRET_FILE) or environment_token():
+    if not os.environ.get(secret_auth.SECRET_FILE) or environment_token():
         return None
     addresses = _normal(endpoints or _listed_endpoints())
     if not addresses:
         return None
-    token, authority = holder.credential(tls=addresses[0].startswith("https:"))
+    token, authority = secret_auth.credential(tls=addresses[0].startswith("https:"))
     return Target(addresses, token, authority=authority)
 
 
@@ -208,7 +208,7 @@ def _find(known: Contexts, name: str | None) -> Context | None:
 
 def _listed_endpoints() -> list[str]:
     listed = os.environ.get("RAFTOS_ENDPOINTS", "").split(",")
-    return [endpoint.strip() for endpoint in listed if endpoint.strip()] or holder.endpoints()
+    return [endpoint.strip() for endpoint in listed if endpoint.strip()] or secret_auth.endpoints()
 
 
 def environment_token() -> str:

@@ -18,15 +18,15 @@ from weakref import WeakSet
 
 import msgspec
 
-from raftos.client import forking
+from raftos.client import at_fork
 from raftos.client.contexts import Context, Target, learn
 from raftos.client.http.batcher import Batcher
 from raftos.client.http.connection import Broken
 from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool, Request
 from raftos.client.http.trust import Trust
 from raftos.errors import InvalidInput, RaftosError
+from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read
-from raftos.services.verbs import Given, Verb, Wanted
 from raftos.state.command import Command, Query
 
 Value = TypeVar("Value")
@@ -63,7 +63,7 @@ class Core:
         """What is being written into the context."""
         if target.context:
             self.trust.on_change = self._note_authority
-        forking.tell(self, Core._forked)
+        at_fork.tell(self, Core._forked)
 
     def _forked(self) -> None:
         """Forget, in a forked child, the loop of the parent and all that belongs to it."""

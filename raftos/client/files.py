@@ -19,12 +19,12 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
-from raftos.client.downloading import Download, Downloaded
-from raftos.client.opened import AsyncReading, AsyncWriting, Reading, Writing, placed
-from raftos.client.salvaging import drop_lost, resend
-from raftos.client.sending import Sender
-from raftos.client.syncing import Synced, synchronize
-from raftos.client.uploading import (
+from raftos.client.transfer.dir_sync import Synced, synchronize
+from raftos.client.transfer.download import Download, Downloaded
+from raftos.client.transfer.handles import AsyncReading, AsyncWriting, Reading, Writing, placed
+from raftos.client.transfer.salvage import drop_lost, resend
+from raftos.client.transfer.sender import Sender
+from raftos.client.transfer.upload import (
     INLINE_BYTES,
     Progress,
     Source,
@@ -34,7 +34,7 @@ from raftos.client.uploading import (
     upload,
 )
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
-from raftos.services.chunks import CHECK, REPLICAS, Checked, CheckFiles, FindReplicas, LostVersion
+from raftos.rpc.chunks import CHECK, REPLICAS, Checked, CheckFiles, FindReplicas, LostVersion
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     INHERITED,

@@ -22,7 +22,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAli
 
 import msgspec
 
-from raftos.client import forking
+from raftos.client import at_fork
 from raftos.client.blocking import Background, Blocking
 from raftos.client.core import Core
 from raftos.errors import InvalidInput, RaftosError
@@ -148,7 +148,7 @@ class Followed(Generic[Value]):
             raise InvalidInput("this follower stayed in the parent process; open one after the fork")
         if not self._has_begun:
             self._has_begun = True
-            forking.tell(self, Followed._forked)
+            at_fork.tell(self, Followed._forked)
 
     def _forked(self) -> None:
         self._stayed_behind = True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
-from raftos.services.cluster import LEADER, TRANSFER, Leader, ShowLeader, Transfer, Transferred
+from raftos.rpc.cluster import LEADER, TRANSFER, Leader, ShowLeader, Transfer, Transferred
 
 
 class AsyncLeader:

@@ -1,6 +1,6 @@
 """The cluster's side of locks: to take, renew and release one by its token, and to see who holds it.
 
-Each verb is one command or query. Waiting, renewing and what to do in doubt is up to `claim.py` and
+Each verb is one command or query. Waiting, renewing and what to do in doubt is up to `lock_acquire.py` and
 `lock.py`.
 """
 

@@ -45,12 +45,12 @@ from typing import Any, Self
 
 import msgspec
 
-from raftos.client import forking
+from raftos.client import at_fork
 from raftos.client.blocking import Blocking, blocking
-from raftos.client.claim import Claim, Holder, Lease, holder_of, lease_end_s, now_s
 from raftos.client.core import Core
 from raftos.client.kv import AsyncKv, Item
 from raftos.client.leases import Leases
+from raftos.client.lock_acquire import Claim, Holder, Lease, holder_of, lease_end_s, now_s
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.state.domains.kv import LOCKED, MAX_LOCK_TTL_MS
 from raftos.state.limits import check_name
@@ -111,7 +111,7 @@ class AsyncLock:
         self._keeper: asyncio.Task[None] | None = None
         self._over = asyncio.Event()
         self._over.set()
-        forking.tell(self, AsyncLock._forked)
+        at_fork.tell(self, AsyncLock._forked)
 
     def _forked(self) -> None:
         """Lose the lock in a forked child: the parent goes on holding it."""
@@ -235,7 +235,7 @@ class Tenures:
         self.leases = leases
         self._held: dict[asyncio.Task[None], Stop] = {}
         self._withdrawals: set[asyncio.Task[None]] = set()
-        forking.tell(self, Tenures._forked)
+        at_fork.tell(self, Tenures._forked)
 
     def _forked(self) -> None:
         """Leave the locks of the parent to it."""

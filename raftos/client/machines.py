@@ -11,7 +11,7 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
-from raftos.services.machines import (
+from raftos.rpc.machines import (
     EXECUTE,
     MAX_WAIT_MS,
     PROCESSES,

@@ -14,7 +14,7 @@ import msgspec
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Moving
-from raftos.services.cluster import (
+from raftos.rpc.cluster import (
     JOIN,
     MEMBERS,
     PROMOTE,

@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self
 
-from raftos.client import forking
+from raftos.client import at_fork
 from raftos.client.blocking import Background
 from raftos.client.core import Core
 from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News
@@ -77,7 +77,7 @@ class Copy:
 
     def _go_on(self, following: AsyncFollowing[KeyChange] | None) -> None:
         self.was_forked = False
-        forking.tell(self, Copy._forked)
+        at_fork.tell(self, Copy._forked)
         self._task = asyncio.get_running_loop().create_task(self._keep(following))
         self._core.closes(self)
 
@@ -311,7 +311,7 @@ class CallbackThread:
     def __init__(self, on_change: OnChange) -> None:
         self._on_change = on_change
         self._forked()
-        forking.tell(self, CallbackThread._forked)
+        at_fork.tell(self, CallbackThread._forked)
 
     def _forked(self) -> None:
         self._thread = ThreadPoolExecutor(1, "raftos-mirror")

@@ -13,7 +13,7 @@ from typing import Self
 from raftos.client.aio import AsyncClient
 from raftos.client.blocking import Background, blocking
 from raftos.client.following import following
-from raftos.client.nouns import BlockingNouns
+from raftos.client.namespaces import BlockingNouns
 
 
 class Client(BlockingNouns):

@@ -17,7 +17,7 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.errors import NotFound, Unavailable
-from raftos.services.machines import LOGS, MAX_WAIT_MS, PAGE_BYTES, Logs, Piece, ReadLogs
+from raftos.rpc.machines import LOGS, MAX_WAIT_MS, PAGE_BYTES, Logs, Piece, ReadLogs
 from raftos.state.domains.tasks.vocabulary import TaskDetail
 
 ENDED = frozenset({"succeeded", "failed", "cancelled"})

@@ -25,7 +25,7 @@ from raftos.client.machines import absolute_cwd
 from raftos.client.task_output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
 from raftos.client.task_template import Quote, compile_command
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, RaftosError
-from raftos.services.machines import LOGS, MAX_WAIT_MS, Piece, ReadLogs
+from raftos.rpc.machines import LOGS, MAX_WAIT_MS, Piece, ReadLogs
 from raftos.state.domains.tasks.spec import (
     MAX_ARRAY,
     MAX_COUNT,

@@ -27,19 +27,19 @@ from raftos.consensus.base import Expelled, Handler, Role, Status
 from raftos.consensus.calls import Calls, Handover, LeaderCall, chunks, decode_call, encode_call, joined
 from raftos.consensus.configuration import Change, Configuration, encode
 from raftos.consensus.disk import Disk, Removals
+from raftos.consensus.health import Reason, Troubles
 from raftos.consensus.journal import DiskFull, Write
-from raftos.consensus.keeper import HeldSnapshot, Policy, SnapshotManager
 from raftos.consensus.links.transport import Transport, check_peer
-from raftos.consensus.opening import Opened, first_configuration
-from raftos.consensus.questions import PeerRpc
+from raftos.consensus.peer_rpc import PeerRpc
 from raftos.consensus.raft import messages
 from raftos.consensus.raft.core import Output, Timings
 from raftos.consensus.raft.messages import Answered, Asked, Malformed, Message, SnapshotPiece, SnapshotWanted
 from raftos.consensus.raft.replica import Replica
 from raftos.consensus.raft.replication import NOTICE_S
 from raftos.consensus.snapshots import Stored
-from raftos.consensus.troubles import Reason, Troubles
-from raftos.consensus.worker import Worker
+from raftos.consensus.snapshots.manager import HeldSnapshot, Policy, SnapshotManager
+from raftos.consensus.snapshots.worker import Worker
+from raftos.consensus.startup import Opened, first_configuration
 from raftos.errors import (
     NotReady,
     RaftosError,

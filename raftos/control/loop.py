@@ -18,14 +18,20 @@ from traceback import format_exc
 
 import structlog
 
-from raftos.control import liveness, membership, places, upgrade, upkeep
+from raftos.control import chunk_placement, expiry, liveness, membership, upgrade
 from raftos.control.view import View
 from raftos.errors import RaftosError
 from raftos.state.command import Command
 
 Planner = Callable[[View], list[Command]]
 
-PLANNERS: tuple[Planner, ...] = (liveness.plan, membership.plan, upgrade.plan, upkeep.plan, places.plan)
+PLANNERS: tuple[Planner, ...] = (
+    liveness.plan,
+    membership.plan,
+    upgrade.plan,
+    expiry.plan,
+    chunk_placement.plan,
+)
 
 _log = structlog.get_logger(__name__)
 

@@ -18,9 +18,9 @@ from raftos.errors import NotFound, RaftosError, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.peers import Peers
 from raftos.files.pools import BufferPool, Loan
-from raftos.files.spooling import PIECE_BYTES, Sender, Sink
+from raftos.files.spool import PIECE_BYTES, Sender, Sink
 from raftos.files.store import Store
-from raftos.services.chunks import LOST, RESTORE_HINT
+from raftos.rpc.chunks import LOST, RESTORE_HINT
 from raftos.state.domains import files
 
 MOST_AHEAD = 4

@@ -15,7 +15,7 @@ import msgspec
 
 from raftos.errors import NotReady, RaftosError
 from raftos.member.member import Member
-from raftos.services.verbs import MEMBER
+from raftos.rpc.base import MEMBER
 from raftos.state.command import Command, Query
 from raftos.state.domains import files
 from raftos.state.domains.files.losses import Affected, versions_with

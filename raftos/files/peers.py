@@ -18,9 +18,9 @@ from raftos.client.http.trust import Trust
 from raftos.errors import InvalidInput, RaftosError, Unavailable, Unreachable
 from raftos.files.groups import Groups
 from raftos.files.store import Store
+from raftos.rpc import chunks as verbs
+from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read
-from raftos.services import chunks as verbs
-from raftos.services.verbs import Given, Verb, Wanted
 from raftos.state.domains import members
 
 PATIENCE_S = 10.0

@@ -19,10 +19,10 @@ from raftos.errors import Conflict, NotFound, NotReady, RaftosError
 from raftos.files.download import Downloads
 from raftos.files.peers import Peers
 from raftos.files.pools import abandon
-from raftos.files.spreading import QuorumWriter
+from raftos.files.replication import QuorumWriter
 from raftos.files.store import Store
 from raftos.member.member import Member
-from raftos.member.writing import Write
+from raftos.member.proposer import Write
 from raftos.state.command import Command
 from raftos.state.domains import files
 from raftos.state.domains.files.queries import claimed_chunks, moved_chunks

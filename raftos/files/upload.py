@@ -7,7 +7,7 @@ for an upload that does not come to its end is given back at once; if this membe
 
 The memory of a chunk is free again once it is stored, so the client is read no faster than the disks take it.
 
-Short files that come at the same time are claimed, stored and committed together (`client/bundling.py`).
+Short files that come at the same time are claimed, stored and committed together (`client/transfer/bundler.py`).
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
-from raftos.client.bundling import Bundler, Chunk, Short
+from raftos.client.transfer.bundler import Bundler, Chunk, Short
 from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.placing import choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
-from raftos.files.spooling import Fill, Receiver
-from raftos.files.spreading import QuorumWriter
+from raftos.files.replication import QuorumWriter
+from raftos.files.spool import Fill, Receiver
 from raftos.files.store import Store
 from raftos.member.member import Member
-from raftos.services.chunks import check_room
-from raftos.services.verbs import MEMBER, Identity
+from raftos.rpc.base import MEMBER, Identity
+from raftos.rpc.chunks import check_room
 from raftos.state.command import Command, Ok, decode_result, new_request_id
 from raftos.state.domains import files
 

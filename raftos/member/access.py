@@ -15,8 +15,7 @@ import msgspec
 
 from raftos.errors import Conflict, Denied, InvalidInput, RaftosError, Unauthorized
 from raftos.member.member import Member
-from raftos.security import keys, passwords
-from raftos.services.access import (
+from raftos.rpc.access import (
     CODE,
     CODE_TTL_MS,
     ENTER,
@@ -41,8 +40,9 @@ from raftos.services.access import (
     S3Keys,
     WhoAmI,
 )
-from raftos.services.agents import ENROLL, Enroll, Enrolled
-from raftos.services.verbs import MEMBER, Identity
+from raftos.rpc.agents import ENROLL, Enroll, Enrolled
+from raftos.rpc.base import MEMBER, Identity
+from raftos.security import keys, passwords
 from raftos.state.command import Command, created_ms, new_request_id
 from raftos.state.domains.access import CreateToken, DeriveToken, RevokeToken, Use
 from raftos.state.domains.access.domain import password_of

@@ -30,7 +30,7 @@ import msgspec
 
 from raftos.config import Config
 from raftos.member.reports import Judgement, Reading, Report
-from raftos.services.cluster import Alarm
+from raftos.rpc.cluster import Alarm
 from raftos.state.domains.files import OLD_BYTES
 from raftos.state.tally import STATE_BYTES
 

@@ -16,7 +16,7 @@ import structlog
 
 from raftos.errors import RaftosError, Unavailable
 from raftos.member.member import Member
-from raftos.services.verbs import MEMBER
+from raftos.rpc.base import MEMBER
 from raftos.state.command import new_request_id
 from raftos.state.domains.audit import MAX_NOTED, MAX_TEXT_BYTES, Note, Noted
 

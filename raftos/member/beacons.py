@@ -37,8 +37,8 @@ import msgspec
 
 from raftos.consensus.base import Consensus
 from raftos.errors import UNDECODABLE, InvalidInput, LimitReached, RaftosError
-from raftos.services.beacons import MAX_TEXT_BYTES, MAX_TTL_MS
-from raftos.services.beacons import Beacon as Shown
+from raftos.rpc.beacons import MAX_TEXT_BYTES, MAX_TTL_MS
+from raftos.rpc.beacons import Beacon as Shown
 from raftos.state.limits import check_name, check_number, check_text
 
 MAX_BEACONS = 10_000

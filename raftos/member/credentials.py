@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from raftos.rpc.base import HOLDER, Identity
 from raftos.security import keys
-from raftos.services.verbs import HOLDER, Identity
 from raftos.state.domains.access import Credential
 
 if TYPE_CHECKING:

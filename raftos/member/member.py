@@ -3,13 +3,13 @@
 Everything a user asks of this member comes through here, whichever door it came in by: HTTP, a batch, a
 gateway. The door says who asks (`Identity`); whether they may is decided here (`allow`), once for all doors.
 
-**Writes** are checked, and then agreed on under request ids (`writing.py`).
+**Writes** are checked, and then agreed on under request ids (`proposer.py`).
 
 **Reads.** Linearizable queries of one turn share one read barrier; stale ones skip it and say how
 old they may be. A point query (one row by its key) is answered on the loop, everything that scans
 on the reader thread: docs/decisions/point-reads.md says why.
 
-**Status.** Soft, and made by `overview.py`, which asks everybody.
+**Status.** Soft, and made by `monitor.py`, which asks everybody.
 
 **Trust.** A member whose state is known to be wrong (`distrust`) serves nothing, linearizable or stale, takes
 no writes, does not lead, and says so until it is replaced.
@@ -41,19 +41,19 @@ from raftos.errors import (
     Unavailable,
 )
 from raftos.levels import FIRST_LEVEL, LEVEL
-from raftos.member import beacons, desk, errands, history, ownership
+from raftos.member import agent_calls, agent_relay, beacons, load_history, ownership
+from raftos.member.batcher import CallBatcher
 from raftos.member.credentials import Credentials
 from raftos.member.feature_gate import BOOTSTRAPPING, not_enabled
-from raftos.member.gathering import CallBatcher
-from raftos.member.overview import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
+from raftos.member.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
+from raftos.member.proposer import Outcome, Proposer, Settle, Write
+from raftos.member.quarantine import Quarantine
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
-from raftos.member.trust import Quarantine
-from raftos.member.writing import Outcome, Proposer, Settle, Write
+from raftos.rpc import roles
+from raftos.rpc.base import MEMBER, Identity
+from raftos.rpc.cluster import Alarm, Leader, StateHash, Status
+from raftos.rpc.stores import StoreReport
 from raftos.security.keys import login_of
-from raftos.services import roles
-from raftos.services.cluster import Alarm, Leader, StateHash, Status
-from raftos.services.stores import StoreReport
-from raftos.services.verbs import MEMBER, Identity
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
 from raftos.state.domains import access, agents, files, members
@@ -120,20 +120,20 @@ class Member:
         self._reads = CallBatcher(self._answer_behind_barrier)
         self._fresh_at = time.monotonic()
         self.beacons = beacons.Beacons(config.member_id, consensus)
-        self.desk = desk.AgentRelay(config.member_id, consensus)
-        self.errands = errands.AgentCaller(config.member_id, self.endpoint, consensus)
+        self.desk = agent_relay.AgentRelay(config.member_id, consensus)
+        self.errands = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
         self.overview = ClusterMonitor(
             config, consensus, machine, report=self.report, records=self.records, heed=self._heed
         )
-        self.past = history.LoadHistory(config.member_id, consensus, self.status)
+        self.past = load_history.LoadHistory(config.member_id, consensus, self.status)
         self._peer_answers: Mapping[bytes, Handler] = {
             ASK_REPORT: self._answer_report,
             TELL_VERDICT: self._hear_verdict,
             beacons.ASK: self.beacons.hear,
-            history.ASK: self.past.hear,
-            desk.ASK: self.desk.hear,
-            desk.NEWS: self.desk.hear_news,
-            errands.ERRAND: self.errands.hear,
+            load_history.ASK: self.past.hear,
+            agent_relay.ASK: self.desk.hear,
+            agent_relay.NEWS: self.desk.hear_news,
+            agent_calls.ERRAND: self.errands.hear,
         }
         consensus.on_ask(self._answer_peer)
         consensus.on_applied(self._note_freshness)
@@ -148,7 +148,7 @@ class Member:
     async def submit(self, who: Identity, writes: Sequence[Write], deadline: float) -> list[Outcome]:
         """Agree on commands; one outcome for each, in order: its encoded `Ok`, or the error it met.
 
-        A command comes with its request id, or with None to have one made (`writing.py`).
+        A command comes with its request id, or with None to have one made (`proposer.py`).
         """
         admitted: dict[int, Write] = {}
         uploads: dict[int, Command] = {}
@@ -261,7 +261,7 @@ class Member:
     def allow(self, who: Identity, name: str, *, internal: bool = False) -> None:
         """The one check of who may do what; every door comes by here. Raises Unauthorized, Denied.
 
-        `name` is that of a command, a query or a verb (`services/roles.py`). `internal`: only members may.
+        `name` is that of a command, a query or a verb (`rpc/roles.py`). `internal`: only members may.
         """
         if who is MEMBER:
             return

@@ -40,9 +40,10 @@ from raftos.errors import (
     StartupError,
     Unavailable,
 )
-from raftos.member.emptying import empty
+from raftos.member.decommission import empty
 from raftos.member.member import Member
-from raftos.services.cluster import (
+from raftos.rpc.base import MEMBER, Identity
+from raftos.rpc.cluster import (
     JOIN,
     MEMBERS,
     PROMOTE,
@@ -57,7 +58,6 @@ from raftos.services.cluster import (
     Role,
     ShowMembers,
 )
-from raftos.services.verbs import MEMBER, Identity
 from raftos.state.command import Query
 from raftos.state.domains import members
 from raftos.state.domains.access import Use

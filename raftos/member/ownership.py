@@ -17,8 +17,8 @@ from collections.abc import Callable, Mapping
 
 from raftos.consensus.base import Consensus
 from raftos.errors import Denied, NotFound, RaftosError
-from raftos.member.writing import Write
-from raftos.services.verbs import Identity
+from raftos.member.proposer import Write
+from raftos.rpc.base import Identity
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit
 from raftos.state.domains.tasks.queries import owner_of_key, submission_of

@@ -19,16 +19,16 @@ import msgspec
 import structlog
 
 from raftos.agent.agent import Agent
-from raftos.agent.errands import CallHandler
-from raftos.agent.machines import NodeRouter
-from raftos.agent.probe import SAMPLE_INTERVAL_S, LoadSampler
+from raftos.agent.calls import CallHandler
+from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
+from raftos.agent.router import NodeRouter
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import AgentConfig
 from raftos.durable import make_folder, write_json
 from raftos.errors import RaftosError, StartupError
-from raftos.node.machine import SYNC_S, load_of, settings_of
-from raftos.services.cluster import STATUS, ShowStatus
+from raftos.node.local_agent import SYNC_S, load_of, settings_of
+from raftos.rpc.cluster import STATUS, ShowStatus
 
 LOOK_S = 30.0
 """How often it asks who the members are."""

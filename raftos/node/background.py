@@ -11,7 +11,7 @@
     renew         the certificate, with TLS: browsers take none that is older than a year
     scan          look through the state for damage, table by table, on threads that give way to all else
     control       on the leader: the planners (raftos/control)
-    scheduler     on the leader: tasks and agents (`scheduler.py`)
+    scheduler     on the leader: tasks and agents (`scheduler/loop.py`)
 
 A member that only holds its connection open is not alive, so `hear` counts answers, not connections.
 A job that fails is logged and tried again; none of them may take the member down.
@@ -30,7 +30,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import structlog
 
-from raftos.agent.probe import SAMPLE_INTERVAL_S, LoadSampler
+from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.consensus.base import Role
 from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, Places, View, gather
@@ -38,9 +38,9 @@ from raftos.errors import Expired, RaftosError, Unavailable
 from raftos.member import beacons
 from raftos.member.audit import Audit
 from raftos.member.member import Member
-from raftos.node.scheduler import Scheduler
-from raftos.services.history import STEP_MS
-from raftos.services.verbs import MEMBER
+from raftos.rpc.base import MEMBER
+from raftos.rpc.history import STEP_MS
+from raftos.scheduler.loop import Scheduler
 from raftos.state.command import Command, Query
 from raftos.state.machine import CannotApply
 

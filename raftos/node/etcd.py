@@ -25,7 +25,7 @@ from raftos.errors import RaftosError
 from raftos.gateways.etcd.gateway import Gateway
 from raftos.member.access import AccessService
 from raftos.member.member import Member
-from raftos.security.refusals import AuthThrottle
+from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import etcd
 
 CHORES_S = 20.0

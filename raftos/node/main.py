@@ -34,7 +34,7 @@ import psutil
 import structlog
 import uvloop
 
-from raftos.agent.probe import LoadSampler
+from raftos.agent.load_sampler import LoadSampler
 from raftos.api.app import App
 from raftos.api.auth import Gate
 from raftos.api.server import Server, listen
@@ -43,25 +43,25 @@ from raftos.client.contexts import Target
 from raftos.config import EVERYWHERE, Config, Start, is_loopback, load, load_agent, split_address
 from raftos.consensus.base import Expelled, Role
 from raftos.consensus.driver import Driver
-from raftos.consensus.opening import open_data
+from raftos.consensus.startup import open_data
 from raftos.errors import Fault, RaftosError, StartupError
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
 from raftos.member.audit import Audit
 from raftos.member.credentials import Credentials
 from raftos.member.member import Member
-from raftos.member.trust import Quarantine
+from raftos.member.quarantine import Quarantine
 from raftos.node import etcd, offline
 from raftos.node.agent import serve_tasks
 from raftos.node.background import Background
-from raftos.node.begun import JournalMarker
+from raftos.node.bootstrap.discovery import find_cluster
+from raftos.node.bootstrap.folder import Folder
 from raftos.node.directory import DataDirectory, read_secrets
+from raftos.node.journal_marker import JournalMarker
+from raftos.node.local_agent import LocalAgent, user_of
 from raftos.node.logs import configure_logs
-from raftos.node.machine import LocalAgent, user_of
-from raftos.node.start.folder import Folder
-from raftos.node.start.waiting import find_cluster
 from raftos.security.keys import administrator, pin_of
-from raftos.security.refusals import AuthThrottle
+from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import members
 from raftos.state.machine import Machine
 

@@ -14,7 +14,7 @@ given to the new cluster, and becomes the newest snapshot of the member, which i
 
 Interrupted before the last step, which is one rename, it may be begun again.
 
-**Recovering** makes a stopped member the only voter of its cluster (`raftos/consensus/recovery.py`).
+**Recovering** makes a stopped member the only voter of its cluster (`raftos/consensus/quorum_recovery.py`).
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from raftos.config import Config, load
 from raftos.consensus import snapshots
 from raftos.consensus.configuration import decode, encode
 from raftos.consensus.journal.storage import FileStorage
-from raftos.consensus.opening import first_configuration
-from raftos.consensus.recovery import make_sole_voter
+from raftos.consensus.quorum_recovery import make_sole_voter
+from raftos.consensus.startup import first_configuration
 from raftos.durable import DRAFT, sync_folder
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
 from raftos.node.directory import DataDirectory
-from raftos.state.copying import refuse_unfit
 from raftos.state.rehome import adopt
+from raftos.state.snapshot import refuse_unfit
 
 WORDS = ("snapshot", "recover")
 """The first word of what belongs here; anything else runs a daemon."""

@@ -22,7 +22,7 @@ from contextlib import closing
 from typing import Any
 
 from raftos.state.domain import Context
-from raftos.state.searching import SearchQuery, understood
+from raftos.state.search_query import SearchQuery, understood
 
 STEP_TEXTS = 500
 STEP_BYTES = 256 * 1024

@@ -4,7 +4,7 @@ The same entries give the same tables, the same results and the same `state_hash
 whether they are applied one by one or many at once, and wherever the process was restarted.
 
 One call of `apply` is one SQLite transaction, in which position, revision and hash are saved as well
-(`turn.py` says what happens inside). What can go wrong, and what becomes of it:
+(`apply_batch.py` says what happens inside). What can go wrong, and what becomes of it:
 
 | what                                   | becomes                                                    |
 |----------------------------------------|------------------------------------------------------------|
@@ -30,15 +30,15 @@ from typing import TypeVar
 import msgspec
 
 from raftos.durable import sync_folder
-from raftos.state import clock, copying, events, requests, storage, tally
-from raftos.state.copying import Copied
+from raftos.state import clock, dedup, events, snapshot, storage, tally
+from raftos.state.apply_batch import STAMPS, ApplyBatch, Position, Stamp, Vocabulary
+from raftos.state.db_files import Place, current_file, put_in_place, remove
 from raftos.state.domain import Domain, upgrades_of
 from raftos.state.domains.table import DOMAINS
 from raftos.state.events import EventBatch
-from raftos.state.place import Place, current_file, put_in_place, remove
 from raftos.state.reader import Reader
+from raftos.state.snapshot import Copied
 from raftos.state.storage import CannotApply, StateIncomplete, is_own_trouble
-from raftos.state.turn import STAMPS, ApplyBatch, Position, Stamp, Vocabulary
 
 __all__ = ["CannotApply", "Copied", "Machine", "Reader", "StateIncomplete"]
 
@@ -62,7 +62,7 @@ class Machine:
         *,
         cluster_id: str = "",
         domains: Sequence[Domain] = DOMAINS,
-        max_requests: int = requests.MAX_REQUESTS,
+        max_requests: int = dedup.MAX_REQUESTS,
     ) -> None:
         self._cluster_id = cluster_id
         self._domains = domains
@@ -73,7 +73,7 @@ class Machine:
                 tally.SCHEMA,
                 clock.SCHEMA,
                 events.SCHEMA,
-                requests.SCHEMA,
+                dedup.SCHEMA,
                 *(domain.schema for domain in domains),
             )
         )
@@ -105,7 +105,7 @@ class Machine:
             self._db.create_function("noted", 1, self._noted.append)
             self._position = Position(*self._db.execute(_LOAD).fetchone())
             self._stamps = deque([(self._position.applied_index, self._position.state_hash)], STAMPS)
-            self._memory = requests.DedupTable(self._db, self._position.horizon_ms, self._max_requests)
+            self._memory = dedup.DedupTable(self._db, self._position.horizon_ms, self._max_requests)
             declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
             self._tallies = tally.Tallies(self._db, declared)
 
@@ -270,7 +270,7 @@ class Machine:
         while True:
             source = self._place.path
             try:
-                return copying.copy_state(source, path)
+                return snapshot.copy_state(source, path)
             except (sqlite3.Error, OSError) as error:
                 # Replaced meanwhile: then the old file is gone, and the new one is copied.
                 if source == self._place.path:
@@ -328,7 +328,7 @@ class Machine:
         too, leaves the machine closed: the process has to end, and opens one of the two states when it starts
         again.
         """
-        found = copying.refuse_unfit(incoming, self._cluster_id, self.applied_index)
+        found = snapshot.refuse_unfit(incoming, self._cluster_id, self.applied_index)
         old, old_path = self._db, self._place.path
         try:
             self._end_transaction()

@@ -21,8 +21,8 @@ from typing import Any, TypeVar
 from raftos.errors import InvalidInput, NotReady, RaftosError
 from raftos.state import events, storage
 from raftos.state.command import Command, Query
+from raftos.state.db_files import Place
 from raftos.state.domain import Ask, ContentOf, Domain, Due
-from raftos.state.place import Place
 from raftos.state.tally import enabled_level
 
 Seen = TypeVar("Seen")

@@ -29,10 +29,10 @@ from types import MappingProxyType
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state import migrations, place
+from raftos.state import db_files, migrations
 from raftos.state.tally import enabled_level
 
-FILE_NAME = place.FIRST_NAME
+FILE_NAME = db_files.FIRST_NAME
 CACHE_KIB = 8_192
 WAL_KEEP_BYTES = 128 * 1024 * 1024
 LOCK_TIMEOUT_S = 2.0
@@ -105,7 +105,7 @@ def _forget_cached_log(path: Path) -> None:
     Those of the database file do no harm: what failed to get there is still in the log.
     """
     with suppress(FileNotFoundError):
-        descriptor = os.open(place.beside(path, "-wal"), os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(db_files.beside(path, "-wal"), os.O_RDONLY | os.O_CLOEXEC)
         try:
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         finally:
@@ -144,7 +144,7 @@ def startup_sentences(path: Path) -> Iterator[None]:
     try:
         yield
     except (sqlite3.Error, OSError) as error:
-        if isinstance(error, sqlite3.Error) and is_damage(error) and place.generation(path):
+        if isinstance(error, sqlite3.Error) and is_damage(error) and db_files.generation(path):
             raise _incomplete(path, str(error)) from error
         raise StartupError(
             f"cannot open the state in {path}: {error}; check the disk and its rights"
@@ -158,16 +158,16 @@ def open_state(
     migrations.check_sequence()
     with startup_sentences(directory):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        path = place.current_file(directory)
+        path = db_files.current_file(directory)
         found = stored_format(directory, cluster_id)
-        place.clean(directory, path)
+        db_files.clean(directory, path)
         return open_file(path, cluster_id, schema, upgrades, found)
 
 
 def stored_format(directory: Path, cluster_id: str) -> int:
     """The format of a state, without changing it. Raises StartupError if this member must not open it."""
     with startup_sentences(directory):
-        if not directory.is_dir() or not (path := place.current_file(directory)).exists():
+        if not directory.is_dir() or not (path := db_files.current_file(directory)).exists():
             return levels.BASE_FORMAT
         _forget_cached_log(path)
         return _refuse_foreign(path, cluster_id)
@@ -200,7 +200,7 @@ def _refuse_foreign(path: Path, cluster_id: str) -> int:
     """The format of a file that is ours."""
     # A connection that may write would, on closing, fold a write-ahead log that is not ours into the
     # file; and where there is none, only an immutable one does not leave an empty one behind.
-    immutable = "" if place.beside(path, "-wal").exists() else "&immutable=1"
+    immutable = "" if db_files.beside(path, "-wal").exists() else "&immutable=1"
     db = sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro{immutable}", uri=True)
     try:
         row = None
@@ -209,13 +209,13 @@ def _refuse_foreign(path: Path, cluster_id: str) -> int:
         if row and not levels.unreadable(row[0]) and (why := levels.unknown(enabled_level(db))):
             raise StartupError(why)
     except sqlite3.DatabaseError as error:
-        if not place.generation(path):
+        if not db_files.generation(path):
             raise
         raise _incomplete(path, str(error)) from error
     finally:
         db.close()
     if row is None:
-        if place.generation(path):
+        if db_files.generation(path):
             raise _incomplete(path, "it is empty")
         return levels.BASE_FORMAT
     if why := levels.unreadable(row[0]):
@@ -270,7 +270,7 @@ def _incomplete(path: Path, reason: str) -> StateIncomplete:
 
 def sync_log(path: Path) -> None:
     """Make durable what has been committed to a state file. Raises OSError."""
-    descriptor = os.open(place.beside(path, "-wal"), os.O_RDONLY | os.O_CLOEXEC)
+    descriptor = os.open(db_files.beside(path, "-wal"), os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fdatasync(descriptor)
     finally:

@@ -280,7 +280,7 @@ def test_clients_load_vocabularies_only() -> None:
     state = [module.split(".")[2:] for module in loaded if module.startswith("raftos.state.")]
     wrong = [
         f"{short(file)}:{line} imports {module}"
-        for folder in ("raftos/client", "raftos/services", "cli")
+        for folder in ("raftos/client", "raftos/rpc", "cli")
         for file in (ROOT / folder).rglob("*.py")
         for line, module in taken_names(file)
         if re.match(r"raftos\.state\.domains\.(table|\w+\.(apply|queries|domain))\b", module)
@@ -435,7 +435,7 @@ def test_the_keeper_needs_the_standard_library_alone() -> None:
         )
         for line, module in imports(file)
         if module.split(".")[0] not in sys.stdlib_module_names
-        and not module.startswith(("raftos.agent.keeper", "raftos.agent.output", "raftos.levels"))
+        and not module.startswith(("raftos.agent.supervisor", "raftos.agent.output", "raftos.levels"))
     ]
     assert not wrong, "\n".join(wrong)
 

@@ -29,7 +29,7 @@ from raftos.config import Config
 from raftos.durable import write_json
 from raftos.levels import LEVEL
 from raftos_cli.dev.cluster import DevCluster, Member
-from raftos_cli.dev.starting import connect
+from raftos_cli.dev.startup import connect
 from raftos_cli.main import root
 
 CONTEXT = "test"

@@ -6,7 +6,7 @@ import sqlite3
 
 import pytest
 
-from raftos.member.trust import FILE_NAME as VERDICT
+from raftos.member.quarantine import FILE_NAME as VERDICT
 from raftos.state.storage import FILE_NAME
 from raftos_cli.dev.cluster import Member
 from tests.cluster.daemons import Cluster, wait_until

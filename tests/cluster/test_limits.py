@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from raftos_cli.dev.cluster import Member
-from raftos_cli.dev.starting import connect
+from raftos_cli.dev.startup import connect
 from tests.cluster.daemons import Cluster, Response
 
 Headers = dict[str, str | None]

@@ -9,10 +9,10 @@ from contextlib import closing
 
 import pytest
 
-from raftos.consensus.opening import open_data
+from raftos.consensus.startup import open_data
 from raftos.errors import StartupError
 from raftos.levels import FORMAT, LEVEL
-from raftos.state import place, storage
+from raftos.state import db_files, storage
 from raftos.state.machine import Machine
 from tests.cluster import disks
 from tests.compat import stored_data
@@ -93,7 +93,7 @@ def test_newer_data_is_rejected_untouched(tmp_path, statement, value):
         return {file: file.read_bytes() for file in data.rglob("*") if file.is_file()}
 
     data, identity = member_of(SECOND, tmp_path)
-    with closing(sqlite3.connect(place.current_file(data / "state"))) as db, db:
+    with closing(sqlite3.connect(db_files.current_file(data / "state"))) as db, db:
         db.execute(statement, (value,))
     before = files()
     with pytest.raises(StartupError, match="newer"):

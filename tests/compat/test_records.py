@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from raftos.levels import LEVEL
-from raftos.state import place
+from raftos.state import db_files
 from raftos.state.command import tag_of
 from raftos.state.domains.table import DOMAINS
 from raftos.state.machine import Machine
@@ -72,7 +72,7 @@ def test_data_directories_open_by_a_plain_start(commit, home, tmp_path):
 
 
 def schema_in(folder):
-    with closing(sqlite3.connect(place.current_file(folder))) as db:
+    with closing(sqlite3.connect(db_files.current_file(folder))) as db:
         return sorted(" ".join(sql.split()) for (sql,) in db.execute("SELECT sql FROM sqlite_schema") if sql)
 
 
@@ -85,7 +85,7 @@ def test_snapshot_file_is_restored(commit, home, tmp_path):
 @pytest.mark.parametrize("commit", [each for each in RECORDED if each != FIRST])
 def test_schema_of_a_released_level_is_frozen(home, tmp_path):
     state = home / "dev/data/n1/data/state"
-    with closing(sqlite3.connect(place.current_file(state))) as db:
+    with closing(sqlite3.connect(db_files.current_file(state))) as db:
         logs.machine_at(tmp_path / "fresh", enabled_level(db)).close()
     assert schema_in(tmp_path / "fresh") == schema_in(state), "put the change into a new migration"
 
@@ -102,8 +102,8 @@ def test_logs_replay_to_the_recorded_hashes(commit, tmp_path):
                 if index == len(log.entries) // 2 > 4:
                     old, machine = machine, Machine(tmp_path / f"{number}-copy")
                     with closing(old):
-                        old.copy_to(machine.folder / place.INCOMING_NAME)
-                    machine.replace(machine.folder / place.INCOMING_NAME)
+                        old.copy_to(machine.folder / db_files.INCOMING_NAME)
+                    machine.replace(machine.folder / db_files.INCOMING_NAME)
         finally:
             machine.close()
 

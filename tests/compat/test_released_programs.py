@@ -8,8 +8,6 @@ from contextlib import contextmanager
 import pytest
 from msgspec import structs
 
-from docs import console
-from docs.markdown import blocks
 from raftos import Client
 from raftos.client import contexts
 from raftos.errors import Conflict, Unauthorized
@@ -17,6 +15,8 @@ from raftos.levels import LEVEL
 from tests.cluster.daemons import wait_until
 from tests.compat.releases import CURRENT, FIRST, RECORDED, SECOND, build
 from tests.compat.stored_data import Api
+from tools import console
+from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 each_release = pytest.mark.parametrize("commit", RECORDED)

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from docs.markdown import blocks
 from tests.deploy import tools
 from tests.deploy.containers import ROOT, engine
 from tests.deploy.kubernetes import Kubernetes, kubernetes
 from tests.deploy.statefulset import Writers
 from tests.network import namespaces
+from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 PAGE = ROOT / "docs" / "operations.md"

@@ -12,18 +12,19 @@ import click
 import msgspec
 import pytest
 
-from docs import conf, console, generate
-from docs.markdown import ROOT, Block, blocks, links, pages, sections
+from docs import conf
 from raftos.config import Config, Voter
 from raftos.errors import BY_CODE
 from raftos_cli.main import root
+from tools import console, generate
+from tools.markdown import ROOT, Block, blocks, links, pages, sections
 
 DOCS = ROOT / "docs"
 
 
 @pytest.mark.parametrize("page", generate.PAGES)
 def test_the_reference_is_what_the_program_says(page: str) -> None:
-    """Every command, option, endpoint and field is documented; `python -m docs.generate` renews it."""
+    """Every command, option, endpoint and field is documented; `python -m tools.generate` renews it."""
     assert (DOCS / page).read_text(encoding="utf-8") == generate.whole(page)
 
 

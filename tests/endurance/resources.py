@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftos.config import Config
 from raftos.files.store import THREADS
-from raftos.node.machine import settings_of
+from raftos.node.local_agent import settings_of
 
 MIB = 1024 * 1024
 IDLE_GAUGES = ("raftos_file_buffers_in_use", "raftos_file_spools_open")

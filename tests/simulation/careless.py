@@ -12,11 +12,11 @@ from typing import Any
 
 import msgspec
 
-from raftos.consensus import opening
+from raftos.consensus import startup
 from raftos.consensus.journal import Journal, Mark
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.engine import Engine
-from raftos.consensus.raft.following import FollowerRole
+from raftos.consensus.raft.follower import FollowerRole
 from raftos.consensus.raft.messages import Append, SnapshotOffered
 from raftos.consensus.raft.replication import Replication
 from tests.simulation.care import Care
@@ -73,7 +73,7 @@ _take_configuration = Core._configure
 _REPLACED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     "whole_snapshots": (FollowerRole, "offered", _takes_an_offer_for_its_content),
     "keeps_tail": (Journal, "install", _install_over_everything),
-    "trusts_journal": (opening, "_is_ahead", lambda _journal, _newest: True),
+    "trusts_journal": (startup, "_is_ahead", lambda _journal, _newest: True),
     "snapshots_as_agreed": (Journal, "mark_at", _mark_of_now),
     "derives_members": (Core, "_configure", _first_members_count),
     "tells_synced": (Replication, "_append", _append_of_what_is_counted),

@@ -12,7 +12,7 @@ import sqlite3
 from contextlib import closing
 
 from raftos.consensus.journal import JournalFailed, Write
-from raftos.state.place import FIRST_NAME, current_file
+from raftos.state.db_files import FIRST_NAME, current_file
 from tests.simulation.care import Care
 from tests.simulation.node import Node
 from tests.simulation.timeline import Timeline

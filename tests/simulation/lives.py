@@ -13,10 +13,10 @@ from pathlib import Path
 from random import Random
 
 from raftos.consensus.journal import CorruptJournal, Identity, Journal
-from raftos.consensus.opening import Opened, open_member
 from raftos.consensus.raft.guard import Rules
 from raftos.consensus.raft.replica import Replica
 from raftos.consensus.snapshots import SnapshotStore
+from raftos.consensus.startup import Opened, open_member
 from raftos.errors import StartupError
 from raftos.state.domain import Domain
 from raftos.state.machine import Machine

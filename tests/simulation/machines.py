@@ -23,7 +23,7 @@ from random import Random
 
 import msgspec
 
-from raftos.services.agents import About, Assigned, Attempt, Ended, Sync, Told, Wanted
+from raftos.rpc.agents import About, Assigned, Attempt, Ended, Sync, Told, Wanted
 from raftos.state.domains import tasks
 from raftos.state.domains.tasks import Cancel, Retry, Spec, Submit
 from raftos.state.domains.tasks.queries import open_tasks

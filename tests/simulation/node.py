@@ -13,11 +13,11 @@ from typing import Protocol
 
 from raftos.consensus.configuration import Configuration
 from raftos.consensus.journal import Journal, Write
-from raftos.consensus.keeper import SnapshotManager
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.guard import SafetyViolation
 from raftos.consensus.raft.messages import SnapshotPiece, SnapshotWanted
 from raftos.consensus.raft.replica import Replica
+from raftos.consensus.snapshots.manager import SnapshotManager
 from raftos.state.events import EventBatch
 from raftos.state.machine import Machine
 from raftos.state.reader import Reader

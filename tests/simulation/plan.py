@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from random import Random
 
-from raftos.consensus.keeper import Policy
 from raftos.consensus.raft.core import Timings
+from raftos.consensus.snapshots.manager import Policy
 
 USUAL_WEIGHTS: Mapping[str, float] = {
     "crash": 22,

@@ -1,7 +1,7 @@
 """The planning of tasks on each member while it leads: what the shipped scheduler does, on virtual time.
 
 Board, placement and the leader's talk with agents are the shipped ones (`raftos/control`). Here is only their
-order (`raftos/node/scheduler.py`): claim the term, build the board, then plan round after round; and for what
+order (`raftos/scheduler/loop.py`): claim the term, build the board, then plan round after round; and for what
 agents say: note it, have it agreed on, confirm that this member still leads, answer.
 """
 
@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from raftos.control import placement, stealing
-from raftos.control.agents import HeartbeatTracker
-from raftos.control.board import SchedulerCache
 from raftos.levels import LEVEL
-from raftos.services.agents import Sync, Told
+from raftos.rpc.agents import Sync, Told
+from raftos.scheduler import placement, stealing
+from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state import events
 from raftos.state.command import Command, encode_request
 from raftos.state.domains import agents, members, tasks

@@ -16,11 +16,11 @@ import msgspec
 
 from raftos.state.clock import DIFFERENCE_MS
 from raftos.state.command import Command, Ok, Result, decode_result, is_ok
+from raftos.state.db_files import current_file
 from raftos.state.domain import Domain
 from raftos.state.domains.table import command_decoder
 from raftos.state.events import EventBatch
 from raftos.state.machine import Machine
-from raftos.state.place import current_file
 from tests.simulation.history import History, Violation
 from tests.simulation.ledger import Ledger
 

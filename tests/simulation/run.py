@@ -18,7 +18,7 @@ from raftos.consensus.journal import segment
 from raftos.consensus.raft import proposals
 from raftos.consensus.raft.guard import Rules
 from raftos.state import events
-from raftos.state.place import current_file
+from raftos.state.db_files import current_file
 from tests.simulation.caller import Caller
 from tests.simulation.care import Care, unchecked_body
 from tests.simulation.careless import careless_consensus

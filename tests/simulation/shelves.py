@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from raftos.consensus.journal import JournalFailed
-from raftos.consensus.keeper import Policy, SnapshotManager
-from raftos.consensus.opening import Opened
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.messages import Message, SnapshotPiece, SnapshotWanted
 from raftos.consensus.snapshots import Stored
+from raftos.consensus.snapshots.manager import Policy, SnapshotManager
+from raftos.consensus.startup import Opened
 from raftos.errors import NotReady, RaftosError
 from raftos.state.machine import CannotApply
 from tests.simulation.care import Care

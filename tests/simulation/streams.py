@@ -1,4 +1,4 @@
-"""A member's side of a stream of events: the steps of `raftos/api/routes/streams.py` on virtual time.
+"""A member's side of a stream of events: the steps of `raftos/api/routes/watch.py` on virtual time.
 
 The steps that decide what a watcher is told are the shipped ones: where to begin (`start_of`), the pages
 of kept events, what the machine tells of each turn, and its rendering. Left out are the groups, which
@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from raftos.api.http import sse
-from raftos.api.routes.streams import WatchOptions, compacted, start_of
+from raftos.api.routes.watch import WatchOptions, compacted, start_of
 from raftos.errors import NotReady, RaftosError
 from raftos.state.events import EventBatch
 from tests.simulation.caller import confirm

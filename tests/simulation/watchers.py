@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftos.api.routes import streams
+from raftos.api.routes import watch
 from raftos.client.events import Event, EventDecoder
 from raftos.client.following import Bookmark
 from raftos.errors import Compacted, InvalidInput, RaftosError
@@ -78,7 +78,7 @@ class Watcher:
         since = self._since if self._position is None else self._position
         self._telling = EventDecoder(member)
         self._stream = stream = Stream(
-            world, member, streams.WatchOptions(self.wish.filter, since, self.stale), self
+            world, member, watch.WatchOptions(self.wish.filter, since, self.stale), self
         )
         world.note("follow", self.name, member, since)
         self.visits += 1

@@ -12,7 +12,7 @@ from raftos.consensus.memory import MemoryCluster
 from raftos.errors import InvalidInput, LimitReached, TooLarge, Unreachable
 from raftos.member import beacons
 from raftos.member.beacons import Beacons
-from raftos.services.beacons import Beacon
+from raftos.rpc.beacons import Beacon
 from raftos.state.machine import Machine
 
 NAMES = ("m1", "m2", "m3")

@@ -27,11 +27,11 @@ from raftos.errors import (
     Unauthorized,
 )
 from raftos.levels import LEVEL
-from raftos.member.gathering import CallBatcher
+from raftos.member.batcher import CallBatcher
 from raftos.member.member import Member
+from raftos.member.proposer import Outcome
 from raftos.member.reports import Verdict, decode_report, encode_report, encode_verdict, judge
-from raftos.member.writing import Outcome
-from raftos.services.verbs import HOLDER, MEMBER, NOBODY
+from raftos.rpc.base import HOLDER, MEMBER, NOBODY
 from raftos.state.command import (
     Rejected,
     encode_entry,
@@ -39,8 +39,8 @@ from raftos.state.command import (
     encode_result,
     new_request_id,
 )
+from raftos.state.dedup import REFUSED_AFTER_MS
 from raftos.state.domains import kv, members
-from raftos.state.requests import REFUSED_AFTER_MS
 from tests.unit.api.harness import Api, run
 
 

@@ -26,8 +26,8 @@ from raftos.errors import (
 )
 from raftos.member import membership
 from raftos.member.membership import MembershipService
-from raftos.services.cluster import Changed, Join, Promote, Remove, ShowMembers
-from raftos.services.verbs import Identity
+from raftos.rpc.base import Identity
+from raftos.rpc.cluster import Changed, Join, Promote, Remove, ShowMembers
 from raftos.state.domains import members
 from raftos.state.machine import Machine
 from tests.unit.api.harness import Api, run

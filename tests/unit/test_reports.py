@@ -8,7 +8,7 @@ import pytest
 from raftos.consensus.base import Role
 from raftos.levels import LEVEL
 from raftos.member.reports import Report, Verdict, encode_report, judge
-from raftos.services.cluster import StateHash
+from raftos.rpc.cluster import StateHash
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
 VOTERS = ("m1", "m2", "m3")

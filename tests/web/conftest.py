@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from docs import browser, console
+from tools import browser, console
 
 
 @pytest.fixture(scope="module")

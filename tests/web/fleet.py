@@ -15,8 +15,8 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from docs import browser, console
-from raftos.services.history import MAX_SAMPLES, STEP_MS
+from raftos.rpc.history import MAX_SAMPLES, STEP_MS
+from tools import browser, console
 
 if TYPE_CHECKING:
     from pathlib import Path

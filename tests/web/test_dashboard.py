@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 
-from docs import browser
 from tests.web.conftest import printed
+from tools import browser
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from docs import browser
 from tests.web.conftest import printed
+from tools import browser
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page
@@ -83,7 +83,7 @@ def test_the_secret_is_stored_nowhere(visit: Visit, home: Path) -> None:
 
 
 def test_the_picture_in_the_documentation_is_small() -> None:
-    """`python -m docs.screenshots` renews it."""
+    """`python -m tools.screenshots` renews it."""
     picture = Path(__file__).parents[2] / "docs" / "images" / "api-docs.png"
     assert picture.read_bytes().startswith(b"\x89PNG")
     assert picture.stat().st_size < 200_000

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from docs import browser
-from docs.markdown import ROOT, blocks
 from tests.web.conftest import printed
+from tools import browser
+from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 

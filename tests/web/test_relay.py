@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from docs import browser, console
 from tests.web.conftest import printed
+from tools import browser, console
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 

@@ -1,7 +1,7 @@
 """How fast tasks are placed and ended: `raftos bench tasks`.
 
     real   `true` runs so many times on the machines of the cluster
-    dry    a cluster of its own, with machines that run nothing (`acting.py`): the leader alone is measured
+    dry    a cluster of its own, with machines that run nothing (`fake_agents.py`): the leader alone is measured
 
 A dry run places all tasks first, and has them end after that, so that each figure is of one thing.
 """
@@ -28,9 +28,9 @@ import msgspec
 from raftos.client.contexts import Target, resolve
 from raftos.client.core import Core
 from raftos.errors import StartupError, Unavailable
-from raftos.services.agents import SYNC, About, Assigned, Ended
+from raftos.rpc.agents import SYNC, About, Assigned, Ended
 from raftos.state.domains import tasks
-from raftos_cli.bench.acting import SILENCE_S, Actor
+from raftos_cli.bench.fake_agents import SILENCE_S, Actor
 from raftos_cli.common.base import Invocation
 
 SETTLE_S = 0.02

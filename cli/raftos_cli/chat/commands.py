@@ -29,7 +29,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.following import told
+from raftos_cli.common.follow import told
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
 

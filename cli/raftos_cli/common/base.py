@@ -26,7 +26,7 @@ import click
 from raftos.errors import RaftosError
 from raftos_cli.common.hints import hint_for, meant
 from raftos_cli.common.output import FORMATS, Output, report_error
-from raftos_cli.common.patience import waiting
+from raftos_cli.common.wait_notice import waiting
 
 if TYPE_CHECKING:
     from raftos.client import Client

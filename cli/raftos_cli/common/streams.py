@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from raftos.services.machines import Piece
+    from raftos.rpc.machines import Piece
 
 FAILED = 125
 """The exit code when a command never ran, its end is unknown, or its output is incomplete."""

@@ -23,8 +23,8 @@ import msgspec
 from raftos.errors import Conflict, RaftosError
 from raftos_cli.common.base import Command, Duration, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.dev.location import changing
 from raftos_cli.dev.members import client_of, refuse_stopped
-from raftos_cli.dev.place import changing
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -211,7 +211,7 @@ def _start(cluster: DevCluster, member: Member) -> None:
 
 
 def _wait_back(cluster: DevCluster, member: Member) -> None:
-    from raftos_cli.dev.starting import wait_until_back
+    from raftos_cli.dev.startup import wait_until_back
 
     wait_until_back(cluster, member, BACK_S)
 

@@ -1,4 +1,4 @@
-"""A local cluster of real daemons: a list of homes (`common/home.py`), and their processes.
+"""A local cluster of real daemons: a list of homes (`common/member_dir.py`), and their processes.
 
     DIRECTORY/
         cluster.json     the record: ids, addresses, and pid and start time of each daemon
@@ -39,7 +39,7 @@ from raftos.durable import DRAFT, write_file, write_json
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
 from raftos.security.keys import administrator, pin_of
 from raftos.textinput import MAX_SECRET_BYTES, read_text
-from raftos_cli.common.home import Home, Seat, make_private_folder
+from raftos_cli.common.member_dir import Home, Seat, make_private_folder
 from raftos_cli.common.ports import hold_port
 
 State = Literal["running", "paused", "dead", "removed"]

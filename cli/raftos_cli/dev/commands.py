@@ -1,6 +1,6 @@
 """`raftos dev`: a local cluster of real processes, to try things on and to break.
 
-`start` makes its cluster the current context, so the next command in any terminal just works (`place.py`
+`start` makes its cluster the current context, so the next command in any terminal just works (`location.py`
 says which cluster is meant). Members are named n1, n2, ... and spoken of by number, from 1. Commands that
 start or end processes take a lock, so two of them never work on one cluster at the same time.
 """
@@ -18,7 +18,7 @@ import click
 from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, print_table
-from raftos_cli.dev.place import Place, changing, refuse_running
+from raftos_cli.dev.location import Place, changing, refuse_running
 
 if TYPE_CHECKING:
     from raftos_cli.dev.cluster import DevCluster, Member
@@ -104,7 +104,7 @@ def start(
     It starts with the data of the last time, unless --fresh is given. Its name and that of its context is
     dev, or the one given with --context; the commands of `raftos dev` mean the current context's cluster.
     """
-    from raftos_cli.dev import starting
+    from raftos_cli.dev import startup
 
     began = time.monotonic()
     end_with_terminal()
@@ -116,7 +116,7 @@ def start(
             cluster.speak_tls()
         cluster.record.etcd |= etcd
         place.take(cluster)
-        late = starting.bring_up(cluster, port, run.chosen_timeout_s or START_TIMEOUT_S)
+        late = startup.bring_up(cluster, port, run.chosen_timeout_s or START_TIMEOUT_S)
     stay(run, cluster, late, time.monotonic() - began, detach=detach)
 
 
@@ -131,7 +131,7 @@ def stay(run: Invocation, cluster: DevCluster, late: list[Member], took_s: float
 
     Raises StartupError for members that have ended, if it is; the others run on.
     """
-    from raftos_cli.dev import starting
+    from raftos_cli.dev import startup
 
     try:
         show(run, cluster)
@@ -139,7 +139,7 @@ def stay(run: Invocation, cluster: DevCluster, late: list[Member], took_s: float
             if cluster.process(member) is not None:
                 run.output.say(f"{member.name} is not ready yet.")
         try:
-            starting.refuse_ended(cluster, *late)
+            startup.refuse_ended(cluster, *late)
         except StartupError as error:
             if detach:
                 raise
@@ -233,7 +233,7 @@ def resume(run: Invocation, number: int) -> None:
 @pass_invocation
 def restart(run: Invocation, number: int) -> None:
     """Start member N with its data; stop it first if it runs."""
-    from raftos_cli.dev import starting
+    from raftos_cli.dev import startup
 
     with changing(run) as cluster:
         member = cluster.member(number)
@@ -245,7 +245,7 @@ def restart(run: Invocation, number: int) -> None:
             cluster.refuse_to_start(member)
             cluster.stop([member], keep_tasks=True)
             cluster.spawn(member)
-            caught_up = starting.wait_until_back(cluster, member, run.timeout_s)
+            caught_up = startup.wait_until_back(cluster, member, run.timeout_s)
     said = "is back" if caught_up else "runs, but has not caught up yet"
     tell(run, cluster, member, f"{member.name} {said}.")
 
@@ -358,7 +358,7 @@ def node_value(cluster: DevCluster, member: Member) -> dict[str, Any]:
 
 def show(run: Invocation, cluster: DevCluster) -> None:
     """Print all members and the leader, as `dev status` does."""
-    from raftos_cli.dev.starting import leader_of, learners_of
+    from raftos_cli.dev.startup import leader_of, learners_of
 
     nodes = [node_value(cluster, member) for member in cluster.machines]
     agents = {agent.name for agent in cluster.record.agents}
@@ -421,7 +421,7 @@ def greet(run: Invocation, cluster: DevCluster, took_s: float, *, detach: bool) 
 
 def report(run: Invocation, cluster: DevCluster) -> None:
     """Say what happens to the cluster until it is stopped elsewhere."""
-    from raftos_cli.dev.starting import Watch
+    from raftos_cli.dev.startup import Watch
 
     sys.stdout.flush()
     for line in Watch(cluster):

@@ -1,7 +1,7 @@
 """`raftos dev add | remove | rejoin | recover`: members of a local cluster that come and go.
 
 A new member is put on record before it asks to be let in, so that `raftos dev stop` finds whatever was
-started; one whose joining was interrupted is finished by the next `add` (`common/home.py` says how).
+started; one whose joining was interrupted is finished by the next `add` (`common/member_dir.py` says how).
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING
 import click
 
 from raftos.errors import Conflict, InvalidInput, NotFound, NotReady, RaftosError, Unavailable
-from raftos_cli.common.asking import confirm, yes_option
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.compat import require_joinable
-from raftos_cli.common.home import Role, give_up
+from raftos_cli.common.confirm import confirm, yes_option
+from raftos_cli.common.member_dir import Role, give_up
 from raftos_cli.dev.commands import MOST_MEMBERS, number_argument, show, tell
-from raftos_cli.dev.place import Place, changing
+from raftos_cli.dev.location import Place, changing
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -211,7 +211,7 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
 
     What it had not received is gone, and the others are removed: `raftos dev rejoin` brings them back.
     """
-    from raftos_cli.dev import starting
+    from raftos_cli.dev import startup
     from raftos_cli.recover import recovered
 
     cluster = Place.of(run).current()
@@ -224,7 +224,7 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
             recovered(cluster.home(member).config_file, name)
         _refresh(cluster)
         cluster.spawn(member)
-        starting.wait_until_back(cluster, member, run.timeout_s)
+        startup.wait_until_back(cluster, member, run.timeout_s)
     tell(run, cluster, member, f"{member.name} goes on alone; `raftos dev rejoin N` brings the others back.")
 
 
@@ -350,10 +350,10 @@ def bring_in(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
 
 
 def _arrived(cluster: DevCluster, client: Client, member: Member, role: Role, deadline: float) -> bool:
-    from raftos_cli.dev import starting
+    from raftos_cli.dev import startup
 
-    while not (arrived := _has_role(client, member, role) and starting.has_caught_up(cluster, member)):
-        starting.refuse_ended(cluster, member)
+    while not (arrived := _has_role(client, member, role) and startup.has_caught_up(cluster, member)):
+        startup.refuse_ended(cluster, member)
         if time.monotonic() > deadline:
             break
         time.sleep(POLL_S)
@@ -394,6 +394,6 @@ def refuse_stopped(cluster: DevCluster, *, but: Member | None = None) -> None:
 
 
 def _refresh(cluster: DevCluster) -> None:
-    from raftos_cli.dev.starting import refresh_context
+    from raftos_cli.dev.startup import refresh_context
 
     refresh_context(cluster)

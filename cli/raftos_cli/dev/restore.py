@@ -11,9 +11,9 @@ from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.offline import run_offline
 from raftos_cli.dev import commands as dev
-from raftos_cli.dev import starting
+from raftos_cli.dev import startup
 from raftos_cli.dev.cluster import DevCluster, is_unused
-from raftos_cli.dev.place import Place, changing
+from raftos_cli.dev.location import Place, changing
 
 
 def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool) -> None:
@@ -25,7 +25,7 @@ def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | Non
     with place.exclusively(run):
         cluster = _filled(_create(place, directory, size), file)
         place.take(cluster)
-        late = starting.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
+        late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
     dev.stay(run, cluster, late, time.monotonic() - began, detach=detach)
 
 
@@ -53,7 +53,7 @@ def restore_backup(
             cluster.record.pending_backup = backup_id
             _filled(cluster, state_file)
         place.take(cluster)
-        late = starting.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
+        late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
     local = Invocation(run)
     local.given["context"] = place.name
     send_contents(local)

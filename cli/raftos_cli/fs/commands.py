@@ -22,7 +22,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.following import timestamp
+from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, cell, print_table
 from raftos_cli.common.sizes import Size, counted, readable_size
 from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths
@@ -30,7 +30,7 @@ from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_pat
 if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.client.files import FileStatus
-    from raftos.services.chunks import Checked
+    from raftos.rpc.chunks import Checked
     from raftos.state.domains.files import Entry
 
 FSCK_TIMEOUT_S = 600.0
@@ -344,7 +344,7 @@ def _print_check(found: Checked) -> None:
 
 
 def _advice(found: Checked) -> str:
-    from raftos.services.chunks import RESTORE_HINT
+    from raftos.rpc.chunks import RESTORE_HINT
 
     if not found.lost:
         return "some chunks are not repaired yet; members repair what they can, so run this again later"

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from raftos.client import Client
-    from raftos.client.downloading import Downloaded
-    from raftos.client.syncing import Skipped
-    from raftos.client.uploading import Uploaded
+    from raftos.client.transfer.dir_sync import Skipped
+    from raftos.client.transfer.download import Downloaded
+    from raftos.client.transfer.upload import Uploaded
 
 STDIO = "-"
 Moved = TypeVar("Moved", bound="Uploaded | Downloaded")
@@ -84,7 +84,7 @@ def _planned(
     sources: list[str], target: str, recursive: bool, into: bool
 ) -> tuple[list[tuple[str, Path]], list[str], list[Skipped]]:
     """Each file with the path that it gets, the paths of empty folders, and the skipped entries."""
-    from raftos.client.syncing import LocalTree
+    from raftos.client.transfer.dir_sync import LocalTree
 
     planned: list[tuple[str, Path]] = []
     folders: list[str] = []

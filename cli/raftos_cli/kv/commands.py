@@ -14,7 +14,6 @@ from typing import Any
 import click
 
 from raftos.textinput import read_bytes
-from raftos_cli.common.asking import yes_option
 from raftos_cli.common.base import (
     Duration,
     Group,
@@ -24,6 +23,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
+from raftos_cli.common.confirm import yes_option
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.kv import compat

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos_cli.common.asking import confirm
 from raftos_cli.common.base import Invocation
+from raftos_cli.common.confirm import confirm
 
 if TYPE_CHECKING:
     from raftos.state.domains.kv import Compare

@@ -17,10 +17,10 @@ import click
 
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Invocation, Text, pass_invocation
-from raftos_cli.common.following import Revision, told
+from raftos_cli.common.follow import Revision, told
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import one_line
-from raftos_cli.common.wrapping import Wrapping, words_of
+from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.kv.values import preview, text_or_base64
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from raftos.client import contexts
 from raftos.errors import RaftosError
 from raftos.home import home
 from raftos_cli.common.base import Invocation
-from raftos_cli.common.completing import Typed, offers
+from raftos_cli.common.completion import Typed, offers
 from raftos_cli.common.output import coloured
 from raftos_cli.main import root
 

@@ -19,7 +19,7 @@ import msgspec
 
 from raftos.client.task_output import ENDED, MissingOutput, OutputEvent
 from raftos.errors import RaftosError
-from raftos.services.machines import Piece
+from raftos.rpc.machines import Piece
 from raftos.state.domains.tasks.vocabulary import TaskDetail
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.output import json_line

@@ -12,8 +12,8 @@ import click
 
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation, pass_invocation
+from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.streams import FAILED
-from raftos_cli.common.wrapping import Wrapping, words_of
 from raftos_cli.task.items import placeholder_warnings
 from raftos_cli.task.options import TEMPLATE_OPTIONS, submit_arguments, submit_options
 

@@ -3,7 +3,7 @@
 llhttp (through httptools, as uvicorn does) does the parsing. A connection gathers one request at a
 time, whole, within the limits below, and one task serves them in the order they came. What cannot be
 parsed or is too large is answered with the usual error shape, and the connection closes after it. The body of
-a PUT is not gathered: its handler reads it (`intake.py`).
+a PUT is not gathered: its handler reads it (`request_body.py`).
 
 This takes under a third of the processor time of aiohttp's server: docs/decisions/http.md has the figures.
 """
@@ -24,10 +24,10 @@ import httptools
 import msgspec
 import structlog
 
-from raftos.api.http.answers import Block, Outlet, Response, StreamAnswer, TookTooLong, error_answer
-from raftos.api.http.intake import Intake
+from raftos.api.http.request_body import Intake
+from raftos.api.http.responses import Block, Outlet, Response, StreamAnswer, TookTooLong, error_answer
 from raftos.errors import InvalidInput, RaftosError, TooLarge
-from raftos.services.verbs import NOBODY, Identity
+from raftos.rpc.base import NOBODY, Identity
 
 MAX_BODY_BYTES = 4 * 1024 * 1024
 MAX_HEAD_BYTES = 32 * 1024

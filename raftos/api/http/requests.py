@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 
-from raftos.api.http.answers import UnsupportedMediaType
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import UnsupportedMediaType
 from raftos.errors import InvalidInput
 
 MAX_TIMEOUT_MS = 60_000

@@ -28,9 +28,9 @@ from typing import Any
 
 import msgspec
 
-from raftos.api.http.answers import encode_json, error_body
 from raftos.api.http.codec import readable
 from raftos.api.http.compat_locks import KEY_EVENTS, LOCK_EVENTS, TAKEN, as_key_event
+from raftos.api.http.responses import encode_json, error_body
 from raftos.errors import InvalidInput, RaftosError
 from raftos.state.domains.kv import LOCKED
 from raftos.state.domains.table import CONTENTS, EVENTS

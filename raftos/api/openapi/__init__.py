@@ -13,8 +13,8 @@ import sys
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from raftos.api.http.answers import JSON, MSGPACK, Response, encode_json
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import JSON, MSGPACK, Response, encode_json
 from raftos.api.openapi import contents, fixed
 from raftos.api.openapi.examples import example
 from raftos.api.openapi.operations import (
@@ -34,10 +34,10 @@ from raftos.api.openapi.operations import (
 )
 from raftos.api.openapi.schemas import FOLDER, Catalogue, Schema, parameters, sentence, without
 from raftos.api.routes.domains import path_of
-from raftos.api.routes.ui import compressed_answer
+from raftos.api.routes.swagger import compressed_answer
 from raftos.errors import BY_CODE, ErrorBody
-from raftos.services.table import SERVICES
-from raftos.services.verbs import Verb
+from raftos.rpc.base import Verb
+from raftos.rpc.registry import SERVICES
 from raftos.state.command import Command, Query, tag_of
 from raftos.state.domain import Domain
 from raftos.state.domains.table import DOMAINS
@@ -146,7 +146,7 @@ def _tags() -> list[Schema]:
         {"name": domain.name, "description": _opening(f"raftos.state.domains.{domain.name}.vocabulary")}
         for domain in DOMAINS
     ]
-    services = {name: _opening(f"raftos.services.{name}") for name in SERVICES}
+    services = {name: _opening(f"raftos.rpc.{name}") for name in SERVICES}
     # A tag has one description; where a domain and a service share one, that of the service is the wider.
     said_of = {tag["name"]: tag for tag in domains} | {
         name: {"name": name, "description": said} for name, said in {**services, **fixed.TAGS}.items()

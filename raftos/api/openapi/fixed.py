@@ -5,7 +5,7 @@ A route of `api/app.py` that is written down there has its entry here; a test ho
 
 from __future__ import annotations
 
-from raftos.api.http.answers import MSGPACK
+from raftos.api.http.responses import MSGPACK
 from raftos.api.openapi.operations import (
     CONSISTENCY,
     OPEN_ERRORS,

@@ -10,8 +10,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from raftos.api.http.answers import JSON
 from raftos.api.http.requests import MAX_TIMEOUT_MS
+from raftos.api.http.responses import JSON
 from raftos.api.openapi.schemas import FOLDER, Schema
 from raftos.errors import BY_CODE
 

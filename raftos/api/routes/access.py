@@ -6,8 +6,8 @@
 
 from __future__ import annotations
 
-from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import Response
 from raftos.errors import NotFound
 from raftos.member.credentials import Credentials
 

@@ -19,14 +19,14 @@ from typing import Any
 import msgspec
 
 from raftos.api.http import codec
-from raftos.api.http.answers import JSON, MSGPACK, Response, encode_json, encode_msgpack, error_body
 from raftos.api.http.connection import Request
 from raftos.api.http.requests import checked_timeout_ms, content_type, timeout_ms
+from raftos.api.http.responses import JSON, MSGPACK, Response, encode_json, encode_msgpack, error_body
 from raftos.api.routes.domains import value_of
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, TooLarge
 from raftos.member.member import Consistency, Member
-from raftos.member.writing import Write
-from raftos.services.verbs import Identity
+from raftos.member.proposer import Write
+from raftos.rpc.base import Identity
 from raftos.state.command import Query
 from raftos.state.domains.table import OFFERED, QUERIES
 

@@ -6,8 +6,8 @@ import msgspec
 
 from raftos.errors import InvalidInput
 from raftos.member.member import Member
-from raftos.services.beacons import ANNOUNCE, LIST, Announce, Announced, Beacon, Listed, ListTopic
-from raftos.services.verbs import Identity
+from raftos.rpc.base import Identity
+from raftos.rpc.beacons import ANNOUNCE, LIST, Announce, Announced, Beacon, Listed, ListTopic
 
 OWN = "raftos/"
 """Topics by which members tell where they are. Clients of etcd's API go there, with their tokens."""

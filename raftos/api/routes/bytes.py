@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftos.api.http.answers import Response, TookTooLong
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import Response, TookTooLong
 from raftos.api.routes import content
 from raftos.api.routes.chunks import ChunkRoutes
 from raftos.api.routes.content import ContentRoutes
 from raftos.api.routes.domains import Handler
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.member.member import Member
 
 CHUNK, STORE = "/v1/chunks/{hash}", "/v1/stores/{hash}"
@@ -27,7 +27,7 @@ NEEDS: Mapping[tuple[str, str], str] = {
     ("PUT", STORE): "stores.keep",
     ("GET", STORE): "stores.read",
 }
-"""By method and path, the command, query or verb that one has to be allowed to (`services/roles.py`)."""
+"""By method and path, the command, query or verb that one has to be allowed to (`rpc/roles.py`)."""
 
 
 def byte_routes(member: Member, files: Files) -> dict[str, dict[str, Handler]]:

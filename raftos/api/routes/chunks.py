@@ -12,15 +12,15 @@ from typing import Annotated
 
 import msgspec
 
-from raftos.api.http.answers import Outlet, Response, StreamAnswer, json_answer
 from raftos.api.http.codec import parameters, typed
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import Outlet, Response, StreamAnswer, json_answer
 from raftos.chunks.content import CHUNK_BYTES, NAME_BYTES, Mistaken
 from raftos.errors import InvalidInput, NotReady, TooLarge
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.files.pools import Loan
-from raftos.files.spooling import Receiver, Sender
-from raftos.services.chunks import Stored
+from raftos.files.spool import Receiver, Sender
+from raftos.rpc.chunks import Stored
 from raftos.state.domains.files import GROUPS
 
 OCTETS = "application/octet-stream"

@@ -1,9 +1,10 @@
-"""Status and leadership, as services (`services/cluster.py`); `member/membership.py` has the rest of them."""
+"""Status and leadership, as services (`rpc/cluster.py`); `member/membership.py` has the rest of them."""
 
 from __future__ import annotations
 
 from raftos.member.member import Member
-from raftos.services.cluster import (
+from raftos.rpc.base import Identity
+from raftos.rpc.cluster import (
     LEADER,
     SEED,
     STATUS,
@@ -18,7 +19,6 @@ from raftos.services.cluster import (
     Transfer,
     Transferred,
 )
-from raftos.services.verbs import Identity
 
 
 class ClusterService:

@@ -27,12 +27,12 @@ import msgspec
 import structlog
 
 from raftos.api.http import codec
-from raftos.api.http.answers import Outlet, Response, StreamAnswer, json_answer
 from raftos.api.http.connection import Request
 from raftos.api.http.requests import deadline
+from raftos.api.http.responses import Outlet, Response, StreamAnswer, json_answer
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
-from raftos.files.files import Files
 from raftos.files.groups import checked
+from raftos.files.manager import Files
 from raftos.files.upload import UploadRequest
 from raftos.member.member import Member
 from raftos.state.domains import files

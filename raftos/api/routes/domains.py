@@ -11,12 +11,12 @@ from typing import Any
 import msgspec
 
 from raftos.api.http import codec
-from raftos.api.http.answers import JSON, Response, encode_json
 from raftos.api.http.connection import Request
 from raftos.api.http.requests import content_type, deadline
+from raftos.api.http.responses import JSON, Response, encode_json
 from raftos.errors import InvalidInput, RaftosError
 from raftos.member.member import Consistency, Member
-from raftos.member.writing import Outcome, Write
+from raftos.member.proposer import Outcome, Write
 from raftos.state.command import Command, Query, tag_of
 from raftos.state.domains.table import OFFERED, QUERIES
 

@@ -7,10 +7,10 @@ has its copies of files, too.
 
 from __future__ import annotations
 
-from raftos.api.http.answers import Response, json_answer
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import Response, json_answer
 from raftos.errors import NotReady
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.member.member import Member
 
 

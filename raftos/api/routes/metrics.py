@@ -14,14 +14,14 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
-from raftos.api.routes.streams import Streams
+from raftos.api.http.responses import Response
+from raftos.api.routes.watch import Streams
 from raftos.consensus.base import Role
 from raftos.files.store import Store
 from raftos.member import alarms
 from raftos.member.member import Member
-from raftos.security.refusals import AuthThrottle
+from raftos.security.throttle import AuthThrottle
 from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)

@@ -11,12 +11,12 @@ import asyncio
 
 import structlog
 
-from raftos.api.http.answers import Outlet, StreamAnswer
+from raftos.api.http.responses import Outlet, StreamAnswer
 from raftos.consensus.base import Snapshot
 from raftos.errors import LimitReached, RaftosError
 from raftos.member.member import Member
-from raftos.services.snapshot import SAVE, Save
-from raftos.services.verbs import Identity
+from raftos.rpc.base import Identity
+from raftos.rpc.snapshot import SAVE, Save
 
 PIECE_BYTES = 256 * 1024
 MAX_READERS = 4

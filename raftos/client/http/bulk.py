@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import cast
 
+from raftos.body_reader import PATIENCE_S, Inflow
 from raftos.client.http.connection import Address, Answer, Broken, Dialling, Silent
-from raftos.inflow import PATIENCE_S, Inflow
 
 Block = bytes | bytearray | memoryview
 MAX_HEAD_BYTES = 32 * 1024

@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager
 
 import msgspec
 
+from raftos.body_reader import PATIENCE_S
 from raftos.client.http.bulk import Block, Bulk, Reply
 from raftos.client.http.connection import Address, Answer, Broken, Connection, Connections, Dialling, Silent
 from raftos.client.http.endpoints import BROKEN_S, GONE_S, NOT_NOW_S, Endpoint, Endpoints
@@ -32,7 +33,6 @@ from raftos.errors import (
     Unreachable,
     error_for,
 )
-from raftos.inflow import PATIENCE_S
 from raftos.state.command import RequestIds
 
 FIRST_PAUSE_S = 0.01

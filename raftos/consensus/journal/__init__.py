@@ -23,7 +23,7 @@ one that was received. Trimmed files go by `take_removals` and `writer.remove`, 
     records.py    the format: records, segment headers, checksums, what a torn record looks like
     log.py        the log in memory: compact arrays for all of it, payloads of the recent part
     marks.py      the marked entries: consensus keeps its configuration in them
-    held.py       the segments on the disk, and those let go of
+    segment_set.py       the segments on the disk, and those let go of
     segment.py    reading one segment; decides between torn and corrupt
     recovery.py   reading the segments back; repairs only what is torn
     writer.py     what the disk thread does

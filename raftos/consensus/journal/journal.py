@@ -24,7 +24,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftos.consensus.journal.held import Held
 from raftos.consensus.journal.log import Entry, Log, place
 from raftos.consensus.journal.records import (
     BASE,
@@ -40,6 +39,7 @@ from raftos.consensus.journal.records import (
     record_bytes,
 )
 from raftos.consensus.journal.recovery import Recovery
+from raftos.consensus.journal.segment_set import Held
 from raftos.consensus.journal.storage import Storage
 from raftos.consensus.journal.writer import GROWTH_BYTES, Write, Writer
 from raftos.errors import StartupError

@@ -53,7 +53,7 @@ from raftos.consensus.links.link import CLOSED_EARLY, DEFAULT_SETTINGS, Link, Se
 from raftos.errors import StartupError
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.security import tls
-from raftos.security.arrivals import Acceptor, bind
+from raftos.security.acceptor import Acceptor, bind
 
 MAX_HANDSHAKES = 256
 """Connections not yet authenticated. With one more the oldest is closed: strangers neither use up descriptors

@@ -22,11 +22,11 @@ from raftos.consensus.base import Role, Status
 from raftos.consensus.configuration import Change, Configuration
 from raftos.consensus.raft import guard
 from raftos.consensus.raft.barriers import Barriers
-from raftos.consensus.raft.changes import Changes
 from raftos.consensus.raft.core import Core, Frame, Output, ReplicaLog, Timings
 from raftos.consensus.raft.elections import Elections
 from raftos.consensus.raft.engine import Engine
-from raftos.consensus.raft.following import FollowerRole
+from raftos.consensus.raft.follower import FollowerRole
+from raftos.consensus.raft.membership import Changes
 from raftos.consensus.raft.messages import (
     Acknowledged,
     Append,

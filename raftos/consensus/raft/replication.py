@@ -1,7 +1,7 @@
 """What a leader sends its followers: entries, heartbeats, and the news of what is committed.
 
 PySyncObj says when (an entry was proposed, a heartbeat is due) and keeps the position up to which
-each follower was sent the log; what goes, and whether it may go now, is decided here (`flow.py`). A
+each follower was sent the log; what goes, and whether it may go now, is decided here (`progress.py`). A
 follower whose window is full is sent nothing more, but a heartbeat on ground known to be common, so
 that it still hears its leader; when it answers, it is sent what follows.
 
@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from raftos.consensus.raft import guard
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.engine import MAX_APPEND_ENTRIES
-from raftos.consensus.raft.flow import FollowerProgress, ProgressTracker
 from raftos.consensus.raft.guard import FIRST_INDEX
 from raftos.consensus.raft.messages import Acknowledged, Append, Entry, SnapshotOffered
+from raftos.consensus.raft.progress import FollowerProgress, ProgressTracker
 
 NOTICE_S = 0.005
 """How long the news that entries are committed may wait for another message to the same follower."""

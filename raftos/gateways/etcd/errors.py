@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from raftos.api.http.answers import Response
+from raftos.api.http.responses import Response
 from raftos.errors import (
     Conflict,
     Denied,

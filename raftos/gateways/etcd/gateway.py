@@ -24,8 +24,8 @@ from typing import Any, TypeVar
 import msgspec
 import structlog
 
-from raftos.api.http.answers import Response, StreamAnswer
 from raftos.api.http.connection import Request, Shortcut
+from raftos.api.http.responses import Response, StreamAnswer
 from raftos.errors import (
     Conflict,
     Denied,
@@ -39,12 +39,12 @@ from raftos.errors import (
 )
 from raftos.gateways.etcd import wire
 from raftos.gateways.etcd.errors import NoToken, refusal
-from raftos.gateways.etcd.watching import Watching
+from raftos.gateways.etcd.watch import Watching
 from raftos.member.access import AccessService
 from raftos.member.member import Member
-from raftos.security.refusals import AuthThrottle
-from raftos.services.access import LOGIN, LogIn
-from raftos.services.verbs import Identity
+from raftos.rpc.access import LOGIN, LogIn
+from raftos.rpc.base import Identity
+from raftos.security.throttle import AuthThrottle
 from raftos.state.command import Command, Query, new_request_id
 from raftos.state.domains import etcd
 

@@ -22,11 +22,11 @@ from base64 import b64decode
 from collections.abc import Awaitable, Callable
 
 from raftos.api.http.connection import Request
-from raftos.files.spooling import Fill
+from raftos.files.spool import Fill
 from raftos.files.upload import Stored
 from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.errors import S3Error
-from raftos.gateways.s3.signing import ALGORITHM, UNSIGNED, Claim, signature
+from raftos.gateways.s3.sigv4 import ALGORITHM, UNSIGNED, Claim, signature
 
 Run = Callable[..., Awaitable[object]]
 """Runs a function on a thread."""

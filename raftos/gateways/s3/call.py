@@ -10,15 +10,15 @@ import time
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
-from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import Response
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.gateways.s3.errors import S3Error
-from raftos.gateways.s3.signing import Claim
+from raftos.gateways.s3.sigv4 import Claim
 from raftos.gateways.s3.xml import XML, Element, render
 from raftos.member.member import Member
-from raftos.services.verbs import Identity
+from raftos.rpc.base import Identity
 from raftos.state.command import Command, Query
 from raftos.state.domains import files
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftos.api.http.answers import Response
+from raftos.api.http.responses import Response
 from raftos.errors import (
     Conflict,
     Denied,

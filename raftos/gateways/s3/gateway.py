@@ -1,6 +1,6 @@
 """S3 on the port of the API: its requests are known by their signature, so it takes no path from anybody.
 
-    request -> signature (signing.py) -> who asks -> what is asked for -> the file space, by way of the member
+    request -> signature (sigv4.py) -> who asks -> what is asked for -> the file space, by way of the member
 
 Every member answers alike. What is not there is refused with the status 501, not left out in silence.
 """
@@ -17,16 +17,18 @@ from typing import Final
 import msgspec
 import structlog
 
-from raftos.api.http.answers import Response
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import Response
 from raftos.errors import Conflict, Denied, Fault, NotFound, RaftosError, Unauthorized
-from raftos.files.files import Files
-from raftos.gateways.s3 import listing, multipart, reading, signing, writing
+from raftos.files.manager import Files
+from raftos.gateways.s3 import get as reading
+from raftos.gateways.s3 import listing, multipart, sigv4
+from raftos.gateways.s3 import write as writing
 from raftos.gateways.s3.call import Call, Space, document, lines
 from raftos.gateways.s3.errors import S3Error, not_there, refusal
 from raftos.gateways.s3.xml import XML
 from raftos.member.member import Member
-from raftos.security.refusals import AuthThrottle
+from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import files
 
 IDENTIFY_S = 1.0
@@ -145,7 +147,7 @@ class Gateway:
         self._refusals = refusals
 
     def takes(self, request: Request) -> bool:
-        return signing.is_signed(request)
+        return sigv4.is_signed(request)
 
     async def answer(self, request: Request) -> Response:
         """Answer one request, and never raise."""
@@ -165,22 +167,22 @@ class Gateway:
     async def _answer(self, request: Request) -> Response:
         if request.method == "OPTIONS":
             raise S3Error("BadRequest", "pages of other origins may not read objects")
-        pairs = signing.pairs_in(request.query)
+        pairs = sigv4.pairs_in(request.query)
         parameters = dict(pairs)
-        claim = signing.read(request, parameters)
+        claim = sigv4.read(request, parameters)
         try:
             who, keys = await self._member.identify_signer(claim.access_key, time.monotonic() + IDENTIFY_S)
-            signing_key = signing.check(request, pairs, claim, keys)
+            signing_key = sigv4.check(request, pairs, claim, keys)
         except (Unauthorized, S3Error) as error:
             self._refusals.note("credential", request.remote, error.message)
             raise
-        signing.check_time(claim, time.time())
-        if request.intake is None and claim.payload not in {signing.UNSIGNED, _sha256(request.body)}:
+        sigv4.check_time(claim, time.time())
+        if request.intake is None and claim.payload not in {sigv4.UNSIGNED, _sha256(request.body)}:
             raise S3Error("XAmzContentSHA256Mismatch", "the body has another SHA-256 than was signed")
         request.who = msgspec.structs.replace(who, address=request.remote)
-        request.headers |= signing.headers_in(parameters)
+        request.headers |= sigv4.headers_in(parameters)
         call = Call(self._space, request, parameters, claim, signing_key)
-        call.bucket, _, call.key = signing.decoded(request.path).removeprefix("/").partition("/")
+        call.bucket, _, call.key = sigv4.decoded(request.path).removeprefix("/").partition("/")
         return await _handler_of(call)(call)
 
 

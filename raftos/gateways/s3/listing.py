@@ -12,11 +12,11 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote
 
-from raftos.api.http.answers import Response
+from raftos.api.http.responses import Response
 from raftos.errors import NotFound
 from raftos.gateways.s3.call import Call, document, etag_of
 from raftos.gateways.s3.errors import S3Error
-from raftos.gateways.s3.reading import EMPTY_MD5
+from raftos.gateways.s3.get import EMPTY_MD5
 from raftos.gateways.s3.xml import Element
 from raftos.state.domains import files
 

@@ -10,17 +10,17 @@ import hashlib
 import os
 from collections.abc import Mapping, Sequence
 
-from raftos.api.http.answers import Response
+from raftos.api.http.responses import Response
 from raftos.errors import Conflict, NotFound
 from raftos.files.upload import Stored
 from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.bodies import Body
 from raftos.gateways.s3.call import Call, document, lines
 from raftos.gateways.s3.errors import S3Error
+from raftos.gateways.s3.get import checksum_name, span
 from raftos.gateways.s3.listing import moment, number_in, owner
-from raftos.gateways.s3.pouring import pour
-from raftos.gateways.s3.reading import checksum_name, span
-from raftos.gateways.s3.writing import expected_version, lost, source_of
+from raftos.gateways.s3.stream_copy import pour
+from raftos.gateways.s3.write import expected_version, lost, source_of
 from raftos.gateways.s3.xml import Document, Element, Malformed
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import files

@@ -8,15 +8,15 @@ from contextlib import suppress
 from typing import Any
 
 from raftos.errors import Unreachable
-from raftos.services.agents import Assigned, Attempt, Ended, Stop, Sync, Told
-from raftos.services.verbs import Given, Verb, Wanted
+from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
+from raftos.rpc.base import Given, Verb, Wanted
 from raftos.state.domains.tasks import Spec
 
 LIMIT_S = 20.0
 
 
 class Desk:
-    """Keeps the rules of `raftos/services/agents.py` for one agent."""
+    """Keeps the rules of `raftos/rpc/agents.py` for one agent."""
 
     def __init__(self, lease_ms: int = 4_000) -> None:
         self.lease_ms = lease_ms

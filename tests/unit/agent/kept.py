@@ -14,10 +14,10 @@ from typing import Any
 
 import psutil
 
-from raftos.agent.keeper import procfs
-from raftos.agent.keeper.run import Order, boot_s
-from raftos.agent.keeping import End, Ended, Running, SupervisorClient
 from raftos.agent.output import STDOUT, Reader
+from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor.run import Order, boot_s
+from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
 
 LIMIT_S = 20.0
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from raftos.agent.agent import Agent, Settings
-from raftos.agent.keeper.run import boot_s
+from raftos.agent.supervisor.run import boot_s
 from raftos.levels import LEVEL
-from raftos.services.agents import About, Load
+from raftos.rpc.agents import About, Load
 from raftos.state.features import required_level
 from tests.unit.agent.desk import Desk
 from tests.unit.agent.kept import is_alive, until

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from raftos.agent.attempts import MOST_RESULTS, Allocation, Attempts
-from raftos.services.agents import Assigned, Attempt, Ended, Stop, Sync, Told
+from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
 from raftos.state.domains.tasks import Spec
 
 

@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import msgspec
 
-from raftos.agent.probe import LoadSampler
+from raftos.agent.load_sampler import LoadSampler
 from raftos.api.app import App
 from raftos.api.auth import Gate
 from raftos.api.http.connection import Connection
@@ -19,13 +19,13 @@ from raftos.api.server import Server, listen
 from raftos.client.contexts import Target
 from raftos.config import Config, Voter
 from raftos.consensus.memory import MemoryCluster, MemoryConsensus
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
 from raftos.member.credentials import Credentials
 from raftos.member.member import Member
-from raftos.node.machine import LocalAgent
+from raftos.node.local_agent import LocalAgent
 from raftos.security.keys import administrator
-from raftos.security.refusals import AuthThrottle
+from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import files
 from raftos.state.machine import Machine
 from tests.unit.enabling import enabled

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from raftos.agent.probe import LoadSampler
+from raftos.agent.load_sampler import LoadSampler
 from raftos.member.alarms import NAMES
 from raftos.node import background
 from raftos.node.background import Background
-from raftos.services.verbs import MEMBER
+from raftos.rpc.base import MEMBER
 from raftos.state import storage
 from raftos.state.domains import kv
 from tests.unit.api.harness import Api, run

@@ -10,8 +10,8 @@ from raftos.api.auth import Gate, token_of
 from raftos.api.http.connection import Request
 from raftos.errors import Denied, RaftosError
 from raftos.member.credentials import Credentials
+from raftos.rpc.base import HOLDER
 from raftos.security.keys import administrator
-from raftos.services.verbs import HOLDER
 
 SECRET, OTHER = bytes(range(32)), b"o" * 32
 TOKEN = str(administrator(SECRET))

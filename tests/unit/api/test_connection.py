@@ -9,7 +9,6 @@ from contextlib import suppress
 import pytest
 
 from raftos.api.http import connection
-from raftos.api.http.answers import Outlet, Response, StreamAnswer
 from raftos.api.http.connection import (
     BODY_S,
     HEAD_S,
@@ -20,6 +19,7 @@ from raftos.api.http.connection import (
     Request,
     chunk,
 )
+from raftos.api.http.responses import Outlet, Response, StreamAnswer
 from tests.unit.api.harness import Peer
 
 Scenario = Callable[[Peer], Awaitable[None]]

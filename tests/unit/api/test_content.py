@@ -15,9 +15,9 @@ import pytest
 
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.errors import InvalidInput
-from raftos.files.keeping import BEGINNING
+from raftos.files.repair import BEGINNING
 from raftos.files.upload import UploadRequest
-from raftos.services.verbs import MEMBER
+from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
 from tests.unit.api.harness import Api
 

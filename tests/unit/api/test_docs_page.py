@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from raftos.api.routes import ui
+from raftos.api.routes import swagger
 from tests.unit.api.harness import Api, run
 
 LARGE = "/docs/swagger-ui-bundle.js"
 
 
-@pytest.mark.parametrize("path", ui.FILES)
+@pytest.mark.parametrize("path", swagger.FILES)
 def test_every_file_of_the_page_is_served_without_a_secret(tmp_path: Path, path: str) -> None:
     """With its type, and under a policy that lets nothing in from elsewhere."""
 
@@ -24,7 +24,7 @@ def test_every_file_of_the_page_is_served_without_a_secret(tmp_path: Path, path:
         response = await api.get(path, authorization=None)
         assert response.status == 200
         assert response.body
-        assert response.headers["content-type"] == ui.FILES[path][1]
+        assert response.headers["content-type"] == swagger.FILES[path][1]
         policy = response.headers["content-security-policy"]
         assert "default-src 'none'" in policy
         assert "unsafe" not in policy
@@ -36,9 +36,9 @@ def test_every_file_of_the_page_is_served_without_a_secret(tmp_path: Path, path:
 
 def test_the_page_asks_for_nothing_that_is_not_served() -> None:
     """Its links and scripts are this member's own."""
-    page = (ui.FOLDER / "docs.html").read_text(encoding="utf-8")
+    page = (swagger.FOLDER / "docs.html").read_text(encoding="utf-8")
     wanted = set(re.findall(r'(?:src|href)="([^"]+)"', page))
-    assert wanted == {*ui.FILES, "/openapi.json"} - {"/docs"}
+    assert wanted == {*swagger.FILES, "/openapi.json"} - {"/docs"}
 
 
 @pytest.mark.parametrize("path", [LARGE, "/openapi.json"])
@@ -95,7 +95,7 @@ def test_files_are_read_on_demand_and_not_kept(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         await api.get("/livez")
         tracemalloc.start()
-        for path in (*ui.FILES, "/openapi.json"):
+        for path in (*swagger.FILES, "/openapi.json"):
             await api.get(path, **{"accept-encoding": "gzip"})
         await api.get("/livez")
         kept, peak = tracemalloc.get_traced_memory()
@@ -107,11 +107,11 @@ def test_files_are_read_on_demand_and_not_kept(tmp_path: Path) -> None:
 
 
 def test_the_files_of_swagger_ui_are_unchanged() -> None:
-    """web/README.md names their checksums; `python -m docs.swagger_ui` wrote both."""
+    """web/README.md names their checksums; `python -m tools.swagger_ui` wrote both."""
     rows = re.findall(
-        r"\| `(.*)` \| `([0-9a-f]{64})` \|", (ui.FOLDER / "README.md").read_text(encoding="utf-8")
+        r"\| `(.*)` \| `([0-9a-f]{64})` \|", (swagger.FOLDER / "README.md").read_text(encoding="utf-8")
     )
     assert len(rows) == 2
     for name, checksum in rows:
-        data = gzip.decompress((ui.FOLDER / f"{name}.gz").read_bytes())
+        data = gzip.decompress((swagger.FOLDER / f"{name}.gz").read_bytes())
         assert hashlib.sha256(data).hexdigest() == checksum

@@ -11,7 +11,7 @@ import pytest
 
 from raftos.chunks.content import name_of
 from raftos.client.contexts import Target
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.levels import LEVEL
 from raftos.state.domains import files, members
 from tests.unit.api.harness import TOKEN, Api

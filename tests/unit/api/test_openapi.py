@@ -15,10 +15,10 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 from raftos.api.http import codec
 from raftos.api.openapi import document
 from raftos.api.openapi.operations import SAID
-from raftos.api.routes import page
+from raftos.api.routes import dashboard
 from raftos.api.routes.domains import path_of
 from raftos.errors import BY_CODE, InvalidInput
-from raftos.services.table import SERVICES
+from raftos.rpc.registry import SERVICES
 from raftos.state.command import Command, Query
 from raftos.state.domains.table import OFFERED, QUERIES
 from tests.unit.api.harness import Api, run
@@ -80,7 +80,7 @@ def test_every_route_is_described_and_nothing_else(tmp_path: Path) -> None:
             (method, re.sub(r"^/docs/.*", "/docs/{file}", path))
             for path, methods in api.app.routes.items()
             for method in methods
-            if path not in page.FILES
+            if path not in dashboard.FILES
         }
         assert told == served
 

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from raftos.errors import Denied
+from raftos.rpc.base import Identity
 from raftos.security import keys
-from raftos.services.verbs import Identity
 from raftos.state.domains.access import CreateToken
 from raftos.state.domains.tasks import Retry
 from tests.unit.api.harness import Api

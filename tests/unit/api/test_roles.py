@@ -18,10 +18,10 @@ from raftos.api.app import NAMED, OPEN_ROUTES
 from raftos.api.routes.bytes import NEEDS
 from raftos.api.routes.domains import path_of
 from raftos.member.audit import Audit
+from raftos.rpc import roles
+from raftos.rpc.base import MEMBER
+from raftos.rpc.registry import SERVICES
 from raftos.security import keys, passwords
-from raftos.services import roles
-from raftos.services.table import SERVICES
-from raftos.services.verbs import MEMBER
 from raftos.state.command import Command
 from raftos.state.domains import agents
 from raftos.state.domains.access import CreateToken, PutUser, RevokeToken, Role

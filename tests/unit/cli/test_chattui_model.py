@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from rich.text import Text
 
 from raftos.client.events import Event
-from raftos.services.beacons import Beacon
+from raftos.rpc.beacons import Beacon
 from raftos.state.domains.chat import Message, RoomInfo
 from raftos_cli.chat.tui import model as models
 from raftos_cli.chat.tui import text as looks

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftos.client import Client, contexts
-from raftos_cli.common.completing import SHELLS
+from raftos_cli.common.completion import SHELLS
 from raftos_cli.dev.cluster import DevCluster
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import CTRL_U, RAFTOS, TAB, Terminal

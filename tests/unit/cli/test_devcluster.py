@@ -17,7 +17,7 @@ import pytest
 
 from raftos.config import load
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
-from raftos_cli.common.home import Home
+from raftos_cli.common.member_dir import Home
 from raftos_cli.common.ports import LOOPBACK, PORTS, hold_port
 from raftos_cli.dev.cluster import DevCluster, Member, undisturbed
 from tests.unit.filling import hardly_any_room

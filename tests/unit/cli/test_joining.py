@@ -22,7 +22,7 @@ from raftos.config import Config, load
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import Conflict, InvalidInput, NoQuorum
 from raftos.security.keys import PLAIN, administrator, mint
-from raftos_cli.common.home import Home
+from raftos_cli.common.member_dir import Home
 from raftos_cli.common.ports import hold_port
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import RAFTOS

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftos.client import Client, contexts
-from raftos_cli.common.completing import Typed
+from raftos_cli.common.completion import Typed
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import CTRL_C, CTRL_D, RAFTOS, TAB, Terminal
 

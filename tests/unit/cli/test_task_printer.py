@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftos.services.machines import Piece
+from raftos.rpc.machines import Piece
 from raftos.state.domains.tasks.vocabulary import TaskDetail
 from raftos_cli.common.base import Invocation
 from raftos_cli.task.printer import AttemptFilter, Printer

@@ -17,7 +17,7 @@ from raftos.client import contexts
 from raftos.client.contexts import Target
 from raftos.config import Config, Voter
 from raftos.consensus.memory import MemoryCluster
-from raftos.files.files import Files
+from raftos.files.manager import Files
 from raftos.levels import LEVEL
 from raftos.member.credentials import Credentials
 from raftos.member.member import Member

@@ -6,7 +6,7 @@ import pytest
 
 from raftos.client import AsyncClient, Client
 from raftos.errors import InvalidInput, NoSpace, NotFound, TooLarge
-from raftos.services.beacons import Beacon
+from raftos.rpc.beacons import Beacon
 from raftos.state.domains.quota import Quota
 
 pytestmark = [pytest.mark.timeout(30), pytest.mark.usefixtures("cluster")]

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 import uvloop
 
-from raftos.api.http.answers import Outlet, Response, StreamAnswer, error_answer
 from raftos.api.http.connection import Connection, Request
+from raftos.api.http.responses import Outlet, Response, StreamAnswer, error_answer
 from raftos.client.http.pool import Pool
 from raftos.client.http.trust import Trust
 from raftos.errors import NotFound, OutcomeUnknown, Unreachable

@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftos.client import AsyncClient
-from raftos.client.claim import now_s
 from raftos.client.lock import AsyncLock
+from raftos.client.lock_acquire import now_s
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import (
     Conflict,
@@ -125,7 +125,7 @@ async def test_waiting_costs_the_cluster_nothing(agreement: MemoryCluster) -> No
 
 async def test_where_nobody_tells_one_looks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Members that take no more watchers do not keep anybody from getting a lock."""
-    monkeypatch.setattr("raftos.api.routes.streams.MAX_WATCHERS", 0)
+    monkeypatch.setattr("raftos.api.routes.watch.MAX_WATCHERS", 0)
     async with AsyncClient() as client, client.lock("a") as held:
         waiting = asyncio.create_task(client.lock("a").acquire())
         await asyncio.sleep(0.3)

@@ -17,7 +17,7 @@ import pytest
 
 from raftos import Client
 from raftos.client.aio import AsyncClient
-from raftos.client.nouns import AsyncNouns
+from raftos.client.namespaces import AsyncNouns
 from raftos.errors import Conflict, InvalidInput, NotFound, OutcomeUnknown, Unreachable
 
 pytestmark = pytest.mark.timeout(30)

@@ -22,13 +22,13 @@ from raftos.consensus.calls import joined
 from raftos.consensus.configuration import Configuration, Peer, Standing, encode
 from raftos.consensus.driver import Driver
 from raftos.consensus.journal import FileStorage, Identity, Journal
-from raftos.consensus.opening import Opened, open_member
 from raftos.consensus.raft import messages
 from raftos.consensus.raft.core import Frame
 from raftos.consensus.raft.guard import NO_OP
 from raftos.consensus.raft.messages import Acknowledged, Answered, Append
 from raftos.consensus.raft.proposals import MAX_BATCH_REQUESTS
 from raftos.consensus.snapshots import Header, SnapshotStore, Stored, pieces_of
+from raftos.consensus.startup import Opened, open_member
 from raftos.errors import NoQuorum, NotReady, OutcomeUnknown
 from raftos.state.command import encode_entry, encode_request, is_ok, new_request_id
 from raftos.state.domains.kv import Put

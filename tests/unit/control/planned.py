@@ -7,9 +7,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from raftos.control import placement
-from raftos.control.agents import HeartbeatTracker
-from raftos.control.board import SchedulerCache
+from raftos.scheduler import placement
+from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks import Ending, Spec, Submit, name_of, task_of

@@ -2,8 +2,8 @@
 
 import msgspec
 
-from raftos.control import placement
-from raftos.services.agents import About, Attempt, Sync
+from raftos.rpc.agents import About, Attempt, Sync
+from raftos.scheduler import placement
 from raftos.state.domains.tasks import Show, Spec
 from tests.unit.control.planned import DOWN_AFTER_MS, TRUE
 

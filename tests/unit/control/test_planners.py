@@ -6,7 +6,7 @@ from typing import Literal
 
 import pytest
 
-from raftos.control import liveness, membership, upgrade, upkeep
+from raftos.control import expiry, liveness, membership, upgrade
 from raftos.control.view import LastHeard, Liveness, View
 from raftos.state.domains import cluster, kv, members
 
@@ -90,7 +90,7 @@ def test_a_level_is_enabled_once_every_member_of_the_configuration_has_it(
 def test_upkeep_proposes_what_the_domains_want() -> None:
     """In their order, unchanged."""
     due = (kv.Expire((kv.Seen("a", 1),)), kv.Expire((kv.Seen("b", 2),)))
-    assert upkeep.plan(View(leading_ms=0, down_after_ms=LEASE_MS, due=due)) == list(due)
+    assert expiry.plan(View(leading_ms=0, down_after_ms=LEASE_MS, due=due)) == list(due)
 
 
 def test_last_heard_counts_from_the_last_time() -> None:

@@ -9,9 +9,9 @@ from structlog.testing import capture_logs
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.client import AsyncClient
 from raftos.errors import Conflict, Unavailable
-from raftos.files import keeping
+from raftos.files import repair as keeping
 from raftos.files.pools import BUFFERS
-from raftos.services.verbs import MEMBER
+from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
 from tests.unit.api import test_content
 from tests.unit.api.harness import TOKEN

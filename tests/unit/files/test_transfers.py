@@ -9,7 +9,7 @@ import pytest
 
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.content import CHUNK_BYTES, name_of
-from raftos.files import pools, spooling, store
+from raftos.files import pools, spool, store
 from raftos.files.pools import BUFFERS, BufferPool
 from tests.unit.api.harness import TOKEN, Peer
 from tests.unit.api.test_content import LONG, URL, run
@@ -28,7 +28,7 @@ ROUTES = {
 
 @pytest.fixture(autouse=True)
 def short_hold(monkeypatch):
-    monkeypatch.setattr(spooling, "HOLD_S", 0.01)
+    monkeypatch.setattr(spool, "HOLD_S", 0.01)
 
 
 async def until(condition):

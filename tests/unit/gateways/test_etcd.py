@@ -11,17 +11,17 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from raftos.api.http.answers import Outlet, StreamAnswer
 from raftos.api.http.connection import Request
-from raftos.gateways.etcd import watching
+from raftos.api.http.responses import Outlet, StreamAnswer
+from raftos.gateways.etcd import watch as watching
 from raftos.gateways.etcd.gateway import Gateway
 from raftos.member.access import AccessService
 from raftos.member.beacons import MAX_BEACONS
 from raftos.node import etcd
 from raftos.security import keys
-from raftos.security.refusals import AuthThrottle
+from raftos.security.throttle import AuthThrottle
+from raftos.state.dedup import REFUSED_AFTER_MS
 from raftos.state.domains.access import RevokeToken
-from raftos.state.requests import REFUSED_AFTER_MS
 from tests.unit.api.harness import TOKEN, Api, run
 from tests.unit.api.test_roles import agreed, token_of
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.agent.probe import LoadSampler
+from raftos.agent.load_sampler import LoadSampler
 from raftos.errors import Conflict, Expired, NoQuorum
 from raftos.node import background
 from raftos.node.background import Background

@@ -11,9 +11,9 @@ import pytest
 
 from raftos.config import Start, Voter
 from raftos.errors import Denied, RaftosError, Unreachable
-from raftos.node.start.decision import Begin, End, Follow, Join, Step, Wait, decide
-from raftos.node.start.folder import MEMBERSHIP, Folder
-from raftos.services.cluster import Founder, Seed
+from raftos.node.bootstrap.decision import Begin, End, Follow, Join, Step, Wait, decide
+from raftos.node.bootstrap.folder import MEMBERSHIP, Folder
+from raftos.rpc.cluster import Founder, Seed
 
 HOSTS = ("a:4001", "b:4001", "c:4001")
 AWAY = Unreachable("its name is unknown")

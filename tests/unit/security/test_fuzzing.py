@@ -17,19 +17,19 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from raftos.api.cookies import Sessions
 from raftos.api.http import codec
-from raftos.api.http.answers import JSON, MSGPACK
 from raftos.api.http.connection import Request
+from raftos.api.http.responses import JSON, MSGPACK
 from raftos.api.routes import batch
-from raftos.api.sessions import Sessions
-from raftos.control.agents import _ending
 from raftos.errors import RaftosError
 from raftos.member.credentials import Credentials
+from raftos.rpc.access import Enter, LogIn
+from raftos.rpc.agents import Ended
+from raftos.rpc.base import HOLDER
+from raftos.scheduler.heartbeats import _ending
 from raftos.security import keys
 from raftos.security.jwt import Claims, Signer
-from raftos.services.access import Enter, LogIn
-from raftos.services.agents import Ended
-from raftos.services.verbs import HOLDER
 from tests.unit.security.conftest import Served
 
 TIMES = int(os.environ.get("ATTACKS", "1"))

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from raftos.state import place
+from raftos.state import db_files
 from raftos.state.domains import audit
 from raftos.state.domains.audit import Note, Noted
 from raftos.state.domains.audit.domain import check
@@ -35,7 +35,7 @@ def test_an_entry_that_was_changed_or_taken_out_is_found(feeder: Feeder, forgery
     feeder.ok(Note((DONE, DONE)))
     feeder.ok(Note((DONE,) * 3))
     assert [entry.number for entry in feeder.ask(audit.List()).items] == [1, 2, 3, 4, 5]
-    file = place.current_file(feeder.folder)
+    file = db_files.current_file(feeder.folder)
     with closing(sqlite3.connect(file)) as copy, closing(sqlite3.connect(":memory:")) as forged:
         copy.backup(forged)
         assert list(check(forged)) == []

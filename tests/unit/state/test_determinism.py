@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftos.state import requests
+from raftos.state import dedup as requests
 from raftos.state.command import Command, encode_entry, encode_request
 from raftos.state.domains import chat, files, kv, members
 from raftos.state.domains.files.tree import ID_BITS

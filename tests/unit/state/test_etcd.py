@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftos.control import upkeep
+from raftos.control import expiry
 from raftos.control.view import View
 from raftos.state import storage
 from raftos.state.command import Rejected
@@ -65,8 +65,8 @@ def test_no_lease_ends_before_its_owner_could_renew_it(feeder: Feeder) -> None:
     feeder.ok(Grant(7, 10))
     due = tuple(feeder.due(feeder.now_ms + 3_600_000))
     assert due
-    assert upkeep.plan(View(leading_ms=9_999, down_after_ms=5_000, due=due)) == []
-    assert upkeep.plan(View(leading_ms=10_000, down_after_ms=5_000, due=due)) == list(due)
+    assert expiry.plan(View(leading_ms=9_999, down_after_ms=5_000, due=due)) == []
+    assert expiry.plan(View(leading_ms=10_000, down_after_ms=5_000, due=due)) == list(due)
 
 
 def test_long_leases_hold_up_no_short_one(feeder: Feeder) -> None:
@@ -76,7 +76,7 @@ def test_long_leases_hold_up_no_short_one(feeder: Feeder) -> None:
     feeder.ok(Grant(7_000, 10))
     feeder.now_ms += 10_000
     due = tuple(feeder.due())
-    [over] = upkeep.plan(View(leading_ms=60_000, down_after_ms=5_000, due=due))
+    [over] = expiry.plan(View(leading_ms=60_000, down_after_ms=5_000, due=due))
     feeder.ok(over)
     assert 7_000 not in feeder.ask(etcd.ListLeases()).ids
 

@@ -15,7 +15,7 @@ from msgspec import UNSET, UnsetType
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state import migrations, place
+from raftos.state import db_files, migrations
 from raftos.state.command import Command, Rejected
 from raftos.state.domains import cluster, kv, members
 from raftos.state.domains.table import DOMAINS
@@ -56,7 +56,7 @@ def enable(feeder, level):
 
 
 def schema(feeder):
-    with closing(sqlite3.connect(place.current_file(feeder.folder))) as db:
+    with closing(sqlite3.connect(db_files.current_file(feeder.folder))) as db:
         [(state_format,)] = db.execute("SELECT format FROM machine")
         return state_format, db.execute("SELECT name, sql FROM sqlite_schema ORDER BY name").fetchall()
 

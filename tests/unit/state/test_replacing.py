@@ -16,7 +16,7 @@ import pytest
 
 from raftos.errors import NotFound, NotReady, StartupError
 from raftos.levels import LEVEL
-from raftos.state import place, storage
+from raftos.state import db_files, storage
 from raftos.state.command import Ok, Query, is_ok
 from raftos.state.domain import Domain
 from raftos.state.domains import chat, kv
@@ -24,7 +24,7 @@ from raftos.state.domains.table import DOMAINS
 from raftos.state.machine import Copied, Machine, StateIncomplete
 from tests.unit.state.feeder import Feeder
 from tests.unit.state.test_chat_search import found as search
-from tests.unit.state.test_copying import extracted, stands
+from tests.unit.state.test_snapshot import extracted, stands
 
 WAIT_S = 20
 """So long at most for what another thread does."""
@@ -162,7 +162,7 @@ def test_an_unfit_state_is_refused_and_nothing_changes(ahead: Feeder, behind: Fe
 def test_a_missing_state_is_refused(behind: Feeder) -> None:
     """And none is created."""
     with pytest.raises(StartupError, match="extract it again"):
-        behind.machine.replace(behind.folder / place.INCOMING_NAME)
+        behind.machine.replace(behind.folder / db_files.INCOMING_NAME)
     assert names(behind.folder) == {storage.FILE_NAME}
 
 
@@ -237,7 +237,7 @@ def test_a_state_from_a_snapshot_that_is_not_whole_is_extracted_again(
     (behind.folder / "state-1.sqlite3").write_bytes(content)
     with pytest.raises(StateIncomplete, match="extracted anew"):
         Machine(behind.folder, cluster_id="c1")
-    place.put_in_place(behind.folder, incoming(ahead, behind))
+    db_files.put_in_place(behind.folder, incoming(ahead, behind))
     behind.machine = Machine(behind.folder, cluster_id="c1")
     assert stands(behind.machine) == stands(ahead.machine)
     assert names(behind.folder) == {"state-2.sqlite3"}

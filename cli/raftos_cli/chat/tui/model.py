@@ -25,7 +25,7 @@ from typing import Literal
 import msgspec
 
 from raftos.client.events import Event
-from raftos.services.beacons import Beacon
+from raftos.rpc.beacons import Beacon
 from raftos.state.domains.chat import Message, RoomInfo
 
 MOST_HELD = 2_000

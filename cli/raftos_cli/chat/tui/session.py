@@ -32,7 +32,7 @@ from raftos.errors import (
     Unauthorized,
     Unavailable,
 )
-from raftos.services.beacons import Beacon
+from raftos.rpc.beacons import Beacon
 from raftos_cli.chat.tui.model import HERE, TYPING, Link, Model, Outgoing, Room
 
 PAGE = 100

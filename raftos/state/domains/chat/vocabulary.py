@@ -35,7 +35,7 @@ import msgspec
 from raftos.errors import InvalidInput
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.limits import MAX_INTEGER, check_name, check_number, check_text
-from raftos.state.searching import MAX_SEARCH_BYTES, understood
+from raftos.state.search_query import MAX_SEARCH_BYTES, understood
 
 MAX_NAME_BYTES = 128
 MAX_TEXT_BYTES = 64 * 1024

@@ -124,7 +124,7 @@ def list_leases(db: sqlite3.Connection, _query: ListLeases) -> Leases:
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     """Leases that are over, one a command, and rows to remove: more in a second than can be written.
 
-    The shortest leases come first: a new leader leaves long ones for a while (`control/upkeep.py`), and those
+    The shortest leases come first: a new leader leaves long ones for a while (`control/expiry.py`), and those
     must not fill the list.
     """
     seen = db.execute(

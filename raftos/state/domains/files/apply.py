@@ -18,7 +18,10 @@ from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.contents import refer, refusal_of, seal
-from raftos.state.domains.files.ending import (
+from raftos.state.domains.files.history import link_predecessor, owner_of
+from raftos.state.domains.files.multipart_types import Written
+from raftos.state.domains.files.replication import replicate_content, replicate_folder
+from raftos.state.domains.files.retention import (
     FILE,
     FOLDER,
     add_version,
@@ -27,9 +30,6 @@ from raftos.state.domains.files.ending import (
     dig_up,
     supersede,
 )
-from raftos.state.domains.files.history import link_predecessor, owner_of
-from raftos.state.domains.files.parts import Written
-from raftos.state.domains.files.replication import replicate_content, replicate_folder
 from raftos.state.domains.files.spec import OLD_BYTES, copies_of, parts_of
 from raftos.state.domains.files.tree import (
     ROOT,

@@ -17,12 +17,11 @@ from raftos.state.domains.files.apply import (
     apply_restore,
     apply_set,
 )
-from raftos.state.domains.files.bundles import ClaimMany, CommitMany
-from raftos.state.domains.files.bundling import apply_claim_many, apply_commit_many
-from raftos.state.domains.files.contents import apply_abandon, apply_claim
-from raftos.state.domains.files.drop import apply_drop
-from raftos.state.domains.files.ending import apply_expire
-from raftos.state.domains.files.holding import (
+from raftos.state.domains.files.apply_bundles import apply_claim_many, apply_commit_many
+from raftos.state.domains.files.apply_multipart import apply_begin, apply_join, apply_part
+from raftos.state.domains.files.apply_placement import apply_enroll, apply_place, apply_withdraw, list_stores
+from raftos.state.domains.files.bundle_types import ClaimMany, CommitMany
+from raftos.state.domains.files.chunk_types import (
     Abandon,
     Chunks,
     ChunksReleased,
@@ -39,9 +38,9 @@ from raftos.state.domains.files.holding import (
     Stores,
     Withdraw,
 )
-from raftos.state.domains.files.joining import apply_begin, apply_join, apply_part
-from raftos.state.domains.files.parts import Begin, Begun, Join, Part, Parts, Uploads, Walk
-from raftos.state.domains.files.placing import apply_enroll, apply_place, apply_withdraw, list_stores
+from raftos.state.domains.files.contents import apply_abandon, apply_claim
+from raftos.state.domains.files.drop import apply_drop
+from raftos.state.domains.files.multipart_types import Begin, Begun, Join, Part, Parts, Uploads, Walk
 from raftos.state.domains.files.queries import (
     begun_file,
     chunks,
@@ -58,6 +57,7 @@ from raftos.state.domains.files.queries import (
     uploads,
 )
 from raftos.state.domains.files.replication import apply_replicate
+from raftos.state.domains.files.retention import apply_expire
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.vocabulary import (
     ANSWERS,
@@ -80,7 +80,7 @@ from raftos.state.domains.files.vocabulary import (
     Set,
     Stat,
 )
-from raftos.state.domains.files.walking import walk
+from raftos.state.domains.files.walk import walk
 from raftos.state.tally import ROW_BYTES, Tally
 
 SCHEMA = """

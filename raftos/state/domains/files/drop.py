@@ -11,7 +11,7 @@ import sqlite3
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import bury_file
-from raftos.state.domains.files.ending import FOLDER, current, drop_version, find_version
+from raftos.state.domains.files.retention import FOLDER, current, drop_version, find_version
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.tree import Spot, find, prune, rules_of
 from raftos.state.domains.files.vocabulary import Drop, FileRemoved, Removed

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
-from raftos.state.domains.files.ending import FOLDER
+from raftos.state.domains.files.retention import FOLDER
 
 # Every version that a path reaches, in the tree or in the trash. Folder entries end in `/`.
 _VERSIONS = """

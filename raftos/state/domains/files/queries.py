@@ -11,10 +11,9 @@ from raftos.errors import Conflict, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
 from raftos.state.domains.files.apply import find_removed, status_of, unpacked
-from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
-from raftos.state.domains.files.ending import current
-from raftos.state.domains.files.history import owner_of, predecessors
-from raftos.state.domains.files.holding import (
+from raftos.state.domains.files.apply_multipart import BEGUN, PARTS, begun, begun_in, parts_in
+from raftos.state.domains.files.apply_placement import decode_members
+from raftos.state.domains.files.chunk_types import (
     AllGroups,
     Chunks,
     Expire,
@@ -28,8 +27,9 @@ from raftos.state.domains.files.holding import (
     StoredChunk,
     StoredChunks,
 )
-from raftos.state.domains.files.joining import BEGUN, PARTS, begun, begun_in, parts_in
-from raftos.state.domains.files.parts import (
+from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
+from raftos.state.domains.files.history import owner_of, predecessors
+from raftos.state.domains.files.multipart_types import (
     Begun,
     BegunFile,
     BegunFiles,
@@ -37,8 +37,8 @@ from raftos.state.domains.files.parts import (
     Parts,
     Uploads,
 )
-from raftos.state.domains.files.placing import decode_members
 from raftos.state.domains.files.replication import replication_due
+from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.spec import copies_of
 from raftos.state.domains.files.tree import ID_BITS, check_way, find, missing, rules_of
 from raftos.state.domains.files.vocabulary import (

@@ -13,9 +13,9 @@ from functools import cache
 from raftos.levels import FILE_REPLICATION_SINCE
 from raftos.state.command import MAX_ROWS, Command, Ok, Result
 from raftos.state.domain import Context
+from raftos.state.domains.files.chunk_types import ChunksStored, Done, Replicate
 from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
-from raftos.state.domains.files.ending import current
-from raftos.state.domains.files.holding import ChunksStored, Done, Replicate
+from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.spec import MAX_CHUNKS, copies_of, groups_of
 from raftos.state.domains.files.tree import ID_BITS, Folder, folder_of, rules_of
 from raftos.state.tally import enabled_level

@@ -1,6 +1,6 @@
 """Files: a tree of names, each file with its versions.
 
-The state has names, versions, and who needs which chunk (`holding.py`); the bytes are on the members' disks.
+The state has names, versions, and who needs which chunk (`chunk_types.py`); the bytes are on the members' disks.
 
 **Versions.** Each commit, copy and restore gives a file its next version, and so does its deletion; a new
 file at the path of a deleted one goes on with that one's versions. Old versions and deleted files are kept
@@ -18,11 +18,11 @@ import msgspec
 
 from raftos.levels import FILE_HISTORY_SINCE, FILES_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
-from raftos.state.domains.files.bundles import ANSWERS as BUNDLE_ANSWERS
-from raftos.state.domains.files.holding import ANSWERS as HOLDING_ANSWERS
-from raftos.state.domains.files.holding import Upload, check_upload
-from raftos.state.domains.files.parts import ANSWERS as PART_ANSWERS
-from raftos.state.domains.files.parts import Written
+from raftos.state.domains.files.bundle_types import ANSWERS as BUNDLE_ANSWERS
+from raftos.state.domains.files.chunk_types import ANSWERS as HOLDING_ANSWERS
+from raftos.state.domains.files.chunk_types import Upload, check_upload
+from raftos.state.domains.files.multipart_types import ANSWERS as PART_ANSWERS
+from raftos.state.domains.files.multipart_types import Written
 from raftos.state.domains.files.spec import (
     MAX_COPIES,
     MAX_KEEP_MS,

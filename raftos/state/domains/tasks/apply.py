@@ -15,7 +15,7 @@ import msgspec
 from raftos.levels import TASK_OUTPUT_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, deposed
-from raftos.state.domains.tasks.ending import (
+from raftos.state.domains.tasks.lifecycle import (
     ASSIGNED,
     KEPT,
     RUNNING,

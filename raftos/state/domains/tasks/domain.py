@@ -17,7 +17,7 @@ from raftos.state.domains.tasks.apply import (
     apply_start,
     apply_submit,
 )
-from raftos.state.domains.tasks.ending import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
+from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
 from raftos.state.domains.tasks.queries import due, list_tasks, show
 from raftos.state.domains.tasks.spec import MAX_KEPT
 from raftos.state.domains.tasks.vocabulary import (

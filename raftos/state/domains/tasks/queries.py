@@ -12,7 +12,7 @@ import msgspec
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
-from raftos.state.domains.tasks.ending import (
+from raftos.state.domains.tasks.lifecycle import (
     ASSIGNED,
     CANCELLED,
     FAILED,

@@ -1,0 +1,131 @@
+"""The development clusters of one user: each has a name, which is that of its context as well.
+
+    RAFTOS_HOME/
+        dev/         the cluster `dev`, which is meant unless another is named
+        dev-blue/    the cluster `blue`
+            current  names the directory that its files are in, data/ beside it unless told otherwise
+            lock     held by a command that starts or ends processes
+
+A command means the cluster that --context names, else the one of the current context if that is a
+development cluster, else `dev`. No cluster takes over the context of another one.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from raftos.client import contexts
+from raftos.durable import write_file
+from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.home import home
+from raftos_cli.common.base import Invocation
+
+if TYPE_CHECKING:
+    from raftos_cli.dev.cluster import DevCluster
+
+DEFAULT = "dev"
+_NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+
+
+class Place:
+    """Where one development cluster is looked for. Raises InvalidInput for a name that can be none."""
+
+    def __init__(self, name: str) -> None:
+        if not _NAME.fullmatch(name):
+            raise InvalidInput(f"{name!r} is no name for a cluster; take letters, digits, dots and dashes")
+        self.name = name
+        self.folder = home() / (DEFAULT if name == DEFAULT else f"{DEFAULT}-{name}")
+
+    @classmethod
+    def of(cls, run: Invocation) -> Place:
+        """The place that a command means."""
+        if run.context is not None:
+            return cls(run.context)
+        name = contexts.current(contexts.load())
+        return cls(name) if name and _NAME.fullmatch(name) and cls(name).pointer.exists() else cls(DEFAULT)
+
+    @property
+    def pointer(self) -> Path:
+        return self.folder / "current"
+
+    def directory(self, chosen: Path | None) -> Path:
+        """Where the cluster's files are to be: in the chosen directory, or the usual one."""
+        return (chosen or self.folder / "data").resolve()
+
+    def current(self, *, half_made: bool = False) -> DevCluster:
+        """The cluster that is here; only `half_made` also one that is still being restored.
+
+        Raises NotFound, Conflict.
+        """
+        from raftos_cli.dev.cluster import DevCluster
+
+        try:
+            return DevCluster.open(Path(self.pointer.read_text().strip()), half_made=half_made)
+        except (FileNotFoundError, NotFound):
+            named = "" if self.name == DEFAULT else f" {self.name!r}"
+            option = "" if self.name == DEFAULT else f" --context {self.name}"
+            raise NotFound(f"there is no dev cluster{named}; `raftos dev start{option}` starts one") from None
+
+    @contextmanager
+    def exclusively(self, run: Invocation) -> Iterator[None]:
+        """Hold the lock on the cluster; another command that holds it is waited for, and people are told."""
+        from raftos_cli.common.member_dir import make_private_folder
+
+        for folder in (home(), self.folder):
+            make_private_folder(folder)
+        with (self.folder / "lock").open("w") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                run.output.say("Waiting for another `raftos dev` command to end ...")
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            yield
+
+    def refuse_others(self, directory: Path) -> None:
+        """Raises Conflict if a cluster runs here, or if the name belongs to a cluster elsewhere."""
+        try:
+            there = self.current(half_made=True)
+        except NotFound:
+            if not self.pointer.exists() and self.name in contexts.load().contexts:
+                raise Conflict(
+                    f"the context {self.name!r} is that of another cluster; give this one a name of its own "
+                    f"with --context NAME, or forget the other with `raftos context rm {self.name}`"
+                ) from None
+            return
+        refuse_running(there)
+        if there.directory != directory:
+            raise Conflict(
+                f"the context {self.name!r} is that of the dev cluster in {there.directory}; give this one a "
+                "name of its own with --context NAME, or delete the other with `raftos dev stop --purge`"
+            )
+
+    def take(self, cluster: DevCluster) -> None:
+        """From now on this is the cluster that is here."""
+        write_file(self.pointer, f"{cluster.directory}\n".encode())
+
+    def forget(self) -> None:
+        self.pointer.unlink()
+        contexts.remove(self.name)
+
+
+@contextmanager
+def changing(run: Invocation, *, half_made: bool = False) -> Iterator[DevCluster]:
+    """The cluster that a command means, with its lock held. Raises NotFound, Conflict."""
+    place = Place.of(run)
+    with place.exclusively(run):
+        yield place.current(half_made=half_made)
+
+
+def refuse_running(cluster: DevCluster) -> None:
+    """Raises Conflict if any member of the cluster runs."""
+    if living := cluster.living():
+        raise Conflict(
+            f"a dev cluster is running already ({len(living)} of {len(cluster.active)} members); "
+            "`raftos dev restart N` starts a dead member again, `raftos dev stop` ends them all, and "
+            "--context NAME starts another cluster beside it"
+        )

@@ -1,0 +1,240 @@
+"""The commands of one keeper: launched, followed, ended, each in its turn of the keeper's loop.
+
+Nothing here waits: descriptors are registered with the loop, and `check` does what is due by time.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+import secrets
+import selectors
+import stat
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Any
+
+from raftos.agent.output import STDERR, STDOUT
+from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor.containment import MARK, Containment, Group
+from raftos.agent.supervisor.record import Record
+from raftos.agent.supervisor.run import DRAIN_S, RESULT, Order, Run, boot_s
+from raftos.agent.supervisor.spawn import CannotRun, DescriptorReserve, User, environment, launch, user
+
+MEASURE_S = 1.0
+EMPTY_S = 0.02
+"""How soon it is tried again to remove the group of a command that has just ended."""
+READ_BYTES = 256 * 1024
+DESCRIPTORS_PER_RUN = 3
+"""Two pipes and an output file."""
+OWN_DESCRIPTORS = 64
+"""Left to the keeper itself, which opens files to measure and kill commands."""
+
+
+class Commands:
+    """`tell` is called with a run's name whenever there is something new in the record of it."""
+
+    def __init__(
+        self,
+        selector: selectors.BaseSelector,
+        record: Record,
+        containment: Containment,
+        tell: Callable[[str], None],
+    ) -> None:
+        self.containment = containment
+        self.runs: dict[str, Run] = {}
+        """Those that have not ended."""
+        self._selector = selector
+        self._record = record
+        self._tell = tell
+        self._nothing = os.open(os.devnull, os.O_RDWR)
+        self._reserve = DescriptorReserve(self._nothing)
+        self._by_pid: dict[int, Run] = {}
+        self._emptying: list[Group] = []
+        self._measured_s = 0.0
+
+    @property
+    def at_rest(self) -> bool:
+        return not self.runs and not self._emptying
+
+    # The start.
+
+    def start(self, order: Order, streams: list[int]) -> None:
+        """Start a command, or note why it cannot; `streams` are its own three, if it has no `output`."""
+        if order.until_s is not None and boot_s() >= order.until_s:
+            # It may run elsewhere by now. Without a reason nobody is to blame, and it counts as no try.
+            self._refuse(order, None, "", is_broken=True)
+            return
+        try:
+            self._launch(order, streams)
+        except CannotRun as error:
+            # A folder that was asked for may be missing here and be there on another machine.
+            is_broken = error.exit_code is None and order.folder is None
+            self._refuse(order, error.exit_code, str(error), is_broken=is_broken)
+        except OSError as error:
+            self._refuse(order, None, f"it could not be started: {error.strerror}", is_broken=True)
+
+    def _refuse(self, order: Order, exit_code: int | None, why: str, *, is_broken: bool) -> None:
+        """Note that it did not begin; `is_broken`: nothing would begin here."""
+        now_ms = time.time_ns() // 1_000_000
+        end = {
+            "reason": "not_started", "exit_code": exit_code, "message": why, "is_broken": is_broken,
+            "began_ms": now_ms, "ended_ms": now_ms,
+        }  # fmt: skip
+        self._record.remember({"run": order.run, "note": order.note, "end": end})
+        self._tell(order.run)
+
+    def _launch(self, order: Order, streams: list[int]) -> None:
+        """Raises CannotRun, OSError; then nothing runs."""
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if OWN_DESCRIPTORS + DESCRIPTORS_PER_RUN * len(self.runs) >= limit:
+            raise OSError(errno.EMFILE, f"the limit of {limit} open files is reached; raise `ulimit -n`")
+        of, mark = user(order.user), secrets.token_hex(8)
+        own = {**order.environment, MARK: mark}
+        if order.scratch is not None:
+            make_scratch(order.scratch, of)
+            own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
+        group = self.containment.group(order.run, mark)
+        reads: list[int] = []
+        given = streams or [self._nothing]
+        with ExitStack() as on_failure, ExitStack() as always:
+            on_failure.callback(group.remove)
+            for _ in () if streams else (STDOUT, STDERR):
+                read, write = os.pipe()
+                on_failure.callback(os.close, read)
+                always.callback(os.close, write)
+                reads.append(read)
+                given.append(write)
+            # First on record, then begun: so the next keeper finds it, whenever this one may end.
+            self._record.note(starting(order, of, mark, self.containment.kind))
+            is_ours = order.folder is None
+            with self._reserve.released():
+                pid = launch(order.argv, environment(of, own), order.place, group, given, of, is_ours=is_ours)
+            on_failure.pop_all()
+        self._follow(Run(order, of, group, pid), reads)
+
+    def _follow(self, run: Run, reads: list[int]) -> None:
+        name = run.order.run
+        self.runs[name] = self._by_pid[run.pid] = run
+        for stream, read in zip((STDOUT, STDERR), reads, strict=False):
+            os.set_blocking(read, False)
+            run.open_streams.add(read)
+            self._watch(read, partial(self._copy, run, stream, read))
+        with suppress(OSError):  # It is measured then, as without a group.
+            run.group.limit(run.order.memory_bytes, run.order.cpu_weight)
+        process = procfs.seen(run.pid)
+        ticks = None if process is None else process.started_ticks
+        self._record.remember({"run": name, "pid": run.pid, "ticks": ticks})
+        self._tell(name)
+
+    def _watch(self, descriptor: int, act: Callable[[], None]) -> None:
+        self._selector.register(descriptor, selectors.EVENT_READ, act)
+
+    def _close(self, descriptor: int) -> None:
+        self._selector.unregister(descriptor)
+        os.close(descriptor)
+
+    # Its output and its end.
+
+    def _copy(self, run: Run, stream: int, read: int) -> None:
+        with suppress(BlockingIOError):
+            if data := os.read(read, READ_BYTES):
+                run.take(stream, data)
+                return
+            run.open_streams.discard(read)
+            self._close(read)
+            self._finish_if_drained(run)
+
+    def reap(self) -> None:
+        """Wait for everybody who has ended; orphans of commands that the keeper inherited are among them."""
+        with suppress(ChildProcessError):
+            while True:
+                pid, status, used = os.wait4(-1, os.WNOHANG)
+                if pid == 0:
+                    return
+                if (run := self._by_pid.pop(pid, None)) is not None:
+                    run.first_ended(status, used, boot_s())
+                    self._finish_if_drained(run)
+
+    def _finish_if_drained(self, run: Run) -> None:
+        if run.state == "closing" and not run.open_streams:
+            self._finish(run)
+
+    def _finish(self, run: Run) -> None:
+        for read in run.open_streams:
+            self._close(read)
+        end = run.end()
+        if run.order.scratch is not None:
+            with suppress(OSError):  # The agent clears what it left there.
+                os.rmdir(run.order.scratch)
+        if not run.group.remove():
+            self._emptying.append(run.group)
+        del self.runs[run.order.run]
+        self._record.remember({"run": run.order.run, "end": end})
+        self._tell(run.order.run)
+
+    # What is due.
+
+    def check(self, now_s: float) -> float:
+        """Do what is due, and return when to look again."""
+        next_s = now_s + MEASURE_S
+        for run in list(self.runs.values()):
+            next_s = min(next_s, run.check(now_s))
+            if run.state == "closing" and now_s >= run.closing_s + DRAIN_S:
+                self._finish(run)
+        if now_s >= self._measured_s + MEASURE_S:
+            self._measured_s = now_s
+            for run in self.runs.values():
+                run.measure(now_s, limited=self.containment.limits_memory)
+        self._emptying = [group for group in self._emptying if not group.remove()]
+        return now_s + EMPTY_S if self._emptying else next_s
+
+    def first_lease_end_s(self) -> float | None:
+        """The time until when something has to have been killed."""
+        ends_s = (run.until_s for run in self.runs.values() if not run.was_killed and run.until_s is not None)
+        return min(ends_s, default=None)
+
+    def stop_all(self, grace_s: float) -> None:
+        for run in self.runs.values():
+            run.stop("lost", boot_s(), grace_s)
+
+
+def make_scratch(folder: str, of: User) -> None:
+    """A new folder for this user, in one of the keeper's own. Raises OSError.
+
+    That one may lie where everybody writes: had somebody else made it, they could put a link in the place of
+    the new folder, and be given what it leads to.
+    """
+    around = os.path.dirname(folder)
+    with suppress(FileExistsError):
+        os.mkdir(around, 0o711)
+    if not is_own_folder(around):
+        raise PermissionError(errno.EPERM, f"{around} belongs to somebody else; remove it")
+    os.mkdir(folder, 0o700)
+    if of.uid != os.geteuid():
+        os.chown(folder, of.uid, of.gid)
+
+
+def is_own_folder(path: str) -> bool:
+    """Whether it is a folder of this process's user, and no link to one. Raises OSError."""
+    status = os.lstat(path)
+    return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
+
+
+def starting(order: Order, of: User, mark: str, kind: str) -> dict[str, Any]:
+    """A command that is about to begin, as its agent or another keeper has to know it."""
+    return {
+        "run": order.run, "note": order.note,
+        "boot": procfs.boot_id(), "uid": of.uid, "mark": mark, "kind": kind,
+    }  # fmt: skip
+
+
+def lost(now_ms: int) -> dict[str, Any]:
+    """The end of a command whose keeper ended before it."""
+    return {
+        "reason": "lost", "exit_code": None, "ended_ms": now_ms,
+        "message": "the process that kept it ended, so it was killed",
+    }  # fmt: skip

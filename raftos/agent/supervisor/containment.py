@@ -1,0 +1,328 @@
+"""How all processes of a command are found and ended, those included that left its session.
+
+| kind   | a command's processes are                                      | its memory limit is             |
+|--------|----------------------------------------------------------------|---------------------------------|
+| cgroup | the members of a group of its own (cgroup v2)                  | the kernel's, if the controller |
+|        |                                                                | is delegated, else measured     |
+| tree   | the descendants of its first process, and orphans that have    | measured                        |
+|        | its mark in their environment: they come to the keeper         |                                 |
+
+The second is for whoever may not write the first. Groups lie beneath the keeper's own, as the rules of
+delegation want it (CGROUP_DELEGATION of systemd), in one folder for each agent. That one's name is made of
+the agent's folder, so whoever comes next finds what was left.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import Protocol
+
+from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor.procfs import read, write
+
+MARK = "RAFTOS_TASK_MARK"
+"""The variable by which processes are known that left their session; random for each command."""
+LEAF = "daemon"
+"""The group for the processes of a delegated one: with controllers for its children that holds none."""
+CONTROLLERS = ("cpu", "memory")
+EMPTY_WITHIN_S = 0.5
+
+
+class Group(Protocol):
+    """The processes of one command; `first` is the pid of the command itself, until it was waited for."""
+
+    first: int | None
+
+    def entered(self) -> AbstractContextManager[None]:
+        """Make the keeper a member meanwhile: whatever it starts is one for good. Raises OSError."""
+
+    def limit(self, memory_bytes: int | None, cpu_weight: int | None) -> None:
+        """Set limits, once the keeper has left. Raises OSError."""
+
+    def pids(self) -> list[int]: ...
+
+    def kill(self) -> None: ...
+
+    def cpu_s(self) -> float | None:
+        """Processor time of all, ended ones too; None if only wait(2) knows."""
+
+    def hit_memory_limit(self) -> bool: ...
+
+    def remove(self) -> bool:
+        """Clean up; False if processes that are just ending are in the way, to be tried again."""
+
+
+class Containment(Protocol):
+    kind: str
+    limits_memory: bool
+    """Whether the kernel holds the limit; otherwise whoever has the group measures it."""
+    spared: set[int]
+    """Children of the keeper that are no command's."""
+
+    def group(self, run: str, mark: str) -> Group:
+        """A group for a command that is about to start. Raises OSError."""
+
+    def clean_up(self) -> None:
+        """End every process of every group, and remove them."""
+
+
+# Groups of the kernel.
+
+
+class Cgroup:
+    """A group; `home` is the keeper's own one."""
+
+    def __init__(self, path: str, home: Path, controllers: frozenset[str]) -> None:
+        self._path = path
+        self._home = home
+        self._controllers = controllers
+        self.first: int | None = None
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        write(f"{self._path}/cgroup.procs", "0")
+        try:
+            yield
+        finally:
+            write(f"{self._home}/cgroup.procs", "0")
+
+    def limit(self, memory_bytes: int | None, cpu_weight: int | None) -> None:
+        if memory_bytes is not None and "memory" in self._controllers:
+            write(f"{self._path}/memory.oom.group", "1")
+            with suppress(OSError):  # Without swap there is no such file.
+                write(f"{self._path}/memory.swap.max", "0")
+            write(f"{self._path}/memory.max", str(memory_bytes))
+        if cpu_weight is not None and "cpu" in self._controllers:
+            write(f"{self._path}/cpu.weight", str(cpu_weight))
+
+    def pids(self) -> list[int]:
+        return [int(pid) for pid in read(f"{self._path}/cgroup.procs").split()]
+
+    def kill(self) -> None:
+        kill_group(self._path)
+
+    def cpu_s(self) -> float | None:
+        used_us = _fields(f"{self._path}/cpu.stat").get("usage_usec")
+        return None if used_us is None else used_us / 1e6
+
+    def hit_memory_limit(self) -> bool:
+        return "memory" in self._controllers and _fields(f"{self._path}/memory.events").get("oom_kill", 0) > 0
+
+    def remove(self) -> bool:
+        try:
+            os.rmdir(self._path)
+        except FileNotFoundError:
+            return True
+        except OSError:
+            return False
+        return True
+
+
+class Cgroups:
+    kind = "cgroup"
+
+    def __init__(self, base: Path, home: Path, controllers: frozenset[str]) -> None:
+        self._base = base
+        self._home = home
+        self._controllers = controllers
+        self.spared: set[int] = set()
+        self.limits_memory = "memory" in controllers
+
+    def group(self, run: str, mark: str) -> Group:
+        path = f"{self._base}/{run}"
+        os.mkdir(path)
+        return Cgroup(path, self._home, self._controllers)
+
+    def clean_up(self) -> None:
+        if not self._base.exists():
+            return
+        kill_group(str(self._base))
+        deadline = time.monotonic() + EMPTY_WITHIN_S
+        left = [Cgroup(str(path), path, frozenset()) for path in self._base.iterdir() if path.is_dir()]
+        while left and time.monotonic() < deadline:
+            left = [group for group in left if not group.remove()]
+            time.sleep(0.001)
+        with suppress(OSError):
+            self._base.rmdir()
+
+
+def kill_group(path: str) -> None:
+    """End a group and those beneath it at one stroke; before Linux 5.14 one process after another."""
+    try:
+        write(f"{path}/cgroup.kill", "1")
+    except OSError:
+        groups = [path, *(str(each) for each in Path(path).iterdir() if each.is_dir())]
+        for _ in range(100):  # Those that are killed may have had children since the list was read.
+            pids = [int(pid) for group in groups for pid in read(f"{group}/cgroup.procs").split()]
+            if not pids:
+                return
+            for pid in pids:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+
+
+def open_cgroups(folder: Path) -> Cgroups | None:
+    """The groups of the agent with this folder, without anybody an earlier keeper left there.
+
+    None if cgroup v2 is missing or not ours to write.
+    """
+    mount = _mount()
+    if mount is None:
+        return None
+    own = _own_group(mount)
+    if own.name == LEAF:
+        own = own.parent
+    named = folder.stat()
+    base = own / f"raftos-{named.st_dev:x}-{named.st_ino:x}"
+    try:
+        Cgroups(base, own, frozenset()).clean_up()
+        base.mkdir(exist_ok=True)
+        if not _may_enter(base):
+            base.rmdir()
+            return None
+    except OSError:
+        return None
+    controllers = _enable(own, base)
+    return Cgroups(base, _own_group(mount), controllers)
+
+
+def _own_group(mount: Path) -> Path:
+    """The group of this process; the line of version 2 begins with `0::` (cgroups(7))."""
+    lines = read("/proc/self/cgroup").splitlines()
+    return mount / next((line[3:] for line in lines if line.startswith("0::")), "").lstrip("/")
+
+
+def _mount() -> Path | None:
+    """The folder of cgroup v2: field 5 of its line in proc_pid_mountinfo(5); the type stands after a dash."""
+    for line in read("/proc/self/mountinfo").splitlines():
+        before, _, after = line.partition(" - ")
+        if after.startswith("cgroup2 "):
+            return Path(before.split()[4])
+    return None
+
+
+def _may_enter(group: Path) -> bool:
+    """Whether a process of ours can be moved there, found out by one that does it."""
+    child = os.fork()
+    if child == 0:
+        try:
+            write(f"{group}/cgroup.procs", "0")
+        except OSError:
+            os._exit(1)
+        os._exit(0)
+    return os.waitpid(child, 0)[1] == 0
+
+
+def _enable(own: Path, base: Path) -> frozenset[str]:
+    """The controllers that limit our groups: those of our own group, if it was delegated."""
+    there = [name for name in CONTROLLERS if name in read(f"{own}/cgroup.controllers").split()]
+    if not there or not _is_delegated(own):
+        return frozenset()
+    wanted = " ".join(f"+{name}" for name in there)
+    leaf = own / LEAF
+    try:
+        leaf.mkdir(exist_ok=True)
+        for pid in read(f"{own}/cgroup.procs").split():
+            with suppress(ProcessLookupError):
+                write(f"{leaf}/cgroup.procs", pid)
+        write(f"{own}/cgroup.subtree_control", wanted)
+        write(f"{base}/cgroup.subtree_control", wanted)
+    except OSError:
+        return frozenset()
+    return frozenset(there)
+
+
+def _is_delegated(group: Path) -> bool:
+    """Whether it has the mark of what systemd leaves to others (`Delegate=yes`)."""
+    for mark in ("user.delegate", "trusted.delegate"):
+        with suppress(OSError):
+            if os.getxattr(group, mark) == b"1":
+                return True
+    return False
+
+
+# The tree of processes.
+
+
+class Branch:
+    """A command's processes without a group of the kernel: found by descent and by their mark."""
+
+    def __init__(self, tree: Tree, mark: str) -> None:
+        self._tree = tree
+        self.mark = mark
+        self.first: int | None = None
+
+    def entered(self) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    def limit(self, memory_bytes: int | None, cpu_weight: int | None) -> None:
+        """Do nothing: the keeper measures."""
+
+    def pids(self) -> list[int]:
+        first = [] if self.first is None else [self.first]
+        return procfs.with_descendants([*first, *self._tree.strays(self.mark)])
+
+    def kill(self) -> None:
+        # Parents go first. Those born meanwhile are orphans by then, and found in the next round.
+        for _ in range(100):
+            pids = [pid for pid in self.pids() if (found := procfs.seen(pid)) and found.state != "Z"]
+            if not pids:
+                return
+            for pid in pids:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+
+    def cpu_s(self) -> float | None:
+        return None
+
+    def hit_memory_limit(self) -> bool:
+        return False
+
+    def remove(self) -> bool:
+        self._tree.forget(self)
+        return True
+
+
+class Tree:
+    kind = "tree"
+    limits_memory = False
+
+    def __init__(self) -> None:
+        self.spared: set[int] = set()
+        self._branches: dict[str, Branch] = {}
+        self._marks: dict[int, str | None] = {}
+        """Of the orphans seen so far."""
+
+    def group(self, run: str, mark: str) -> Group:
+        branch = self._branches[mark] = Branch(self, mark)
+        return branch
+
+    def strays(self, mark: str) -> list[int]:
+        """Orphans of one command; those without a mark of any are the last one's."""
+        firsts = {branch.first for branch in self._branches.values()} | self.spared
+        orphans = [pid for pid in procfs.children(os.getpid()) if pid not in firsts]
+        self._marks = {pid: self._marks.get(pid) or self._mark_of(pid) for pid in orphans}
+        wanted = {mark, None} if len(self._branches) == 1 else {mark}
+        return [pid for pid, found in self._marks.items() if found in wanted]
+
+    def _mark_of(self, pid: int) -> str | None:
+        for mark in self._branches:
+            if procfs.has_in_environment(pid, f"{MARK}={mark}".encode()):
+                return mark
+        return None
+
+    def forget(self, branch: Branch) -> None:
+        self._branches.pop(branch.mark, None)
+
+    def clean_up(self) -> None:
+        """Do nothing: only the record knows which processes were of an earlier keeper."""
+
+
+def _fields(file: str) -> dict[str, int]:
+    """A file of lines like `usage_usec 1234`."""
+    return {name: int(value) for name, value in (line.split() for line in read(file).splitlines())}

@@ -1,0 +1,275 @@
+"""One command, from the order to how it ended.
+
+| state    | means                                              | until                               |
+|----------|----------------------------------------------------|-------------------------------------|
+| running  |                                                    | its first process ends              |
+| closing  | what else it started is killed, its output read on | that ends, 1 s later at the latest  |
+| ended    | on record with its end                             | the agent forgets it                |
+
+A command that has to end is sent SIGTERM, and what is left of it SIGKILL when its grace is over. The first
+reason counts. All times are seconds of CLOCK_BOOTTIME: they go on while the machine sleeps, and no clock that
+is set back moves them.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import resource
+import signal
+import stat
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
+
+from raftos.agent.output import STDERR, Writer
+from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor.containment import Group
+from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_not_found
+from raftos.levels import TASK_OUTPUT_SINCE, TASKS_SINCE
+
+GRACE_S = 10.0
+"""From SIGTERM to SIGKILL."""
+LEASE_GRACE_S = 1.0
+"""The same, before the end of a lease; of a short one a quarter."""
+NEVER_S = math.inf
+RETRY_S = 0.1
+"""A process that is killed may still be in the middle of something; it is killed again."""
+DRAIN_S = 1.0
+"""Something that outlived its command may hold the output open: it is read for this long."""
+MAX_RESULT_BYTES = 64 * 1024
+LAST_WORDS_BYTES = 4_096
+MAX_RESULT_LEVELS = 100
+RESULT = ".raftos-result"
+
+Reason = Literal["exited", "stopped", "time_limit", "memory_limit", "lease", "lost", "not_started"]
+
+
+class Order(NamedTuple):
+    """An order of the agent. `note` is the agent's own, and comes back with every event."""
+
+    run: str
+    argv: list[str]
+    environment: dict[str, str]
+    user: str | None = None
+    folder: str | None = None
+    """The folder it works in, by default one of its own, `scratch`."""
+    scratch: str | None = None
+    output: str | None = None
+    """The folder for its output; None if it was given streams instead."""
+    until_s: float | None = None
+    """The end of its lease, as long as it is not covered for longer; None: it has none."""
+    time_limit_s: float | None = None
+    memory_bytes: int | None = None
+    cpu_weight: int | None = None
+    note: Any = None
+    output_limit_bytes: int | None = None
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a keeper that honours every field; an older one ignores unknown fields."""
+        return TASKS_SINCE if self.output_limit_bytes is None else TASK_OUTPUT_SINCE
+
+    @property
+    def place(self) -> str:
+        return self.folder or self.scratch or "/"
+
+
+def boot_s() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class Usage:
+    """Usage of a command: processor seconds, and memory x time, measured now and then."""
+
+    def __init__(self) -> None:
+        self.cpu_s = 0.0
+        self.peak_bytes = 0
+        self.byte_seconds = 0.0
+        self._measured_s: float | None = None
+
+    def measure(self, held_bytes: int, now_s: float, since_s: float) -> None:
+        self.peak_bytes = max(self.peak_bytes, held_bytes)
+        self.byte_seconds += held_bytes * (now_s - (self._measured_s or since_s))
+        self._measured_s = now_s
+
+    def end(self, waited: resource.struct_rusage, counted_cpu_s: float | None, ran_s: float) -> None:
+        """`waited` is what wait(2) says: right for a single process, and all there is without a group."""
+        self.cpu_s = waited.ru_utime + waited.ru_stime if counted_cpu_s is None else counted_cpu_s
+        # It began as a copy of the keeper, whose size says nothing of it.
+        if self._measured_s is None and waited.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss:
+            self.peak_bytes = waited.ru_maxrss * 1024
+            self.byte_seconds = self.peak_bytes * ran_s
+
+
+class Run:
+    def __init__(self, order: Order, user: User, group: Group, pid: int) -> None:
+        self.order = order
+        self.user = user
+        self.group = group
+        self.pid = group.first = pid
+        self.state: Literal["running", "closing", "ended"] = "running"
+        self.open_streams: set[int] = set()
+        self.output = None if order.output is None else Writer(Path(order.output), order.output_limit_bytes)
+        self.usage = Usage()
+        self.began_s = boot_s()
+        self.began_ms = time.time_ns() // 1_000_000
+        self.closing_s = 0.0
+        self._reason: Reason | None = None
+        self.until_s: float | None = None
+        self.was_killed = False
+        """SIGKILL was sent: nobody can do more, however long it takes to end, or its output to be read."""
+        self._warn_s = self._kill_s = NEVER_S
+        self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
+        self._status = 0
+        if order.until_s is not None:
+            self.until_s = 0.0
+            self.cover(order.until_s)
+        self._last_words = b""
+
+    # Ending it.
+
+    def stop(self, reason: Reason, now_s: float, grace_s: float = GRACE_S) -> None:
+        """Ask it to end, and see to it that it has within the grace."""
+        if self.state == "running":
+            self._reason = self._reason or reason
+            if self._kill_s == NEVER_S:
+                for number in (signal.SIGTERM, signal.SIGCONT):  # A stopped one acts on it only once it runs.
+                    with suppress(ProcessLookupError):
+                        os.killpg(self.pid, number)
+            self._kill_s = min(self._kill_s, now_s + grace_s)
+
+    def cover(self, until_s: float) -> None:
+        """Let it go on until then, if its lease does not last longer already."""
+        if self.until_s is not None and until_s > self.until_s:
+            self.until_s = until_s
+            self._warn_s = until_s - min(LEASE_GRACE_S, (until_s - boot_s()) / 4)
+
+    def check(self, now_s: float) -> float:
+        """Do what is due: the end of its lease, of its time, of its grace. Returns when to look again."""
+        if self.state != "running":
+            return self.closing_s + DRAIN_S
+        if self.until_s is not None and now_s >= self._warn_s:
+            self.stop("lease", now_s, self.until_s - now_s)
+        if now_s >= self._limit_s:
+            self.stop("time_limit", now_s)
+        if now_s >= self._kill_s:
+            self.group.kill()
+            self.was_killed = True
+            return now_s + RETRY_S
+        return min(due_s for due_s in (self._warn_s, self._limit_s, self._kill_s) if due_s > now_s)
+
+    def measure(self, now_s: float, *, limited: bool) -> None:
+        """Note its memory, and end it above its limit unless the kernel does."""
+        held = sum(map(procfs.private_bytes, self.group.pids()))
+        self.usage.measure(held, now_s, self.began_s)
+        limit = self.order.memory_bytes
+        if limit is not None and held > limit and not limited and self.state == "running":
+            self._reason = self._reason or "memory_limit"
+            self.group.kill()
+
+    def first_ended(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
+        """Its first process has ended, and with it the command: what is left of it goes too."""
+        self.group.first = None  # Its pid may be somebody else's from now on.
+        self.group.kill()
+        self.was_killed = True
+        self._status = status
+        self.usage.end(waited, self.group.cpu_s(), now_s - self.began_s)
+        if self.group.hit_memory_limit():
+            self._reason = self._reason or "memory_limit"
+        self.state = "closing"
+        self.closing_s = now_s
+
+    # Its output.
+
+    def take(self, stream: int, data: bytes) -> None:
+        if self.output is not None:
+            self.output.write(stream, data, time.time_ns() // 1_000_000)
+        if stream == STDERR:
+            self._last_words = (self._last_words + data)[-LAST_WORDS_BYTES:]
+
+    # What is said of it.
+
+    def end(self) -> dict[str, Any]:
+        """How it ended, as the agent is told it."""
+        self.state = "ended"
+        exit_code, message, result = self._exit_code(), _last_line(self._last_words), None
+        if exit_code == NOT_FOUND:
+            path = environment(self.user, self.order.environment)["PATH"]
+            message = explain_not_found(self.order.argv[0], self.order.place, path, self.user) or message
+        result_error = ""
+        try:
+            result = self._result()
+        except (OSError, ValueError) as error:
+            result_error = str(error.strerror if isinstance(error, OSError) else error)
+            self.take(STDERR, f"raftos: its result was dropped: {result_error}\n".encode())
+        if self.output is not None:
+            self.output.close()
+        return {
+            "reason": self._reason or "exited",
+            "exit_code": exit_code,
+            "message": message,
+            "result": result,
+            "result_error": result_error,
+            "began_ms": self.began_ms,
+            "ended_ms": time.time_ns() // 1_000_000,
+            "ran_s": round(boot_s() - self.began_s, 3),
+            "cpu_s": round(self.usage.cpu_s, 3),
+            "peak_bytes": self.usage.peak_bytes,
+            "byte_seconds": round(self.usage.byte_seconds),
+            "output_bytes": 0 if self.output is None else self.output.position,
+        }
+
+    def _exit_code(self) -> int:
+        """As a shell has it: 128 + N after signal N."""
+        code = os.waitstatus_to_exitcode(self._status)
+        return code if code >= 0 else 128 - code
+
+    def _result(self) -> Any:
+        """The JSON in `$RAFTOS_RESULT`, which the command controls. Raises OSError, ValueError."""
+        if self.order.scratch is None:
+            return None
+        try:
+            file = os.open(f"{self.order.scratch}/{RESULT}", os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        except FileNotFoundError:
+            return None
+        try:
+            found = os.fstat(file)
+            if not stat.S_ISREG(found.st_mode) or found.st_uid != self.user.uid:
+                raise ValueError("it is not a regular file owned by the task's user")
+            content = os.read(file, MAX_RESULT_BYTES + 1)
+        finally:
+            os.close(file)
+        if len(content) > MAX_RESULT_BYTES:
+            raise ValueError(f"it has {found.st_size} bytes; the limit is {MAX_RESULT_BYTES}")
+        try:
+            value = json.loads(content) if content.strip() else None
+            check_result(value)
+        except json.JSONDecodeError as error:
+            raise ValueError(f"it is not JSON ({error})") from None
+        except (ValueError, RecursionError):
+            raise ValueError(f"it is not JSON, or nested more than {MAX_RESULT_LEVELS} times") from None
+        return value
+
+
+def check_result(value: Any, levels: int = MAX_RESULT_LEVELS) -> None:
+    """Raises ValueError for what Python takes for JSON and the agent does not.
+
+    That is NaN, what is infinite, and half of a surrogate pair.
+    """
+    if isinstance(value, str):
+        value.encode()
+    elif isinstance(value, float) and not math.isfinite(value):
+        raise ValueError("it is no number")
+    elif isinstance(value, dict | list):
+        if not levels:
+            raise ValueError("it is nested too deeply")
+        for each in (*value, *value.values()) if isinstance(value, dict) else value:
+            check_result(each, levels - 1)
+
+
+def _last_line(words: bytes) -> str:
+    lines = words.decode(errors="replace").strip().splitlines()
+    return lines[-1].strip() if lines else ""

@@ -1,0 +1,61 @@
+"""The API of a member that still looks for its cluster: it lives, is not ready, and says why.
+
+| asked for        | answer                                             | takes the credential |
+|------------------|----------------------------------------------------|----------------------|
+| `/livez`         | yes: nothing is gained by starting it again        |                      |
+| `/readyz`        | 503, with the reason                               |                      |
+| `/authority.pem` | as from a member, so that clients know whom to ask |                      |
+| `/v1/seed`       | this member, for others that look as well          | yes                  |
+| all else         | 503, with the reason: another member may serve it  |                      |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from raftos.api.auth import token_of
+from raftos.api.http.connection import Request
+from raftos.api.http.responses import Response, error_answer, json_answer
+from raftos.api.routes.access import AuthorityRoute
+from raftos.api.routes.health import livez
+from raftos.errors import NotReady, RaftosError, Unauthorized
+from raftos.member.credentials import Credentials
+from raftos.rpc.base import HOLDER
+from raftos.rpc.cluster import SEED, Seed
+from raftos.security.throttle import AuthThrottle
+
+
+class BootstrapApp:
+    """`seed()` is this member as it is now, `reason()` a sentence about what it waits for."""
+
+    repeated = None
+
+    def __init__(
+        self, seed: Callable[[], Seed], reason: Callable[[], str], secrets: Sequence[bytes], authority: str
+    ) -> None:
+        self.refusals = AuthThrottle()
+        self._seed = seed
+        self._reason = reason
+        self._credentials = Credentials(secrets)
+        self._authority = AuthorityRoute(authority)
+
+    async def answer(self, request: Request) -> Response:
+        try:
+            return await self._answer(request)
+        except RaftosError as error:
+            return error_answer(error)
+
+    async def _answer(self, request: Request) -> Response:
+        if request.path == "/livez":
+            return await livez(request)
+        if request.path == "/authority.pem":
+            return await self._authority(request)
+        if request.path == SEED.route:
+            if self._credentials.identify(token_of(request)) is not HOLDER:
+                self.refusals.note("credential", request.remote, "it is not that of the cluster's secret")
+                raise Unauthorized("this takes the credential that follows from the cluster's secret")
+            return json_answer(self._seed())
+        raise NotReady(self._reason())
+
+    def close(self) -> None:
+        """Nothing lasts here."""

@@ -1,0 +1,154 @@
+"""The state of all files, as the disks of the members say now: `fs fsck`, and the replicas of `fs stat`.
+
+Each member compares its own disk with what it is to hold, and begins to fetch what it lacks. The one that was
+asked adds up: a chunk has as many copies as holders that answer and do not lack it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Sequence
+
+from raftos.errors import RaftosError, Unavailable
+from raftos.files.groups import Groups, checked
+from raftos.files.peers import ASK_S, Peers
+from raftos.files.repair import RepairWorker
+from raftos.files.store import Store
+from raftos.rpc import chunks as verbs
+from raftos.rpc.base import Identity
+from raftos.state.domains import files, members
+from raftos.state.domains.files.losses import Affected
+
+
+class Fsck:
+    def __init__(self, store: Store, groups: Groups, peers: Peers, keeping: RepairWorker) -> None:
+        self._store = store
+        self._groups = groups
+        self._peers = peers
+        self._keeping = keeping
+        self.served = (
+            verbs.REPLICAS.by(self._find_replicas),
+            verbs.CHECK.by(self._check),
+            verbs.INSPECT.by(self._inspect),
+        )
+
+    # Replicas of one file.
+
+    async def _find_replicas(
+        self, wanted: verbs.FindReplicas, _who: Identity, _deadline: float
+    ) -> verbs.Replicas:
+        opened: files.Opened = await self._groups.ask(checked(files.Open(wanted.path)), fresh=True)
+        names: set[bytes] = set()
+        for each in opened.segments:
+            names.update((await self._groups.ask(files.Segment(each.content, each.number))).hashes)
+        everyone: list[members.Member] = (await self._groups.ask(members.List())).items
+        if not names:
+            holders = (await self._groups.of(opened.group)).holders
+            return verbs.Replicas(
+                [each.name for each in everyone if each.id in holders and each.state == "alive"]
+            )
+        complete = await asyncio.gather(*(self._has_all(each.id, sorted(names)) for each in everyone))
+        return verbs.Replicas([each.name for each, has in zip(everyone, complete, strict=True) if has])
+
+    async def _has_all(self, member: str, names: Sequence[bytes]) -> bool:
+        return all([await self._has(member, some) == set(some) for some in _parts(names)])
+
+    async def _has(self, member: str, names: Collection[bytes]) -> set[bytes]:
+        """Those that a member has; none where it does not answer."""
+        try:
+            async with asyncio.timeout(ASK_S):
+                return await self._peers.has(member, names)
+        except (RaftosError, TimeoutError):
+            return set()
+
+    # All files.
+
+    async def _inspect(self, _wanted: verbs.Inspect, _who: Identity, _deadline: float) -> verbs.Inspected:
+        lacking: list[verbs.Lack] = []
+        # Linearizable: a member that is behind would miss nothing of what it has not heard of yet.
+        table: files.AllGroups = await self._groups.ask(files.Groups(), fresh=True)
+        used = await self._groups.in_use()
+        held = [each.group for each in table.items if self._peers.own_id in each.holders]
+        for group in used.intersection(held):
+            found: list[bytes] = []
+            async for page in self._groups.chunks(group):
+                here = await self._store.has(page)
+                found += [name for name in page if name not in here]
+            if found:
+                lacking.append(verbs.Lack(group, found))
+        self._keeping.look_through([each.group for each in lacking])
+        return verbs.Inspected(lacking, len(self._store.disk.damaged()))
+
+    async def _check(self, _wanted: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
+        status: files.Status = await self._groups.ask(files.Stat("/"), fresh=True)
+        await self._groups.placed()
+        known: list[members.Member] = (await self._groups.ask(members.List())).items
+        alive = [member for member in known if member.state == "alive"]
+        # Counted first: a chunk that changes its group during the check must not be missed.
+        pending = await self._groups.pending_chunks(len(alive))
+        answers = await asyncio.gather(*(self._inspected(each, who, deadline) for each in alive))
+        live = {member.id: found for member, found in zip(alive, answers, strict=True)}
+        lacks: defaultdict[int, Counter[bytes]] = defaultdict(Counter)
+        for inspected in live.values():
+            for lack in inspected.lacking:
+                lacks[lack.group].update(lack.hashes)
+        chunks = few = 0
+        nowhere: list[bytes] = []
+        table: files.AllGroups = await self._groups.ask(files.Groups(), fresh=True)
+        used = await self._groups.in_use()
+        for group in (each for each in table.items if each.group in used):
+            holders = sum(holder in live for holder in group.holders)
+            wanted = min(group.copies, len(live))
+            async for page in self._groups.chunks(group.group):
+                chunks += len(page)
+                if holders < wanted or group.group in lacks:
+                    copies = [holders - lacks[group.group][name] for name in page]
+                    few += sum(count < wanted for count in copies)
+                    nowhere += [name for name, count in zip(page, copies, strict=True) if count <= 0]
+        # Twice: a chunk that moves between members can be absent from each at the moment it answers.
+        absent = await self._missing(list(await self._missing(nowhere, live)), live)
+        lost = await self._groups.versions_with(absent)
+        # Chunks that no version uses only await garbage collection.
+        missing = len({name for each in lost for name in each.chunks})
+        few = min(chunks, few + pending - (len(absent) - missing))
+        damaged = sum(inspected.damaged for inspected in live.values())
+        return verbs.Checked(
+            clean=not (few or missing or damaged),
+            files=status.files,
+            chunks=chunks,
+            few_copies=few,
+            missing=missing,
+            damaged=damaged,
+            lost_versions=len(lost),
+            lost=tuple(map(_lost_version, lost[: verbs.MAX_LOST])),
+            down=tuple(member.name for member in known if member.id not in live),
+        )
+
+    async def _inspected(self, member: members.Member, who: Identity, deadline: float) -> verbs.Inspected:
+        """The findings of a live member. Raises Unavailable: one that is busy has not lost anything."""
+        try:
+            if member.id == self._peers.own_id:
+                return await self._inspect(verbs.Inspect(), who, deadline)
+            return await self._peers.inspect(member.id)
+        except RaftosError as error:
+            raise Unavailable(f"{member.name} cannot say what it has: {error.message}; ask again") from error
+
+    async def _missing(self, names: Sequence[bytes], live: Iterable[str]) -> set[bytes]:
+        """The chunks that no live member has. Raises RaftosError where one does not answer."""
+        missing: set[bytes] = set()
+        for some in _parts(names):
+            found = await asyncio.gather(*(self._peers.on_disk(member, some) for member in live))
+            missing |= set(some).difference(*found)
+        return missing
+
+
+def _lost_version(found: Affected) -> verbs.LostVersion:
+    if found.is_deleted:
+        return verbs.LostVersion(found.path, found.version, "deleted", found.file, found.deletion)
+    return verbs.LostVersion(found.path, found.version, "current" if found.is_newest else "old", found.file)
+
+
+def _parts(names: Sequence[bytes]) -> Iterable[Sequence[bytes]]:
+    """As many at a time as one question takes."""
+    return (names[start : start + files.MAX_CHUNKS] for start in range(0, len(names), files.MAX_CHUNKS))

@@ -1,0 +1,281 @@
+"""The part of one member in the file space: all that moves bytes, wired together, and the verbs for it.
+
+    Store       this member's chunks                 Uploads     a stream becomes a file
+    Groups      who holds what, as agreed            Downloads   a file becomes a stream
+    Peers       the disks of the others              Keeping     fetch what this disk lacks
+    Spreading   chunks to a majority of holders      Sweeping    delete what may go
+    Settling    the same again, if holders changed
+
+The state has names, versions and needs (`state/domains/files`), the planner decides who holds which group
+(`control/chunk_placement.py`); nothing about a single copy enters the log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import structlog
+
+from raftos.chunks.content import Damaged, Missing, name_of
+from raftos.client.contexts import Target
+from raftos.durable import write_file
+from raftos.errors import RaftosError
+from raftos.files.download import Downloads
+from raftos.files.fsck import Fsck
+from raftos.files.gc import GarbageCollector, spared_until
+from raftos.files.groups import Groups, checked
+from raftos.files.peers import Peers
+from raftos.files.placing import choose
+from raftos.files.repair import RepairWorker
+from raftos.files.replication import QuorumWriter
+from raftos.files.settling import PreCommitRepair
+from raftos.files.store import Store
+from raftos.files.upload import Uploads
+from raftos.member.member import Member
+from raftos.rpc import chunks as verbs
+from raftos.rpc.base import Identity
+from raftos.rpc.stores import StoreReport
+from raftos.state.domains import files
+
+ENROLL_RETRY_S = 1.0
+FOLLOW_RETRY_S = 1.0
+FILL_S = 0.2
+
+_log = structlog.get_logger(__name__)
+
+
+class Files:
+    """`folder` is for this member's chunks; `access` has the token with which members ask each other."""
+
+    def __init__(
+        self, member: Member, folder: Path, access: Target, *, floor_bytes: int | None = None
+    ) -> None:
+        self._member = member
+        own_id = member.config.member_id
+        self.store = Store(folder, floor_bytes)
+        spared_s = spared_until(
+            folder / "owner.json", member.config.cluster_id, own_id, is_empty=self.store.disk.is_empty()
+        )
+        self.groups = Groups(member)
+        self.peers = Peers(own_id, self.store, self.groups, access)
+        self.spreading = QuorumWriter(self.groups, self.peers)
+        self.uploads = Uploads(member, self.store, self.groups, self.spreading)
+        self.downloads = Downloads(self.store, self.groups, self.peers)
+        self.keeping = RepairWorker(self.store, self.groups, self.peers, self.downloads)
+        self.sweeping = GarbageCollector(self.store, self.groups, self.peers, spared_s)
+        self._unfilled = folder / "unfilled"
+        """There from the first start with an empty disk until that has its copies, also after a restart."""
+        if self.store.disk.is_empty():
+            write_file(self._unfilled, b"")
+        self.not_ready: str | None = None
+        """The reason why this member does not call itself ready, or None."""
+        self._revision = 0
+        self._placed = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        self.served = (
+            verbs.CHOOSE.by(self._choose),
+            verbs.LACKING.by(self._find_lacking),
+            verbs.STORE.by(self._store),
+            verbs.HAS.by(self._has),
+            verbs.KEEP.by(self._keep),
+            verbs.READ.by(self._read),
+            *Fsck(self.store, self.groups, self.peers, self.keeping).served,
+        )
+        """Verbs, for the API."""
+
+    def start(self) -> None:
+        self.groups.on_event = self._hear
+        self.groups.on_leap = self._leap
+        self.store.on_damage = self._mend
+        self._member.settle = PreCommitRepair(
+            self._member, self.store, self.spreading, self.downloads, self.peers
+        ).settle
+        self.downloads.on_loss = self._lose
+        self._member.report_store = self._report
+        self.keeping.start()
+        self.sweeping.start()
+        self._placed.set()
+        self._tasks = [
+            asyncio.create_task(self._enroll(), name="enroll store"),
+            asyncio.create_task(self._follow(), name="follow groups"),
+        ]
+        for name in self.store.disk.damaged():
+            self._mend(name)
+        if self._unfilled.exists():
+            self.not_ready = "this member is still fetching its copies of files"
+            self._tasks.append(asyncio.create_task(self._fill(), name="fill disk"))
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.keeping.stop()
+        await self.sweeping.stop()
+        await self.uploads.close()
+        await self.peers.close()
+        await self.store.close()
+
+    # What happens.
+
+    def _hear(self, event: dict[str, Any]) -> None:
+        match event["type"]:
+            case "files.stored":
+                self.keeping.look_at(event["groups"])
+            case "files.released":
+                self.sweeping.release(event["hashes"])
+            case "files.placed":
+                self._placed.set()
+
+    def _leap(self) -> None:
+        """Another state took the place of this one, and what lies between was not told."""
+        self._placed.set()
+        self.keeping.look_through(self.keeping.held)
+
+    def _lose(self, group: int) -> None:
+        self.keeping.look_through([group])
+
+    def _mend(self, name: bytes) -> None:
+        """A copy was found damaged: compare its group."""
+        task = asyncio.get_running_loop().create_task(self._mend_soon(name))
+        self._tasks.append(task)
+        task.add_done_callback(self._tasks.remove)
+
+    async def _mend_soon(self, name: bytes) -> None:
+        _log.error("a chunk on this disk is damaged", chunk=name.hex())
+        with suppress(RaftosError):
+            await self.store.look_again(name)  # It may be the only copy there is.
+        with suppress(RaftosError):
+            answer = await self.groups.ask(files.Needed(name))
+            ours = {chunk.group for chunk in answer.items}.intersection(self.keeping.held)
+            self.keeping.look_through(ours)
+            if not ours:  # What was set aside of it goes as the chunk would.
+                self.sweeping.release([name])
+
+    async def _enroll(self) -> None:
+        """Tell the cluster that this member keeps chunks, unless it knows."""
+        own_id = self.peers.own_id
+        capacity_bytes = self.store.disk.capacity_bytes
+        while True:
+            try:
+                known = await self.groups.ask(files.Stores(), fresh=True)
+                # One that was to leave, and starts again, stays after all; whoever removes it says so again.
+                if not any(
+                    (each.member, each.capacity_bytes, each.leaving) == (own_id, capacity_bytes, False)
+                    for each in known.items
+                ):
+                    deadline = time.monotonic() + self._member.config.request_timeout_ms / 1000
+                    command = files.Enroll(own_id, capacity_bytes=capacity_bytes)
+                    await self._member.submit_own(command, deadline)
+            except RaftosError as error:
+                _log.debug("this member's disk is not enrolled yet", reason=error.message)
+                await asyncio.sleep(ENROLL_RETRY_S)
+            else:
+                return
+
+    async def _fill(self) -> None:
+        """Wait until a new disk has its copies, as far as they exist.
+
+        Whoever exchanges one machine after the other waits for each to be ready, so some copy is always left.
+        """
+        while self.not_ready is not None:
+            try:
+                table: files.AllGroups = await self.groups.ask(files.Groups(), fresh=True)
+                stores: files.Keepers = await self.groups.ask(files.Stores())
+                belonging = await self.peers.everyone()
+                used = await self.groups.in_use()
+            except RaftosError:
+                await asyncio.sleep(FOLLOW_RETRY_S)
+                continue
+            # Whoever this member takes the place of may still be a holder, and this one no keeper yet.
+            keepers = {store.member for store in stores.items if not store.leaving}.intersection(belonging)
+            groups = [group for group in table.items if group.group in used]
+            held = {group.group for group in groups if self.peers.own_id in group.holders}
+            if not groups or (
+                self.peers.own_id in keepers
+                and held <= self.keeping.looked_through
+                and all(len(keepers.intersection(g.holders)) >= min(g.copies, len(keepers)) for g in groups)
+            ):
+                self._unfilled.unlink(missing_ok=True)
+                self.not_ready = None
+            else:
+                await asyncio.sleep(FILL_S)
+
+    async def _follow(self) -> None:
+        """Take up the groups that this member is to hold, and leave those that others hold."""
+        while True:
+            await self._placed.wait()
+            self._placed.clear()
+            try:
+                table = (await self.groups.table()).values()
+            except RaftosError:
+                self._placed.set()
+                await asyncio.sleep(FOLLOW_RETRY_S)
+                continue
+            own_id = self.peers.own_id
+            held = [each.group for each in table if own_id in each.holders]
+            self.keeping.hold(held)
+            self.sweeping.stay(held)
+            self.sweeping.leave(
+                [each.group for each in table if own_id in each.former and own_id not in each.holders]
+            )
+            self._revision = max((each.revision for each in table), default=0)
+
+    def _report(self) -> StoreReport:
+        disk = self.store.disk
+        return StoreReport(
+            capacity_bytes=disk.capacity_bytes,
+            free_bytes=disk.free_bytes(),
+            used_bytes=sum(self.keeping.sizes.values()),
+            revision=self._revision,
+            lacking=dict(self.keeping.lacking),
+            lacking_ms=self.keeping.lacking_ms(),
+            former=self.sweeping.former,
+            damaged=len(disk.damaged()),
+        )
+
+    # Verbs for clients.
+
+    async def _choose(self, wanted: verbs.ChooseGroup, _who: Identity, _deadline: float) -> verbs.Chosen:
+        copies = (await self.groups.ask(checked(files.Policy(wanted.path)))).copies
+        return verbs.Chosen(await choose(self.groups, copies, self.peers.own_id), copies)
+
+    async def _find_lacking(
+        self, wanted: verbs.FindLacking, _who: Identity, _deadline: float
+    ) -> verbs.Lacking:
+        verbs.check_hashes(wanted.hashes)
+        lacking = await self.spreading.lacking(wanted.group, set(wanted.hashes))
+        return verbs.Lacking([name for name in dict.fromkeys(wanted.hashes) if name in lacking])
+
+    async def _store(self, wanted: verbs.Store, _who: Identity, _deadline: float) -> verbs.Stored:
+        verbs.check_contents(wanted.contents)
+        await self.spreading.keep_small(wanted.group, wanted.contents)
+        return verbs.Stored(len(wanted.contents))
+
+    # Verbs for members.
+
+    async def _has(self, wanted: verbs.AskStore, _who: Identity, _deadline: float) -> verbs.Has:
+        verbs.check_hashes(wanted.hashes)
+        find = self.store.on_disk if wanted.with_leaving else self.store.has
+        return verbs.Has(list(await find(wanted.hashes)))
+
+    async def _keep(self, wanted: verbs.Keep, _who: Identity, _deadline: float) -> verbs.Stored:
+        verbs.check_contents(wanted.contents)
+        await self.store.keep_small([(name_of(content), content) for content in wanted.contents])
+        return verbs.Stored(len(wanted.contents))
+
+    async def _read(self, wanted: verbs.ReadStore, _who: Identity, _deadline: float) -> verbs.Contained:
+        verbs.check_hashes(wanted.hashes)
+        found: list[bytes] = []
+        async with self.store.to_members.buffer() as buffer:
+            for name in wanted.hashes:
+                with suppress(Missing, Damaged):
+                    found.append(bytes(await self.store.read(name, buffer)))
+                # The first one goes whatever its size: it is that of a claim, which may have been wrong.
+                if sum(map(len, found)) > verbs.MAX_TOGETHER_BYTES and len(found) > 1:
+                    found.pop()
+                    break
+        return verbs.Contained(found)

@@ -1,0 +1,118 @@
+"""Watches: every change from a revision on, once and in order, as one answer that does not end.
+
+They read the domain's own history, so whichever member a client resumes at, nothing is missing or doubled. A
+watch sleeps until the revision grows. It ends when this member has lost its leader, as the client is better
+off elsewhere.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from raftos.api.http.connection import chunk
+from raftos.api.http.responses import Outlet
+from raftos.errors import Denied, RaftosError, Unauthorized
+from raftos.gateways.etcd import wire
+from raftos.member.member import Member
+from raftos.rpc.base import MEMBER, Identity
+from raftos.state.domains import etcd
+
+MAX_BACKLOG_BYTES = 4 * 1024 * 1024
+"""A reader that leaves this much unread is cut off, and resumes from its last revision."""
+CHANGES = "etcd.changes"
+"""The query that a login has to be allowed to, from the beginning of a watch to its end."""
+LOST_S = 2.0
+PROGRESS_S = 10.0
+_FILTERS = {"NOPUT": 0, "NODELETE": 1}
+_NO_RANGE = {"canceled": True, "cancel_reason": "mvcc: watcher range is empty"}
+
+Header = Callable[[int], dict[str, Any]]
+
+
+class Watching:
+    """All watches of one listener."""
+
+    def __init__(self, member: Member, header: Header) -> None:
+        self._member = member
+        self._header = header
+        self._news = asyncio.Event()
+        self._revision = 0
+        self._is_closed = False
+        member.consensus.on_applied(self._look)
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._news.set()
+
+    def _look(self, _applied_index: int) -> None:
+        revision = self._member.machine.tallies[etcd.REVISION]
+        if revision != self._revision:
+            self._revision = revision
+            self._news.set()
+            self._news = asyncio.Event()
+
+    async def begin(
+        self, wanted: wire.WatchCreate, who: Identity, deadline: float
+    ) -> Callable[[Outlet], Awaitable[None]]:
+        """Judge a watch, and return what writes its answer. Raises Denied, Unavailable."""
+        self._member.allow(who, CHANGES)
+        wanted.key = wanted.key or b"\0"  # The first key there may be.
+        [now] = await self._member.query(MEMBER, [etcd.ListLeases()], "linearizable", deadline)
+        if isinstance(now, RaftosError):
+            raise now
+        since = wanted.start_revision if wanted.start_revision > 0 else now.revision + 1
+
+        async def run(outlet: Outlet) -> None:
+            if wanted.range_end not in {b"", b"\0"} and wanted.range_end <= wanted.key:
+                self._tell(outlet, wanted, now.revision, watch_id=-1, created=True, **_NO_RANGE)
+                return
+            self._tell(outlet, wanted, now.revision, created=True)
+            with suppress(Unauthorized, Denied):  # The login has ended: the next watch hears of that.
+                await self._follow(outlet, wanted, who, since)
+
+        return run
+
+    def _tell(self, outlet: Outlet, wanted: wire.WatchCreate, revision: int, **fields: Any) -> None:
+        told = wire.filled({"header": self._header(revision), "watch_id": wanted.watch_id, **fields})
+        outlet.write(chunk(msgspec.json.encode({"result": told}) + b"\n"))
+
+    async def _follow(self, outlet: Outlet, wanted: wire.WatchCreate, who: Identity, since: int) -> None:
+        refused = {_FILTERS.get(str(each), each) for each in wanted.filters}
+        told_s = time.monotonic()
+        while not self._is_closed and outlet.backlog_bytes < MAX_BACKLOG_BYTES:
+            news = self._news
+            self._member.still_allow(who, CHANGES)
+            [page] = await self._member.query(MEMBER, [etcd.Changes(since)], "stale", told_s)
+            if isinstance(page, RaftosError) or self._is_lost():
+                return
+            if page.compacted:
+                self._tell(outlet, wanted, 0, canceled=True, compact_revision=page.compacted)
+                return
+            events = [
+                wire.change(each, prev=wanted.prev_kv)
+                for each in page.changes
+                if etcd.holds(wanted.key, wanted.range_end, each.pair.key)
+                and (1 if each.pair.version == 0 else 0) not in refused
+            ]
+            if events:
+                self._tell(outlet, wanted, page.revision, events=events)
+                told_s = time.monotonic()
+            elif wanted.progress_notify and time.monotonic() - told_s > PROGRESS_S:
+                self._tell(outlet, wanted, page.revision)
+                told_s = time.monotonic()
+            since = max(since, page.revision + 1)
+            if page.changes:
+                await outlet.drained()
+                continue
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOST_S):
+                    await news.wait()
+
+    def _is_lost(self) -> bool:
+        return self._member.age_ms() > LOST_S * 1000

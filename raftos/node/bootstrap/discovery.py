@@ -1,0 +1,266 @@
+"""From options to the configuration of a member that belongs to a cluster, however long that takes.
+
+    holds a member --> today's addresses ------------------------------------------------> its daemon
+    removed, same incarnation: waits until it is stopped
+    removed, a new incarnation: forgets what it was --.
+    empty --------------------------------------------+-> asks the seeds, again and again -> its daemon
+
+While it waits, `api/bootstrap.py` answers in place of the API. Nothing gives up: names may be unknown for half
+a minute after a machine has started, and a majority may be away for days.
+
+A member whose name the cluster knows under another id has lost its data. The old one is removed once the
+cluster has agreed that it is down; while it answers, there are two machines of one name, and this one waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import time
+import uuid
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from raftos.api.bootstrap import BootstrapApp
+from raftos.api.server import Server, listen
+from raftos.client.contexts import Target
+from raftos.client.core import Core
+from raftos.config import Config, Start, Voter, split_address
+from raftos.errors import Busy, Conflict, NotEnabled, RaftosError, StartupError
+from raftos.node.bootstrap import decision
+from raftos.node.bootstrap.folder import Folder
+from raftos.node.bootstrap.seeds import SeedClient
+from raftos.node.directory import read_secrets
+from raftos.rpc.cluster import (
+    JOIN,
+    MEMBERS,
+    REMOVE,
+    STATUS,
+    Join,
+    Joined,
+    Known,
+    Remove,
+    Seed,
+    ShowMembers,
+    ShowStatus,
+)
+from raftos.security.certificates import Certificates
+from raftos.security.keys import administrator, pin_of
+
+ROUND_S = 0.2
+CALL_S = 10.0
+"""How long the cluster may take to let this member in; another change may be under way."""
+SILENT_S = 5.0
+"""A member that never ran is not marked as down; it is taken for gone after this long without an answer."""
+STRANGERS_S = 3.0
+"""For how long nobody shares the secret before this start ends: somebody may just be changing it."""
+
+_log = structlog.get_logger(__name__)
+
+
+async def find_cluster(start: Start) -> Config | None:
+    """The configuration of the member to run; None if it was told to stop. Raises StartupError."""
+    stop = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    secrets = read_secrets(Path(start.secret_file))
+    folder = Folder(start)
+    with folder.exclusively():
+        search = asyncio.create_task(_search(start, secrets, folder))
+        stopped = asyncio.create_task(stop.wait())
+        await asyncio.wait([search, stopped], return_when=asyncio.FIRST_COMPLETED)
+        stopped.cancel()
+        if not search.done():
+            search.cancel()
+            await asyncio.wait([search])
+            return None
+        return search.result()
+
+
+async def _search(start: Start, secrets: Sequence[bytes], folder: Folder) -> Config:
+    certificates = Certificates(secrets, (split_address(start.advertise)[0],))
+    access = Target(
+        (start.endpoint,),
+        str(administrator(secrets[0], pin_of(certificates.authorities_pem))),
+        authority=certificates.authorities_pem,
+    )
+    if (config := folder.config()) is not None:
+        await _refuse_other_secret(start, access, config)
+        return folder.addressed(config)
+    seeker = Bootstrapper(start, folder, access)
+    room = BootstrapApp(seeker.seed, lambda: seeker.reason, secrets, certificates.authorities_pem)
+    with listen(start.listen) as listener:
+        server = Server(room, listener, certificates.api)
+        server.start()
+        try:
+            if folder.is_removed:
+                await seeker.sit_out()
+            return await seeker.seek()
+        finally:
+            await server.close()
+            await seeker.close()
+
+
+async def _refuse_other_secret(start: Start, access: Target, config: Config) -> None:
+    """A member with another secret than all others would never be heard, and nobody would see why."""
+    asking = SeedClient(start, access)
+    began_s = time.monotonic()
+    try:
+        while reason := decision.other_secret(await asking.ask_seeds(), config.member_id):
+            if time.monotonic() - began_s > STRANGERS_S:
+                raise StartupError(reason)
+            await asyncio.sleep(ROUND_S)
+    finally:
+        await asking.close()
+
+
+class Bootstrapper:
+    """Looks for the cluster of an empty folder; `reason` says what it waits for."""
+
+    def __init__(self, start: Start, folder: Folder, access: Target) -> None:
+        self.reason = "it looks for its cluster"
+        self._start = start
+        self._folder = folder
+        self._access = access
+        self._asking = SeedClient(start, access)
+        self._own_id = ""
+        self._silent_since: dict[str, float] = {}
+        """By id, when one of the same name was first found silent."""
+        self._strangers_since: float | None = None
+
+    def seed(self) -> Seed:
+        """This member as it answers others that look for a cluster."""
+        start = self._start
+        return Seed(
+            state="waiting" if self._own_id else "removed",
+            id=self._own_id,
+            name=start.name,
+            peer_address=start.peer_address,
+            endpoint=start.endpoint,
+            seeds=start.seeds,
+        )
+
+    async def close(self) -> None:
+        await self._asking.close()
+
+    async def sit_out(self) -> None:
+        """Return once this is another machine than the one that was removed from the cluster."""
+        if self._start.incarnation and not self._folder.belonged_in_this_incarnation():
+            self._folder.forget()
+            return
+        self._wait(
+            f"{self._start.name} was removed from the cluster; it joins anew once it is started with another "
+            "--incarnation, as in a new pod, or with an empty folder"
+        )
+        await asyncio.Event().wait()
+
+    async def seek(self) -> Config:
+        """Ask until this member belongs to a cluster. Raises StartupError."""
+        self._own_id = self._folder.own_id()
+        while True:
+            own = self.seed()
+            answers = await self._asking.ask_all(own)
+            if (config := await self._take(decision.decide(own, answers))) is not None:
+                return config
+            await asyncio.sleep(ROUND_S)
+
+    async def _take(self, step: decision.Step) -> Config | None:
+        """Do one step. None: there is more to wait for."""
+        if not isinstance(step, decision.End):
+            self._strangers_since = None
+        match step:
+            case decision.Wait(reason):
+                self._wait(reason)
+            case decision.End(reason):
+                self._end(reason)
+            case decision.Begin(founders):
+                voters = tuple(Voter(**msgspec.structs.asdict(each)) for each in founders)
+                _log.info("begins a cluster", members=[each.name for each in voters])
+                return self._folder.settle(self._start.cluster, str(uuid.uuid4()), voters, joined=False)
+            case decision.Follow(member):
+                voters = tuple(Voter(**msgspec.structs.asdict(each)) for each in member.founders)
+                return self._folder.settle(member.cluster, member.cluster_id, voters, joined=False)
+            case decision.Join(hosts):
+                return await self._join(hosts)
+        return None
+
+    def _wait(self, reason: str) -> None:
+        if reason != self.reason:
+            _log.info("waiting", reason=reason)
+        self.reason = reason
+
+    def _end(self, reason: str) -> None:
+        self._wait(reason)
+        now_s = time.monotonic()
+        self._strangers_since = self._strangers_since or now_s
+        if now_s - self._strangers_since > STRANGERS_S:
+            raise StartupError(reason)
+
+    # Joining a cluster that there is.
+
+    async def _join(self, hosts: Sequence[str]) -> Config | None:
+        endpoints = tuple(f"https://{host}" for host in hosts)
+        core = Core(
+            msgspec.structs.replace(self._access, endpoints=endpoints),
+            timeout_s=CALL_S,
+            attempt_timeout_s=CALL_S,
+        )
+        try:
+            for other in (await core.ask(MEMBERS, ShowMembers())).items:
+                if other.name == self._start.name and other.id != self._own_id:
+                    if not await self._is_gone(core, other):
+                        return None
+                    _log.info("takes the place of the member it was", id=other.id)
+                    await core.ask(REMOVE, Remove(other.id, force=True))
+            joined = await self._ask_in(core)
+        except StartupError:
+            raise
+        except RaftosError as error:
+            self._wait(f"the cluster does not let {self._start.name} in yet: {error.message}")
+            return None
+        finally:
+            await core.close()
+        others = tuple(
+            Voter(each.id, each.name, each.peer_address, each.endpoint)
+            for each in joined.items
+            if each.role != "none" and each.peer_address and each.id != self._own_id
+        )
+        return self._folder.settle(joined.cluster, joined.cluster_id, others, joined=True)
+
+    async def _is_gone(self, core: Core, other: Known) -> bool:
+        """Whether a member of the same name, and in the same place, will not come back."""
+        name = self._start.name
+        if other.peer_address not in {"", self._start.peer_address}:
+            self._wait(
+                f"the name {name} belongs to the member at {other.peer_address}; choose another --name"
+            )
+            return False
+        if other.state == "down":
+            return True
+        nodes = [] if other.state == "alive" else (await core.ask(STATUS, ShowStatus())).nodes
+        if any(node.id == other.id and node.state != "alive" for node in nodes):
+            now_s = time.monotonic()
+            if now_s - self._silent_since.setdefault(other.id, now_s) >= SILENT_S:
+                return True
+        else:
+            self._silent_since.pop(other.id, None)
+        self._wait(
+            f"the cluster knows {name} by another id, and that may still run; this one takes its place "
+            "once it has been silent for some seconds"
+        )
+        return False
+
+    async def _ask_in(self, core: Core) -> Joined:
+        start = self._start
+        try:
+            return await core.ask(JOIN, Join(self._own_id, start.name, start.peer_address, start.endpoint))
+        except Conflict as error:
+            if not isinstance(error, Busy | NotEnabled):
+                known = (await core.ask(MEMBERS, ShowMembers())).items
+                if not any(each.id == self._own_id and each.role != "none" for each in known):
+                    # Removed before it ever ran: an id is never used again, and this one has no data.
+                    self._own_id = self._folder.mint()
+            raise

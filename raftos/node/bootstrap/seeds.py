@@ -1,0 +1,75 @@
+"""Asking others how far they have come: the seeds, and whoever is behind the name that all members share."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+import msgspec
+
+from raftos.client.contexts import Target
+from raftos.client.http.pool import Pool, Request
+from raftos.client.http.trust import Trust
+from raftos.config import Start, split_address
+from raftos.errors import RaftosError, Unreachable
+from raftos.node.bootstrap.decision import Answers
+from raftos.rpc.cluster import SEED, Seed
+
+ANSWER_S = 1.0
+"""How long one of them may take; the next round asks again."""
+
+_decode = msgspec.json.Decoder(Seed).decode
+
+
+class SeedClient:
+    """Keeps a connection to each that answers. `access` has the credential that follows from the secret."""
+
+    def __init__(self, start: Start, access: Target) -> None:
+        self._start = start
+        self._access = access
+        self._trust = Trust(access.authority)
+        self._pools: dict[str, Pool] = {}
+
+    async def ask_seeds(self, own: Seed | None = None) -> Answers:
+        """Ask all seeds at once. On the seat of this member itself is `own`, or nobody."""
+        others = [host for host in self._start.seeds if host != self._start.advertise]
+        found = dict(zip(others, await asyncio.gather(*map(self._ask, others)), strict=True))
+        if own is not None:
+            found[self._start.advertise] = own
+        return {host: found[host] for host in self._start.seeds if host in found}
+
+    async def ask_all(self, own: Seed) -> Answers:
+        """Ask the seeds, and each address behind the service."""
+        seeds, others = await asyncio.gather(self.ask_seeds(own), self._ask_service())
+        return {**others, **seeds}
+
+    async def _ask_service(self) -> Answers:
+        if not self._start.service:
+            return {}
+        host, port = split_address(self._start.service)
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        except (OSError, TimeoutError) as error:
+            why = getattr(error, "strerror", None) or "nobody answered in time"
+            return {self._start.service: Unreachable(f"{host} cannot be looked up: {why}")}
+        addresses = sorted({str(address[0]) for *_, address in found})
+        hosts = [f"[{each}]:{port}" if ":" in each else f"{each}:{port}" for each in addresses]
+        return dict(zip(hosts, await asyncio.gather(*map(self._ask, hosts)), strict=True))
+
+    async def _ask(self, host: str) -> Seed | RaftosError:
+        pool = self._pools.get(host)
+        if pool is None:
+            pool = self._pools[host] = Pool((f"https://{host}",), self._access.token, self._trust)
+        try:
+            answer = await pool.send(pool.pick(), Request("GET", SEED.route), ANSWER_S)
+            return _decode(answer.body)
+        except RaftosError as error:
+            return error
+        except msgspec.MsgspecError:
+            return Unreachable(
+                f"{host} runs another version of raftos, whose answer makes no sense to this one"
+            )
+
+    async def close(self) -> None:
+        await asyncio.gather(*(pool.close() for pool in self._pools.values()))

@@ -1,0 +1,125 @@
+"""The agent of a member: what this machine gives to tasks, from the member's configuration.
+
+Tasks of a daemon that runs as root run as `task_user`, by default `nobody`, who may enter none of the
+daemon's folders: so they work beneath `/var/tmp`. Any other daemon runs them as itself, in its own folder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pwd
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from importlib.metadata import version
+from pathlib import Path
+
+import msgspec
+
+from raftos.agent import capacity
+from raftos.agent.agent import Agent, Settings
+from raftos.agent.load_sampler import LoadSampler
+from raftos.agent.router import NodeRouter, RunErrand
+from raftos.client.contexts import Target
+from raftos.client.core import Core
+from raftos.config import AgentConfig, Config
+from raftos.errors import StartupError
+from raftos.rpc.agents import About, Load
+from raftos.state.domains.agents import ISOLATED
+
+UNPRIVILEGED = "nobody"
+SHARED = Path("/var/tmp")  # noqa: S108 - each folder there belongs to root or to one task's user
+SYNC_S = 3.5
+"""How long one sync is tried, at one member after the other."""
+
+
+class LocalAgent:
+    """The machine of a member: its part in tasks, and the way to all the other ones. Raises StartupError.
+
+    `access` is the way to this member's own API, `errand` the one to machines that do not listen.
+    """
+
+    def __init__(
+        self, config: Config, data: Path, access: Target, probe: LoadSampler, errand: RunErrand
+    ) -> None:
+        endpoint = access.endpoints[0]
+        others = tuple(voter.endpoint for voter in config.voters if voter.id != config.member_id)
+        self._takes_tasks = config.tasks
+        self._core = Core(
+            msgspec.structs.replace(access, endpoints=(endpoint, *others)),
+            timeout_s=SYNC_S,
+            attempt_timeout_s=SYNC_S,
+        )
+        # The others first: it is needed while this member is away.
+        away = msgspec.structs.replace(access, endpoints=(*others, endpoint))
+        settings = settings_of(config, data, endpoint, away)
+        self._agent = Agent(settings, self._core, data / "agent", lambda: load_of(probe))
+        self._machines = NodeRouter(
+            config.name, self._agent, self._core, access, runs=config.tasks, errand=errand
+        )
+        self.served = self._machines.served
+        """Verbs about machines, for the API."""
+        probe.count_tasks = lambda: self._agent.running
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Run tasks, unless that is switched off."""
+        agent = asyncio.create_task(self._agent.run(), name="agent") if self._takes_tasks else None
+        try:
+            yield
+        finally:
+            if agent is not None:
+                agent.cancel()
+                await asyncio.wait([agent])
+            await self._machines.close()
+            await self._core.close()
+
+
+def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access: Target) -> Settings:
+    """Raises StartupError where tasks cannot run as they are to."""
+    user = user_of(config)
+    return Settings(
+        id=config.member_id,
+        about=About(
+            config.name,
+            endpoint,
+            version("raftos-cluster"),
+            capacity.capacity(config.resources),
+            _labels(config, isolated=user is not None),
+        ),
+        gpus=tuple(capacity.gpus()),
+        user=user,
+        work=data / "agent" / "work" if user is None else SHARED / f"raftos-{config.member_id}",
+        access=access,
+    )
+
+
+def _labels(config: Config | AgentConfig, *, isolated: bool) -> dict[str, str]:
+    """The machine's labels. Whether it is isolated follows from how it runs tasks: nobody can claim it."""
+    labels = {label: value for label, value in config.labels.items() if label != ISOLATED}
+    return {**labels, ISOLATED: "yes"} if isolated else labels
+
+
+def user_of(config: Config | AgentConfig) -> str | None:
+    """The user that tasks run as; None for the daemon's own. Raises StartupError."""
+    own = os.geteuid()
+    wanted = config.task_user or (UNPRIVILEGED if own == 0 else None)
+    if wanted is None:
+        return None
+    try:
+        found = pwd.getpwnam(wanted).pw_uid
+    except KeyError:
+        raise StartupError(
+            f"there is no user {wanted} on this machine to run tasks as; choose another task_user, or set "
+            "tasks to false"
+        ) from None
+    if found != own != 0:
+        raise StartupError(
+            f"only root runs tasks as {wanted}; start the daemon as root, or leave task_user out"
+        )
+    return None if found == own else wanted
+
+
+def load_of(probe: LoadSampler) -> Load:
+    load = probe.load()
+    return Load(load["cpu_percent"] / 100, load["memory_percent"] / 100)

@@ -1,0 +1,264 @@
+"""The talk between an agent and the cluster: `POST /v1/agents/sync`.
+
+An agent runs tasks on its machine. At short intervals it says what it holds and what has changed, and is
+told what is new for it. Both sides compare whole lists, not changes, so an answer that is lost, late or out
+of order does no harm: the next one says the same again.
+
+**Attempts.** A task is assigned as an attempt, which never comes back once it was taken from an agent.
+
+| the agent                      | says                            | until it is told                     |
+|--------------------------------|---------------------------------|--------------------------------------|
+| was given an attempt           | `held`                          | `stop`                               |
+| has room for it                | `starts`, and `held`            | `granted`: now it may run; or `stop` |
+| runs it                        | `held`                          | `stop`                               |
+| saw it end, or does not run it | `ends`, and not `held` any more | `noted`: the agent forgets it        |
+
+An assignment with `granted` set may run at once. There may be more of these than the machine has room for:
+they wait there for their turn, and those that wait for longer than a second are given back, as `ends` with
+`started` false and no `reason`. Before a command starts, the agent writes the attempt down,
+so that after a crash it can say of it that it ended (`exit_code` None) and never starts one twice.
+
+**The lease.** An attempt may run only while it is covered. An answer covers the attempts that its sync held
+or asked to start, and those it assigns, except those it says to stop, for `lease_ms` **from when that sync
+was sent**, by a clock that goes on while the machine sleeps (CLOCK_BOOTTIME). A task with `lost_after_ms` in
+its spec is covered for the longer of `lease_ms` and 0.8 x that. What is covered no more is dead by then: the
+agent ends it before, and reports its end with `exit_code` None.
+
+**Waiting.** With `wait_ms` the answer is held back until there is something new, at most that long. An agent
+that has news itself sends its next sync beside the one that waits, which is then answered at once. One that
+holds nothing has no lease to lose, so it speaks less often. A sync that is not answered within its verb's
+`patience_s` is sent to another member.
+
+**Levels.** Each answer states the cluster's enabled feature level, and the agent sends no field above it. The
+agent reports its own level in `about`, and is sent no spec above that.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Annotated
+
+import msgspec
+
+from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
+from raftos.levels import TASKS_SINCE
+from raftos.rpc.base import Verb
+from raftos.state.command import described
+from raftos.state.domains.agents import Level
+from raftos.state.domains.tasks import Spec, Usage
+
+MAX_WAIT_MS = 1_500
+MAX_HELD = 4_096
+"""Attempts of one agent."""
+
+
+class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The name and the capacity of an agent's machine; agreed on and kept."""
+
+    name: Annotated[str, described("The name people use; unique among the agents.")]
+    endpoint: Annotated[str, described("The URL of its API; empty if it does not listen.")] = ""
+    version: str = ""
+    capacity: Annotated[
+        dict[str, int],
+        described("By name: `cpu` in thousandths of a core, `memory` in bytes, others in pieces."),
+    ] = {}
+    labels: Annotated[dict[str, str], described("What `where` of a task is compared with.")] = {}
+    level: Level = msgspec.UNSET
+
+
+class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """How busy the machine is, whoever keeps it busy."""
+
+    cpu: Annotated[float, described("The share of all cores in use, 0 to 1.")] = 0.0
+    memory: Annotated[float, described("The share of the memory in use, 0 to 1.")] = 0.0
+
+
+class Attempt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, order=True):
+    """One attempt of a task."""
+
+    task: Annotated[str, described("`812` or `812.17`.")]
+    attempt: Annotated[int, described("From 1.")]
+
+
+class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """An attempt that the agent has room for, with the numbers of the ports it picked, by name."""
+
+    task: str
+    attempt: int
+    ports: dict[str, int] = {}
+
+
+class Ended(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """An attempt that does not run any more, nor anything it started."""
+
+    task: str
+    attempt: int
+    exit_code: Annotated[
+        int | None,
+        described(
+            "The command's; 128 + N after signal N, 124 after the time limit, 126 or 127 if it could not be "
+            "run. None: nobody saw its end, or its lease was over."
+        ),
+    ] = None
+    reason: Annotated[str, described("A sentence, or the last line of stderr if it failed.")] = ""
+    started: Annotated[
+        bool,
+        described(
+            "False: it did not begin, so it is tried on another machine. `reason` says why it could not, and "
+            "is empty if there was only no room for it."
+        ),
+    ] = True
+    result: Annotated[str, described("The JSON that the task wrote to `$RAFTOS_RESULT`, up to 64 KiB.")] = ""
+    usage: Usage = Usage()
+
+
+class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
+    """The report of an agent, about once a second: what it holds, wants to start, and saw end."""
+
+    agent: Annotated[str, described("Its minted id; a member's agent has the id of the member.")]
+    about: Annotated[
+        About | None,
+        described("With the first sync, after a change, and whenever it was asked to `introduce` itself."),
+    ] = None
+    load: Load = Load()
+    held: Annotated[
+        tuple[Attempt, ...], described("All attempts that it was given and has not reported as ended.")
+    ] = ()
+    starts: tuple[Wanted, ...] = ()
+    ends: tuple[Ended, ...] = ()
+    wait_ms: Annotated[
+        int, described("How long the answer may wait for news.", minimum=0, maximum=MAX_WAIT_MS)
+    ] = 0
+
+
+class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """An attempt for this agent, with all it takes to run it."""
+
+    task: str
+    attempt: int
+    token: Annotated[
+        int, described("Grows with every assignment in the cluster; `RAFTOS_TASK_TOKEN` fences with it.")
+    ]
+    granted: Annotated[bool, described("It may run at once, without `starts`.")] = False
+    spec: Spec
+    item: Annotated[str | None, described("What `{}` in the command stands for.")] = None
+    count: Annotated[int, described("How many tasks the submission has.")] = 1
+    head: Annotated[
+        str | None, described("Of tasks that were placed together: the node of the first one.")
+    ] = None
+    owner: str = ""
+
+
+class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An attempt that has to end.
+
+    `cancelled`: tell it (TERM, KILL ten seconds later), then report its end. Otherwise it belongs to another
+    node or to nobody: kill it at once and forget it, no report is needed. Of a cancelled one that it does not
+    know the agent reports the end all the same.
+    """
+
+    task: str
+    attempt: int
+    cancelled: bool = False
+
+
+class Errand(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A request for an agent that does not listen: it comes with the answer to a sync.
+
+    The agent does what the verb of a service says, and sends the outcome to the member that asks (`RETURN`).
+    It may come more than once, and is done once.
+    """
+
+    id: str
+    verb: Annotated[str, described("The name of a verb about machines, such as `processes`.")]
+    body: Annotated[bytes, described("Its request, as msgpack.")]
+    reply_to: Annotated[str, described("The URL of the member that waits for the outcome.")]
+
+
+class Return(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Bring back the outcome of an errand: an answer as msgpack, or an error."""
+
+    id: str
+    body: bytes = b""
+    error: ErrorBody | None = None
+
+
+class Returned(msgspec.Struct, frozen=True):
+    """Whether somebody still waited for it."""
+
+    awaited: bool
+
+
+class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """The answer to an agent: its lease, new attempts, and those to stop."""
+
+    lease_ms: Annotated[
+        int, described("Counted from when this sync was sent; 0 if the answer covers nothing.")
+    ] = 0
+    refused: Annotated[
+        str, described("Why the agent may not take part, such as a name that is taken; it asks again later.")
+    ] = ""
+    introduce: Annotated[bool, described("The next sync has to say who the agent is (`about`).")] = False
+    assigned: tuple[Assigned, ...] = ()
+    granted: tuple[Attempt, ...] = ()
+    stop: tuple[Stop, ...] = ()
+    noted: Annotated[tuple[Attempt, ...], described("Ends that are recorded.")] = ()
+    errands: tuple[Errand, ...] = ()
+    next_ms: Annotated[int, described("When to sync again at the latest, counted from this answer.")] = 0
+    level: Annotated[int, described("The feature level that the cluster has enabled.")] = TASKS_SINCE
+
+    def brings_news(self) -> bool:
+        """Whether the agent has to hear this at once, however long it would wait."""
+        return bool(
+            self.introduce
+            or self.refused
+            or self.assigned
+            or self.granted
+            or self.stop
+            or self.noted
+            or self.errands
+        )
+
+
+SYNC = Verb(
+    name="agents.sync",
+    request=Sync,
+    answer=Told,
+    raises=(InvalidInput, Denied, NoQuorum),
+    patience_s=1.5,
+)
+"""An agent says what it does, and is told what to do."""
+
+IDLE_SYNC = replace(SYNC, patience_s=3.0)
+"""The same of an agent that holds nothing, and waits for longer."""
+
+URGENT_SYNC = replace(SYNC, patience_s=0.5)
+"""The same for an overdue lease renewal, which does not wait for news."""
+
+RETURN = Verb(name="agents.return", request=Return, answer=Returned)
+
+
+class Enroll(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Get a credential for one machine that runs tasks. It lasts until it is revoked.
+
+    `conflict` while a machine of this id is alive, unless it shows its own token.
+    """
+
+    id: Annotated[
+        str, described("The agent's minted id: it may report for no other.", minLength=1, maxLength=64)
+    ]
+    token: Annotated[str, described("The token that the machine has had until now, if any.")] = ""
+
+
+class Enrolled(msgspec.Struct, frozen=True):
+    """The agent's own token, which nobody can show again, and the name of its cluster."""
+
+    token: str
+    cluster: str
+
+
+ENROLL = Verb(
+    name="agents.enroll", request=Enroll, answer=Enrolled, raises=(Denied, Conflict, NoQuorum, OutcomeUnknown)
+)
+
+VERBS = (SYNC, RETURN, ENROLL)

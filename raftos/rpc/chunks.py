@@ -1,0 +1,236 @@
+"""Chunks: the bytes of files, in pieces of up to 4 MiB, each on the members that hold its group.
+
+An upload claims chunks (`files.claim`), asks which of them too few members have (`chunks.lacking`), sends
+those to any member, claims the next ones, and makes a file of them (`files.commit`). Long chunks go one by
+one to `PUT /v1/chunks/{hash}`, short ones together to `chunks.store`. Reading needs none of it: `GET
+/v1/files/content/{path}` has the bytes.
+
+A chunk counts as stored once a majority of the members that hold its group say that they have synced it. The
+verbs of `stores` are how members ask each other, about their own disks.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from raftos.errors import (
+    Conflict,
+    InvalidInput,
+    LimitReached,
+    NoQuorum,
+    NoSpace,
+    NotFound,
+    TooLarge,
+    Unavailable,
+)
+from raftos.rpc.base import Verb
+from raftos.state.command import described
+from raftos.state.domains.files import GROUPS, HASH_BYTES, MAX_CHUNKS, Policies
+
+MAX_TOGETHER_BYTES = 3 * 1024 * 1024
+"""Short chunks that travel in one request."""
+PATIENCE_S = 10.0
+MAX_LOST = 10_000
+"""Lost versions that one check lists."""
+RESTORE_HINT = "restore the contents with `raftos backup restore TARGET --contents-only`"
+LOST = "the contents of this file are lost"
+"""Begins the message of that error. Its code is `unavailable`, which clients of every release handle."""
+
+Group = Annotated[
+    int, described("The group of the chunks, as `files.claim` says.", minimum=0, maximum=GROUPS - 1)
+]
+Hashes = Annotated[
+    list[bytes], described("BLAKE3 hashes, 32 bytes each; in JSON as base64.", maxItems=MAX_CHUNKS)
+]
+Contents = Annotated[
+    list[bytes],
+    described("The chunks themselves, up to 3 MiB in all; in JSON as base64.", maxItems=MAX_CHUNKS),
+]
+
+
+def check_room(policy: Policies, size_bytes: int) -> None:
+    """Raises LimitReached for a file that a quota would refuse once all of it had come."""
+    if policy.room_bytes is not None and size_bytes > policy.room_bytes:
+        raise LimitReached(
+            f"the quota leaves room for {policy.room_bytes} bytes there; delete something, or raise it with "
+            "`raftos fs set`"
+        )
+
+
+def check_hashes(hashes: list[bytes]) -> None:
+    """Raises InvalidInput."""
+    if len(hashes) > MAX_CHUNKS or any(len(each) != HASH_BYTES for each in hashes):
+        raise InvalidInput(f"give up to {MAX_CHUNKS} hashes of {HASH_BYTES} bytes each")
+
+
+def check_contents(contents: list[bytes]) -> None:
+    """Raises InvalidInput, TooLarge."""
+    if len(contents) > MAX_CHUNKS or not all(contents):
+        raise InvalidInput(f"give up to {MAX_CHUNKS} chunks, and none without bytes")
+    if sum(map(len, contents)) > MAX_TOGETHER_BYTES:
+        raise TooLarge(f"chunks sent together may have {MAX_TOGETHER_BYTES} bytes; send longer ones alone")
+
+
+class ChooseGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Say which group an upload to a path goes to, by the policy of its folder and by who is there."""
+
+    path: Annotated[str, described("The path that the file will have.", minLength=1)]
+
+
+class Chosen(msgspec.Struct, frozen=True):
+    """A group for `files.claim`, and the copies it has."""
+
+    group: int
+    copies: int
+
+
+class FindLacking(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Find the chunks of a group that a majority of its holders does not have now: these are to be sent."""
+
+    group: Group
+    hashes: Hashes
+
+
+class Lacking(msgspec.Struct, frozen=True):
+    hashes: list[bytes]
+
+
+class Store(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Store short chunks on a majority of the holders of their group."""
+
+    group: Group
+    contents: Contents
+
+
+class Stored(msgspec.Struct, frozen=True):
+    """How many chunks are stored."""
+
+    stored: int
+
+
+class FindReplicas(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Find the members that have the whole of a file now; each looks at its disk."""
+
+    path: Annotated[str, described("The path of the file.", minLength=1)]
+
+
+class Replicas(msgspec.Struct, frozen=True):
+    """Names of members. For an empty file, those that would have it."""
+
+    replicas: list[str]
+
+
+class CheckFiles(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Have all members compare what they are to hold with what their disks have, and fetch what they lack."""
+
+
+class LostVersion(msgspec.Struct, frozen=True):
+    """A file version with a chunk that no live member has. `file` and `deletion` are for `files.drop`."""
+
+    path: str
+    version: int
+    state: Literal["current", "old", "deleted"]
+    file: int = 0
+    deletion: int = 0
+
+
+class Checked(msgspec.Struct, frozen=True):
+    """The state of all files. `few_copies`, `missing` and `damaged` count chunks.
+
+    `clean`: nothing is missing or damaged, and there are as many copies as wanted, or as live members.
+    `lost` lists up to 10,000 of the `lost_versions`, by path. `down` names the members that were not checked.
+    """
+
+    clean: bool
+    files: int
+    chunks: int
+    few_copies: int
+    missing: int
+    damaged: int
+    lost_versions: int = 0
+    lost: tuple[LostVersion, ...] = ()
+    down: tuple[str, ...] = ()
+
+
+CHOOSE = Verb(
+    name="chunks.group", request=ChooseGroup, answer=Chosen, method="GET", raises=(NoQuorum, Unavailable)
+)
+LACKING = Verb(
+    name="chunks.lacking", request=FindLacking, answer=Lacking, raises=(Unavailable,), patience_s=PATIENCE_S
+)
+STORE = Verb(
+    name="chunks.store",
+    request=Store,
+    answer=Stored,
+    raises=(Unavailable, NoSpace, TooLarge),
+    patience_s=PATIENCE_S,
+)
+REPLICAS = Verb(
+    name="chunks.replicas",
+    request=FindReplicas,
+    answer=Replicas,
+    method="GET",
+    raises=(NotFound, Conflict, Unavailable),
+    patience_s=PATIENCE_S,
+)
+CHECK = Verb(name="files.check", request=CheckFiles, answer=Checked, raises=(Unavailable,), patience_s=60.0)
+
+
+# The members among themselves.
+
+
+class AskStore(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Ask a member which of these chunks are on its disk, synced, and not about to be deleted."""
+
+    hashes: Hashes
+    with_leaving: Annotated[bool, described("Include chunks that garbage collection is examining.")] = False
+
+
+class Has(msgspec.Struct, frozen=True):
+    hashes: list[bytes]
+
+
+class Keep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Store short chunks on the disk of the member that is asked."""
+
+    contents: Contents
+
+
+class ReadStore(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Read chunks from the disk of the member that is asked: the first of them, up to 3 MiB together."""
+
+    hashes: Hashes
+
+
+class Contained(msgspec.Struct, frozen=True):
+    """The contents of those that are there; which is which, their hashes tell."""
+
+    contents: list[bytes]
+
+
+class Inspect(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Have a member look whether its disk has what it is to hold, and fetch what it lacks."""
+
+
+class Lack(msgspec.Struct, frozen=True):
+    """Chunks of a group that the member was to have."""
+
+    group: int
+    hashes: list[bytes]
+
+
+class Inspected(msgspec.Struct, frozen=True):
+    """The chunks that a member lacks, and the number of those whose copy was found damaged."""
+
+    lacking: list[Lack]
+    damaged: int
+
+
+HAS = Verb(name="stores.has", request=AskStore, answer=Has)
+KEEP = Verb(name="stores.keep", request=Keep, answer=Stored, raises=(NoSpace,), patience_s=PATIENCE_S)
+READ = Verb(name="stores.read", request=ReadStore, answer=Contained, patience_s=PATIENCE_S)
+INSPECT = Verb(name="stores.inspect", request=Inspect, answer=Inspected, patience_s=60.0)
+
+VERBS = (CHOOSE, LACKING, STORE, REPLICAS, CHECK, HAS, KEEP, READ, INSPECT)

@@ -1,0 +1,286 @@
+"""The cluster itself: who is in it, who leads, and how it does.
+
+Status is soft: what the member asked believes now. The members of the cluster are as agreed. Changes of
+them are made one at a time: one that finds another under way waits for it until its deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Literal
+
+import msgspec
+
+from raftos.errors import (
+    Busy,
+    Conflict,
+    InvalidInput,
+    LimitReached,
+    NoQuorum,
+    NotFound,
+    NotReady,
+    OutcomeUnknown,
+)
+from raftos.levels import FIRST_LEVEL
+from raftos.rpc.base import Verb
+from raftos.state.command import described
+
+TRANSFER_S = 5.0
+"""A member that hands over waits for its successor to catch up."""
+CHANGE_S = 10.0
+"""A change waits for others that are under way, and a leader hands over first."""
+
+Role = Literal["voter", "learner", "none"]
+Target = Annotated[str, described("A name or an id.", minLength=1)]
+
+
+# How it does
+
+
+class ShowStatus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The leader, and every member with its role, state and load.
+
+    A member that cannot be reached is listed, with null for what it did not say.
+    """
+
+
+class StateHash(msgspec.Struct, frozen=True):
+    """The rolling hash of the applied state; two members compare theirs at one `index` only."""
+
+    index: int
+    hash: str
+
+
+class Alarm(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Something an operator has to do."""
+
+    alarm: Annotated[str, described("Its stable name, such as NOSPACE.")]
+    message: Annotated[str, described("A sentence: what is wrong, and what to do.")]
+    node: Annotated[str | None, described("The name of the member that it is about, if it is one.")] = None
+
+
+class Node(msgspec.Struct, frozen=True):
+    """One node. What an unreachable one did not say is None."""
+
+    id: str
+    name: str
+    role: Annotated[
+        Literal["leader", "follower", "learner", "agent", "none"],
+        described("`none` has a name but no place in the configuration: joining, or just removed."),
+    ]
+    state: Literal["joining", "alive", "unreachable", "down", "removed"]
+    endpoint: str
+    applied_index: int | None = None
+    synced_index: int | None = None
+    version: str | None = None
+    level: Annotated[int | None, described("The feature level of its version.")] = None
+    load: Annotated[
+        Mapping[str, int | float] | None,
+        described("`tasks_running`, `cpu_percent`, `memory_percent` and others."),
+    ] = None
+    trouble: Annotated[str | None, described("A sentence, if something is wrong with it.")] = None
+    state_hash: StateHash | None = None
+
+
+class Status(msgspec.Struct, frozen=True):
+    """The whole cluster, as the member that was asked sees it."""
+
+    cluster: str
+    leader: Annotated[str | None, described("The leader's name; null while nobody leads.")]
+    term: int
+    commit_index: int
+    nodes: list[Node]
+    alarms: list[Alarm] = []
+    level: Annotated[int, described("The feature level that the cluster has enabled.")] = FIRST_LEVEL
+
+
+STATUS = Verb(name="status", request=ShowStatus, answer=Status, method="GET")
+
+
+# Who leads
+
+
+class ShowLeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The leader this member follows."""
+
+
+class Leader(msgspec.Struct, frozen=True):
+    """The member that leads: its name, id and endpoint, and the term it leads in."""
+
+    leader: str
+    id: str
+    endpoint: str
+    term: int
+
+
+class Transfer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Hand leadership to a member. Writes wait during the transfer; none is lost."""
+
+    target: Annotated[str | None, described("A name or an id; without one the best follower takes over.")] = (
+        None
+    )
+
+
+class Transferred(msgspec.Struct, frozen=True):
+    """The name of the member that leads now."""
+
+    leader: str
+
+
+LEADER = Verb(name="leader", request=ShowLeader, answer=Leader, method="GET", raises=(NoQuorum,))
+TRANSFER = Verb(
+    name="leader.transfer",
+    request=Transfer,
+    answer=Transferred,
+    raises=(NotFound, Conflict, NoQuorum, OutcomeUnknown),
+    patience_s=TRANSFER_S,
+)
+
+
+# Who belongs to it
+
+
+class ShowMembers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The members of the cluster, with their votes and addresses.
+
+    As agreed; whether each answers now is `/v1/status`.
+    """
+
+
+class Known(msgspec.Struct, frozen=True):
+    """One member, as it is agreed."""
+
+    id: str
+    name: str
+    role: Annotated[
+        Role,
+        described(
+            "A `learner` may be on its way to become a voter; `none` has a name but no place in the cluster: "
+            "a join that stopped half-way."
+        ),
+    ]
+    state: Annotated[
+        Literal["joining", "alive", "down"] | None,
+        described("`joining` until it has run once; null where no name is known."),
+    ]
+    peer_address: str
+    endpoint: str
+
+
+class Membership(msgspec.Struct, frozen=True):
+    """The members of the cluster, by name, with its own name and minted id."""
+
+    cluster: str
+    cluster_id: str
+    items: list[Known]
+
+
+class Joined(Membership, frozen=True):
+    """The members, and what a new one needs to speak to them: whoever has it can do everything."""
+
+    secret: Annotated[str, described("The cluster's secret, as a member's `secret_file` has it.")]
+
+
+class Join(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Let a new member in. It is sent the log once its daemon runs, and votes once it has caught up.
+
+    The answer says where the others are. Asked again, it answers again. `conflict`: the name is taken, or the
+    id was removed. `raftos start --join` does all of it.
+    """
+
+    id: Annotated[
+        str, described("An id that was never used before, of visible ASCII.", minLength=1, maxLength=64)
+    ]
+    name: Annotated[str, described("Its name, which no other member has.", minLength=1)]
+    peer_address: Annotated[str, described("host:port that the others dial.")]
+    endpoint: Annotated[str, described("The URL of its API.")]
+    role: Annotated[Literal["voter", "learner"], described("What it is to become.")] = "voter"
+
+
+class Promote(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Let a learner vote. Asked again, it changes nothing."""
+
+    target: Target
+
+
+class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Send a member away for good, once others have its files. The leader hands over first.
+
+    `conflict` where it would leave no majority that can be reached, `moving` while files are still copied:
+    ask again, it goes on. Asked again later, it changes nothing. The machine may join again under a new id,
+    also with the same name.
+    """
+
+    target: Target
+    force: Annotated[
+        bool, described("At once, also if no other member could fail then, or its files are lost.")
+    ] = False
+
+
+class Changed(msgspec.Struct, frozen=True):
+    """The member and the role it has now; `changed` is false where it had that role already."""
+
+    id: str
+    name: str
+    role: Role
+    changed: bool
+
+
+class ShowSeed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """How far this member has come: it waits for a cluster, or belongs to one.
+
+    Asked by members that look for a cluster. It is answered without a leader.
+    """
+
+
+class Founder(msgspec.Struct, frozen=True):
+    """One of those that a cluster began with."""
+
+    id: str
+    name: str
+    peer_address: str
+    endpoint: str
+
+
+class Seed(msgspec.Struct, frozen=True, kw_only=True):
+    """One member, as others that look for a cluster see it."""
+
+    state: Annotated[
+        Literal["waiting", "member", "removed"],
+        described(
+            "`waiting` has no data and belongs to no cluster yet; `removed` has data and does not run."
+        ),
+    ]
+    id: str
+    name: str
+    peer_address: str
+    endpoint: str
+    seeds: Annotated[tuple[str, ...], described("While it waits: the seeds it was given.")] = ()
+    cluster: Annotated[str, described("The name of its cluster.")] = ""
+    cluster_id: str = ""
+    founders: Annotated[
+        tuple[Founder, ...], described("Those its cluster began with, if it is one of them.")
+    ] = ()
+
+
+_CHANGING = (NotFound, Conflict, Busy, LimitReached, NoQuorum, OutcomeUnknown)
+
+MEMBERS = Verb(
+    name="cluster.members",
+    request=ShowMembers,
+    answer=Membership,
+    method="GET",
+    raises=(NoQuorum, NotReady),
+)
+JOIN = Verb(
+    name="cluster.join",
+    request=Join,
+    answer=Joined,
+    raises=(*_CHANGING, InvalidInput),
+    patience_s=CHANGE_S,
+)
+SEED = Verb(name="cluster.seed", request=ShowSeed, answer=Seed, method="GET", path="/v1/seed")
+PROMOTE = Verb(name="cluster.promote", request=Promote, answer=Changed, raises=_CHANGING, patience_s=CHANGE_S)
+REMOVE = Verb(name="cluster.remove", request=Remove, answer=Changed, raises=_CHANGING, patience_s=CHANGE_S)
+
+VERBS = (STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE)

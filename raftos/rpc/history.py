@@ -1,0 +1,51 @@
+"""The last 15 minutes of every node, as every member knows them."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from raftos.rpc.base import Verb
+from raftos.state.command import described
+
+STEP_MS = 2_000
+MAX_ROWS = 450
+"""A quarter of an hour."""
+MAX_SAMPLES = 15_000
+"""In one answer, of all nodes together."""
+
+Numbers = list[int]
+
+
+class ShowHistory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The load of each node in the last 15 minutes, who led, and who was silent."""
+
+    since_ms: Annotated[int, described("Only what is later; cluster time.", minimum=0)] = 0
+
+
+class Lane(msgspec.Struct, frozen=True, kw_only=True):
+    """One node, with a number for each of the `times`; loads are 0 while it is silent."""
+
+    role: Annotated[
+        Numbers, described("-1: it was not there, 0: silent, 1: follows, 2: leads, 3: runs tasks only.")
+    ]
+    cpu_percent: Numbers
+    memory_percent: Numbers
+    received_bytes_per_s: Numbers
+    sent_bytes_per_s: Numbers
+    daemon_percent: Annotated[Numbers, described("The share of all cores that raftos itself takes.")]
+
+
+class History(msgspec.Struct, frozen=True):
+    """What was, from old to new. Soft: it lies in memory alone, and a new cluster has none."""
+
+    step_ms: Annotated[int, described("The usual time from one sample to the next.")]
+    times: Annotated[Numbers, described("Cluster time of each sample.")]
+    commit_index: Numbers
+    nodes: Annotated[dict[str, Lane], described("By name.")]
+
+
+HISTORY = Verb(name="history", request=ShowHistory, answer=History, method="GET", is_long=True)
+
+VERBS = (HISTORY,)

@@ -1,0 +1,22 @@
+"""Every service this version knows, by name. A new one is its own file, one line here, and its handlers.
+
+Routes, `/openapi.json` and docs/api.md are derived from this table; a test sees that each verb is served.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftos.rpc import access, agents, beacons, chunks, cluster, history, machines, snapshot
+from raftos.rpc.base import Verb
+
+SERVICES: dict[str, tuple[Verb[Any, Any], ...]] = {
+    "access": access.VERBS,
+    "cluster": cluster.VERBS,
+    "history": history.VERBS,
+    "snapshot": snapshot.VERBS,
+    "beacons": beacons.VERBS,
+    "agents": agents.VERBS,
+    "machines": machines.VERBS,
+    "chunks": chunks.VERBS,
+}

@@ -1,0 +1,129 @@
+"""The roles, and all that each may do, on one page.
+
+Each of the first four may do what the one before may as well. `member` and `agent` may do one thing each,
+which beside them only an `admin` may: who joins learns the cluster's secret.
+
+What stands here are the names of commands, queries and verbs, and the three routes that are none. One that is
+missing is for an `admin` alone, and fails a test.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftos.rpc.base import Identity
+from raftos.state.command import Command, tag_of
+from raftos.state.domains.access import Role
+from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.tasks import Submit
+
+_ADDED: dict[Role, str] = {
+    "viewer": """
+        whoami logout login.code login.jwt login.s3 status history leader cluster.members cluster.show events
+        metrics batch beacons
+        cluster.seed members.list members.get members.removed quota.list agents.list agents.get
+        kv.get kv.list chat.rooms chat.history chat.markers chat.search
+        tasks.show tasks.list tasks.logs
+        etcd.range etcd.changes etcd.lease etcd.leases
+        files.stat files.list files.log files.policy files.open files.segment
+        files.begun files.uploads files.parts files.walk
+        files.needed files.chunks files.groups files.stores files.check chunks.replicas
+    """,
+    "user": """
+        kv.put kv.delete kv.delete_prefix kv.txn kv.touch kv.lock kv.renew kv.unlock
+        chat.create chat.archive chat.post chat.edit chat.redact chat.mark beacons.announce
+        etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact
+        tasks.submit tasks.extend tasks.cancel tasks.retry
+        chunks.group chunks.lacking chunks.store
+        files.claim files.claim_many files.abandon files.commit files.commit_many
+        files.mkdir files.move files.copy files.remove files.restore
+        files.begin files.part files.join files.loosen
+    """,
+    "operator": """
+        files.set files.drop leader.transfer cluster.promote cluster.remove quota.set snapshot
+        audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
+    """,
+    "admin": """
+        access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
+        stores.has stores.keep stores.read stores.inspect
+    """,
+    "member": "cluster.join",
+    "agent": "agents.enroll agents.sync agents.return",
+}
+
+NEEDED: dict[str, Role] = {name: role for role, names in _ADDED.items() for name in names.split()}
+"""By name, the least role that may."""
+
+_LADDER: tuple[Role, ...] = ("viewer", "user", "operator", "admin")
+
+
+_AGENTS_READ = {"batch", "status", "tasks.show"}
+"""An agent follows the members there are, and looks up the tasks whose output it is asked for.
+
+Two questions at once go out as a batch, in which each is judged for itself.
+"""
+
+
+def _may(role: Role) -> frozenset[str]:
+    if role == "admin":
+        return frozenset(NEEDED)
+    if role == "agent":
+        return frozenset({*_ADDED["agent"].split(), *_AGENTS_READ})
+    below = _LADDER[: _LADDER.index(role) + 1] if role in _LADDER else (role,)
+    return frozenset(name for name, needed in NEEDED.items() if needed in below)
+
+
+MAY: dict[Role, frozenset[str]] = {role: _may(role) for role in _ADDED}
+"""By role, the names of all that it may do."""
+
+
+_ROUTINE = {
+    "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
+    "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
+}  # fmt: skip
+AUDITED = frozenset(
+    {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _ROUTINE | {"login"}
+)
+"""The names of all that becomes an entry of the audit."""
+
+LASTING = {
+    "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
+    "cluster.join", "agents.enroll",
+}  # fmt: skip
+"""Their outcome outlasts a JWT, which others may have seen: they take the login's own token."""
+
+SIGNED = {"chat.post": "sender", "chat.edit": "sender", "chat.redact": "sender", "chat.mark": "reader"}
+"""By command, the field in which everybody below an `operator` speaks under the name of the token."""
+OWNED = {
+    "tasks.submit": "owner",
+    "files.commit": "author",
+    "files.commit_many": "author",
+    "files.join": "author",
+    "files.move": "author",
+    "files.copy": "author",
+    "files.remove": "author",
+    "files.restore": "author",
+    "files.drop": "author",
+}
+"""By command, the field that has that name whoever asks."""
+
+
+def signed(command: Command, who: Identity) -> Command:
+    """The command with the name of who asks for it, where it has a place for one.
+
+    Tasks of anybody but an admin go to isolated machines alone, whatever they ask for themselves.
+    """
+    tag = tag_of(type(command))
+    if isinstance(command, Submit) and not who.may_learn_secret:
+        where = {**command.spec.where, ISOLATED: "yes"}
+        command = msgspec.structs.replace(command, spec=msgspec.structs.replace(command.spec, where=where))
+    field = OWNED.get(tag) or (SIGNED.get(tag) if who.role == "user" else None)
+    return msgspec.structs.replace(command, **{field: who.name}) if field else command
+
+
+def missing(name: str, role: Role) -> str:
+    """Why a role may not do something, as a sentence."""
+    needed = NEEDED.get(name, "admin")
+    return (
+        f"{name} is for the role {needed}, and this token has the role {role}; ask an admin for another one"
+    )

@@ -1,0 +1,41 @@
+"""The whole state as one file."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from raftos.errors import LimitReached, NoQuorum, NotReady
+from raftos.rpc.base import Verb
+from raftos.state.command import described
+
+
+class Save(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The whole state of this member as one file. The contents of files are not in it, only their names.
+
+    Up to 4 may be read from one member at once.
+
+    `Raftos-Snapshot-Index` is the last log index in it. A connection that ends before its `Content-Length`
+    was cut off. `raftos snapshot save` writes the file safely and checks it.
+    """
+
+    consistency: Annotated[
+        Literal["linearizable", "stale"],
+        described(
+            "`linearizable` has everything that was acknowledged before; `stale` what this member has, also "
+            "without a quorum."
+        ),
+    ] = "linearizable"
+
+
+SAVE: Verb[Save, Any] = Verb(
+    name="snapshot",
+    request=Save,
+    answer=bytes,
+    method="GET",
+    media="application/octet-stream",
+    raises=(LimitReached, NoQuorum, NotReady),
+)
+
+VERBS = (SAVE,)

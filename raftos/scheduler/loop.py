@@ -1,0 +1,373 @@
+"""Runs the tasks of the cluster while this member leads: wires board, planners and agents to the member.
+
+| step   | does                                                                                             |
+|--------|--------------------------------------------------------------------------------------------------|
+| claim  | has `agents.lead` agreed on for this term, so that nobody who led before can interfere           |
+| build  | makes the board from one read of the tables; events since then are kept aside and follow         |
+| round  | whenever something has changed, or time has passed: plans, submits, waits for the answer         |
+| answer | notes what agents say, has it agreed on, confirms that this member leads, answers                |
+| tell   | brings news to agents that wait at a member                                                      |
+
+All of it ends with the leadership, and nothing of it is needed by the next leader. `scheduler/heartbeats.py` has
+the rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import time
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from itertools import chain
+from traceback import format_exc
+
+import msgspec
+import structlog
+
+from raftos.consensus.base import Role
+from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
+from raftos.levels import LEVEL
+from raftos.member import agent_relay
+from raftos.member.member import Member
+from raftos.member.reports import Machines
+from raftos.rpc.agents import Errand, Sync, Told
+from raftos.rpc.base import MEMBER
+from raftos.scheduler import placement, stealing
+from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.state import events
+from raftos.state.command import Command
+from raftos.state.domains import agents, tasks
+from raftos.state.domains.agents.domain import everyone, found
+from raftos.state.domains.tasks.queries import (
+    OpenSubmission,
+    OpenTask,
+    Work,
+    is_ending,
+    open_submissions,
+    open_tasks,
+    work_of,
+)
+from raftos.state.features import required_level
+from raftos.state.tally import SCHEDULING
+
+AWAITING_RESTORE = "the restore to finish: `raftos backup restore TARGET --contents-only`"
+TICK_S = 0.2
+EXPLAIN_S = 1.0
+MOST_PLACING = 3
+RETRY_S = 0.1
+NEWS_TIMEOUT_S = 1.0
+
+_encode = msgspec.msgpack.Encoder().encode
+_log = structlog.get_logger(__name__)
+
+
+class SchedulerTerm:
+    """One term of this member as the leader: it plans until it is cancelled."""
+
+    def __init__(self, member: Member, term: int, wake_upkeep: Callable[[], None]) -> None:
+        self._member = member
+        self._term = term
+        self._wake_upkeep = wake_upkeep
+        self._leading_s = time.monotonic()
+        self._early: list[events.EventBatch] | None = []
+        """Events that came before the board was built."""
+        self._board = SchedulerCache()
+        self._agents: HeartbeatTracker | None = None
+        self._stirred = asyncio.Event()
+        self._telling: set[asyncio.Task[None]] = set()
+        self._placing: dict[asyncio.Task[bool], list[tasks.Assignment]] = {}
+        """Rounds of placement that are being agreed on."""
+        self._explained_s = 0.0
+        self._planned = -1
+        """The `changes` of the board that the last whole round has seen."""
+
+    async def run(self) -> None:
+        """Claim the term, build the board, then plan round after round. Ends by being cancelled."""
+        step = self._begin
+        try:
+            while True:
+                if not await self._try(step):
+                    await asyncio.sleep(RETRY_S)
+                    continue
+                step = self._round
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(TICK_S):
+                        await self._stirred.wait()
+                self._stirred.clear()
+        finally:
+            for task in self._placing:
+                task.cancel()
+
+    async def _try(self, step: Callable[[], Awaitable[object]]) -> bool:
+        """Whether a step got to its end; whatever a step meets, the next one starts afresh."""
+        try:
+            await step()
+        except RaftosError as error:
+            _log.warning("tasks: the next round tries again", code=error.code, reason=error.message)
+            return False
+        except Exception:  # noqa: BLE001 - a bug must not end the planning of this leader for good
+            _log.error("tasks: a round failed unexpectedly", traceback=format_exc())
+            return False
+        return True
+
+    async def _begin(self) -> None:
+        member = self._member
+        if member.machine.level < tasks.Submit.since:
+            raise NotReady("tasks run once every member knows them")
+        await member.submit_own(agents.Lead(self._term), self._deadline())
+        # After the claim is applied: what earlier leaders had agreed on is in the tables.
+        self._early = []
+        revision, opened = await member.read_at_once(_read_all)
+        board, early = SchedulerCache(), self._early
+        board.load(*opened, member.consensus.cluster_time_ms())
+        self._board, self._early = board, None
+        self._agents = HeartbeatTracker(
+            board,
+            self._term,
+            leading_s=self._leading_s,
+            down_after_ms=member.config.down_after_ms,
+            work_of=self._work_of,
+        )
+        for told in early:
+            if told.last_revision > revision:
+                self._follow_one(told)
+        _log.info("tasks: planning", term=self._term, nodes=len(board.nodes), tasks=len(board.places))
+
+    def follow(self, told: Sequence[events.EventBatch]) -> None:
+        """Move the board on; called with the events of each turn."""
+        if self._early is not None:
+            self._early += told
+            return
+        for each in told:
+            self._follow_one(each)
+        if self._board.has_ended:
+            self._board.has_ended = False
+            self._wake_upkeep()
+        if self._board.has_news:
+            self._tell_soon()
+
+    def _follow_one(self, told: events.EventBatch) -> None:
+        changes = self._board.changes
+        names = self._board.follow(told)
+        for name in dict.fromkeys(names):
+            agent = self._member.read_now(lambda db, name=name: found(db, name))  # type: ignore[misc]
+            self._board.forget(name) if agent is None else self._board.know(agent)
+        while self._board.cancelled:
+            number = self._board.cancelled.pop()
+            if self._member.read_now(lambda db, number=number: is_ending(db, number)):  # type: ignore[misc]
+                self._board.hold(number)
+        if self._board.changes != changes:
+            self._stirred.set()
+
+    def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
+        return self._member.read_now(lambda db: work_of(db, numbers))
+
+    # Planning
+
+    async def _round(self) -> None:
+        assert self._agents is not None
+        now_s, now_ms = time.monotonic(), self._member.consensus.cluster_time_ms()
+        self._board.rouse(now_ms)
+        commands = self._agents.tick(now_s)
+        changes = self._board.changes
+        is_time = now_s - self._explained_s >= EXPLAIN_S
+        is_paused = self._member.machine.limits.get(SCHEDULING) == 0
+        if self._board.lines and not is_paused:
+            self._place(now_ms)
+        # While others wait there is seldom anything to take back, so that is looked for now and then.
+        if is_time or (changes != self._planned and not self._board.lines):
+            stolen = stealing.plan(self._board, now_ms)
+            commands += [tasks.Recall(self._term, tuple(stolen))] if stolen else []
+        explained: list[tuple[int, str]] = []
+        if is_time:
+            self._explained_s = now_s
+            explained = placement.explain(self._board, now_ms, AWAITING_RESTORE if is_paused else None)
+            if explained:
+                commands.append(tasks.Explain(self._term, tuple(explained)))
+            commands += self._forgotten()
+        if commands:
+            await self._submit(commands)
+            self._board.note_explained(explained)
+        self._planned = changes
+
+    def _place(self, now_ms: int) -> None:
+        """Assign what can be assigned, without waiting for the rounds before to be agreed on."""
+        if len(self._placing) < MOST_PLACING:
+            under_way = chain.from_iterable(self._placing.values())
+            assignments = placement.plan(self._board, now_ms, under_way=under_way)
+            if assignments:
+                assign = tasks.Assign(self._term, tuple(assignments))
+                task = asyncio.create_task(self._try(lambda: self._submit([assign])), name="assign")
+                self._placing[task] = assignments
+                task.add_done_callback(self._has_placed)
+
+    def _has_placed(self, task: asyncio.Task[bool]) -> None:
+        del self._placing[task]
+        if not task.cancelled():  # After a failure the next try waits a moment.
+            asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._stirred.set)
+
+    def _forgotten(self) -> list[Command]:
+        """Forget machines that were members and are none any more, once they are silent and have no tasks."""
+        members = self._member.records()
+        return [
+            agents.Forget(name)
+            for name, node in self._board.nodes.items()
+            if node.agent is not None and node.agent.state == "down" and not node.tasks
+            and node.agent.endpoint and members and node.agent.id not in members
+        ]  # fmt: skip
+
+    async def _submit(self, commands: Sequence[Command]) -> list[RaftosError | None]:
+        """Agree on commands; the refusal of each, or None."""
+        outcomes = await self._member.submit(
+            MEMBER, [(None, command) for command in commands], self._deadline()
+        )
+        for outcome in outcomes:
+            if isinstance(outcome, Unavailable):
+                raise outcome
+        return [outcome if isinstance(outcome, RaftosError) else None for outcome in outcomes]
+
+    def _deadline(self) -> float:
+        return time.monotonic() + self._member.config.request_timeout_ms / 1000
+
+    # Agents
+
+    async def answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
+        """The answers to what agents say. Raises Unavailable where this member does not lead, or not yet."""
+        known = self._agents
+        if known is None:
+            raise NotReady("this member has just begun to lead")
+        level = self._member.machine.level
+        # One field above the level would get a command rejected that also carries other agents' reports.
+        too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
+        commands = known.hear([sync for sync in syncs if sync.agent not in too_new], via, time.monotonic())
+        if commands:
+            refusals, _ = await asyncio.gather(self._submit(commands), self._confirm())
+        else:
+            refusals = []
+            await self._confirm()
+        for command, refusal in zip(commands, refusals, strict=True):
+            if isinstance(command, agents.Register) and refusal:
+                known.refuse(command.id, refusal.message)
+        answers = (Told(introduce=True) if sync.agent in too_new else known.answer(sync) for sync in syncs)
+        return [msgspec.structs.replace(told, level=level) for told in answers]
+
+    def machines(self) -> Machines:
+        """What is shown of the machines beside what is agreed."""
+        known = self._agents
+        if known is None:
+            return Machines()
+        return Machines(known.loads(), self._board.failing(self._member.consensus.cluster_time_ms()))
+
+    async def pass_on(self, agent_id: str, errand: Errand) -> None:
+        """Send an errand to an agent. Raises Unavailable if nobody has heard of it."""
+        via = self._agents.via(agent_id) if self._agents else None
+        if via is None:
+            raise Unavailable("the machine has not been heard of since this leader leads")
+        told = [(agent_id, Told(errands=(errand,)))]
+        if via == self._member.config.member_id:
+            self._member.desk.tell(told)
+        else:
+            await self._send(via, told)
+
+    async def _confirm(self) -> None:
+        """Return once a majority has confirmed, after this call, that this member leads in this term."""
+        consensus = self._member.consensus
+        await consensus.read_barrier(self._deadline())
+        status = consensus.status()
+        if status.role != Role.LEADER or status.term != self._term:
+            raise Conflict("another member leads now")
+
+    def _tell_soon(self) -> None:
+        if not self._telling:
+            task = asyncio.get_running_loop().create_task(self._tell(), name="news for agents")
+            self._telling.add(task)
+            task.add_done_callback(self._has_told)
+
+    def _has_told(self, task: asyncio.Task[None]) -> None:
+        self._telling.discard(task)
+        if self._board.has_news:
+            self._tell_soon()
+
+    async def _tell(self) -> None:
+        if self._agents is None:
+            return
+        own_id = self._member.config.member_id
+        news = self._agents.news()
+        self._member.desk.tell(news.pop(own_id, []))
+        sent = [self._send(member_id, items) for member_id, items in news.items()]
+        await asyncio.gather(*sent)
+
+    async def _send(self, member_id: str, news: list[tuple[str, Told]]) -> None:
+        body = b"%b %b" % (agent_relay.NEWS, _encode(news))
+        try:
+            await self._member.consensus.ask(member_id, body, NEWS_TIMEOUT_S)
+        except RaftosError as error:
+            # The agents hear it with their next sync, wherever they go.
+            _log.info("tasks: no news for the agents at a member", member=member_id, reason=error.message)
+
+
+def _read_all(
+    db: sqlite3.Connection,
+) -> tuple[list[OpenSubmission], list[OpenTask], list[agents.Agent]]:
+    return open_submissions(db), open_tasks(db), everyone(db)
+
+
+class Scheduler:
+    """Follows the role of this member, and plans while it leads. Built before consensus starts."""
+
+    def __init__(self, member: Member, wake_upkeep: Callable[[], None]) -> None:
+        self._member = member
+        self._wake_upkeep = wake_upkeep
+        self._started = False
+        self._term: int | None = None
+        self._leadership: SchedulerTerm | None = None
+        self._task: asyncio.Task[None] | None = None
+        member.consensus.on_role(self._follow_role)
+        member.machine.on_events(self._follow)
+        member.desk.led_by(self._answer, self._machines)
+        member.errands.led_by(self._pass_on)
+
+    def start(self) -> None:
+        self._started = True
+        self._begin()
+
+    async def stop(self) -> None:
+        self._started = False
+        task = self._task
+        self._end()
+        if task is not None:
+            await asyncio.wait([task])
+
+    def _follow_role(self, role: Role, term: int) -> None:
+        self._end()
+        self._term = term if role == Role.LEADER else None
+        self._begin()
+
+    def _begin(self) -> None:
+        if self._started and self._term is not None and self._leadership is None:
+            self._leadership = SchedulerTerm(self._member, self._term, self._wake_upkeep)
+            self._task = asyncio.get_running_loop().create_task(self._leadership.run(), name="tasks")
+
+    def _end(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        self._leadership = self._task = None
+
+    def _follow(self, told: Sequence[events.EventBatch]) -> None:
+        if self._leadership is not None:
+            self._leadership.follow(told)
+
+    async def _answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
+        if self._leadership is None:
+            raise NotReady("this member does not lead")
+        return await self._leadership.answer(syncs, via)
+
+    def _machines(self) -> Machines:
+        return Machines() if self._leadership is None else self._leadership.machines()
+
+    async def _pass_on(self, agent_id: str, errand: Errand) -> None:
+        if self._leadership is None:
+            raise NotReady("this member does not lead")
+        await self._leadership.pass_on(agent_id, errand)

@@ -1,0 +1,160 @@
+"""Many short files by two commands; `bundle_types.py` says what a bundle is.
+
+Statements are what a file costs here. So those that follow each other in one folder share the way there, its
+totals are written once for all of them, and rows that nobody reads before the end are written together.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context
+from raftos.state.domains.files.apply import Content, add_to, check_target, packed
+from raftos.state.domains.files.bundle_types import (
+    Bundled,
+    ClaimedMany,
+    ClaimMany,
+    CommitMany,
+    Made,
+    WrittenMany,
+    folders_above,
+)
+from raftos.state.domains.files.contents import (
+    BUNDLE,
+    SEGMENT_BITS,
+    claim_chunks,
+    count_stored,
+    end_upload,
+    forget_upload,
+    hashes_in,
+    take_apart,
+)
+from raftos.state.domains.files.spec import HASH_BYTES, UPLOAD_MS
+from raftos.state.domains.files.tree import (
+    ID_BITS,
+    Folder,
+    Ids,
+    Spot,
+    add_totals,
+    find,
+    find_in,
+    make_folders,
+)
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
+
+_TAKEN = "SELECT 1 FROM file_uploads WHERE upload = ?"
+_NEW_UPLOAD = "INSERT INTO file_uploads VALUES (?, ?, ?, ?)"
+_NEW_CONTENT = "INSERT INTO file_contents VALUES (?, ?, ?, ?, ?, ?)"
+_NEW_SEGMENT = "INSERT INTO file_segments VALUES (?, ?, ?)"
+_UPLOAD = """
+SELECT content, segments, grp, hashes FROM file_uploads
+JOIN file_contents AS c ON c.id = content JOIN file_segments AS s ON s.id = content << ?
+WHERE upload = ?
+"""
+_LEFT_OVER = "UPDATE file_segments SET hashes = ? WHERE id = ?"
+
+
+def apply_claim_many(db: sqlite3.Connection, command: ClaimMany, context: Context) -> Result:
+    if db.execute(_TAKEN, (command.upload,)).fetchone():
+        return Rejected("conflict", "there is an upload with this id already; mint another one")
+    content, size_bytes, hashes = context.revision << ID_BITS, sum(command.sizes), b"".join(command.hashes)
+    db.execute(_NEW_UPLOAD, (content, command.upload, BUNDLE, context.time_ms + UPLOAD_MS))
+    db.execute(_NEW_CONTENT, (content, 0, size_bytes, len(command.hashes), b"", command.group))
+    db.execute(_NEW_SEGMENT, (content << SEGMENT_BITS, size_bytes, hashes))
+    context.counts[STATE_BYTES] += 2 * ROW_BYTES + len(hashes)
+    found = claim_chunks(db, command.hashes, command.sizes, command.group, context)
+    groups, stored = zip(*[found[name] for name in command.hashes], strict=True)
+    return Ok(ClaimedMany(list(groups), list(stored)))
+
+
+def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Context) -> Result:
+    upload = db.execute(_UPLOAD, (SEGMENT_BITS, command.upload)).fetchone()
+    if upload is None:
+        return Rejected("not_found", "there is no such upload; it was committed, or has expired: begin again")
+    bundle, segments, group, blob = upload
+    if segments != BUNDLE:
+        return Rejected("conflict", "this upload is no bundle; `files.commit` makes a file of it")
+    hashes = hashes_in(blob)
+    if max(each.chunk for each in command.files) >= len(hashes):
+        return Rejected("conflict", f"{len(hashes)} chunks were claimed, and a file is to have another one")
+    unpacking = _Unpacking(db, hashes, group, command.author, context)
+    made = [unpacking.make(each) for each in command.files]
+    unpacking.end()
+    # What no file has taken is released as that of any upload that was given up.
+    left = b"".join(name for place, name in enumerate(hashes) if place not in unpacking.taken)
+    db.execute(_LEFT_OVER, (left, bundle << SEGMENT_BITS))
+    context.counts[STATE_BYTES] -= len(blob) - len(left)
+    if left:
+        forget_upload(db, bundle, context)
+    else:
+        end_upload(db, bundle)
+        take_apart(db, bundle, 0, context)
+    return Ok(WrittenMany(made))
+
+
+class _Unpacking:
+    """The files of one command."""
+
+    def __init__(
+        self, db: sqlite3.Connection, hashes: list[bytes], group: int, author: str, context: Context
+    ) -> None:
+        self._db = db
+        self._hashes = hashes
+        self._group = group
+        self._author = author
+        self._context = context
+        self._ids, self._numbers = Ids(context), Ids(context)
+        self._contents: list[tuple[int, int, int, int, bytes, int]] = []
+        self._segments: list[tuple[int, int, bytes]] = []
+        self._folder: str | None = None
+        self._chain: list[Folder] = []
+        """The folder of the last file, and the way there."""
+        self._files = self._bytes = 0
+        """What the totals of that way lack yet."""
+        self.taken: set[int] = set()
+        """The places of the chunks that files have now."""
+
+    def make(self, file: Bundled) -> Made:
+        db, name, size_bytes = self._db, self._hashes[file.chunk], file.size_bytes
+        spot = self._find(file.path)
+        if refusal := check_target(db, spot, file.expect_version, size_bytes):
+            return Made(0, refusal.code, refusal.message)
+        if spot.missing:
+            self._chain = make_folders(db, spot, self._ids, self._context)
+            self._folder = folders_above(file.path)[0]
+        number = self._numbers.mint()
+        content = Content(number, size_bytes, file.sha256, packed(file.headers))
+        version, more_bytes = add_to(db, self._chain, spot, content, self._author, self._ids, self._context)
+        self._files += spot.file is None
+        self._bytes += more_bytes
+        for folder in self._chain:  # The next file's quota counts this one.
+            folder.size_bytes += more_bytes
+        self._contents.append((number, 1, size_bytes, 1, bytes.fromhex(file.sha256), self._group))
+        self._segments.append((number << SEGMENT_BITS, size_bytes, name))
+        self.taken.add(file.chunk)
+        return Made(version)
+
+    def _find(self, path: str) -> Spot:
+        folder, _, name = path.rpartition("/")
+        if folder == self._folder:
+            return find_in(self._db, self._chain, path, name)
+        self._write_totals()
+        spot = find(self._db, path)
+        self._chain = spot.chain
+        # A way that is not there to its end is followed again.
+        self._folder = None if spot.missing or spot.obstacle else folder
+        return spot
+
+    def _write_totals(self) -> None:
+        add_totals(self._db, self._chain, self._files, self._bytes)
+        self._files = self._bytes = 0
+
+    def end(self) -> None:
+        """Write what was put off."""
+        db, counts = self._db, self._context.counts
+        self._write_totals()
+        db.executemany(_NEW_CONTENT, self._contents)
+        db.executemany(_NEW_SEGMENT, self._segments)
+        counts[STATE_BYTES] += len(self._contents) * (2 * ROW_BYTES + HASH_BYTES)
+        count_stored(db, [self._hashes[place] for place in sorted(self.taken)], self._context)

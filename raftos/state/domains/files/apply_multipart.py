@@ -1,0 +1,133 @@
+"""Files that come in parts: begun, given parts in any order, joined.
+
+The content of the file has its number from the beginning, and its parts stand in `file_parts` under it. So
+joining ten thousand of them touches a few rows: it only lets go of those that are left out.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from raftos.state.clock import wall_of
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context
+from raftos.state.domains.files.apply import Content, check_target, packed, unpacked, write
+from raftos.state.domains.files.contents import drop_part, forget_join, seal
+from raftos.state.domains.files.multipart_types import Begin, BegunFile, FilePart, Join, Part
+from raftos.state.domains.files.spec import JOINING_MS
+from raftos.state.domains.files.tree import ID_BITS, find
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
+
+MOST_LEFT_OUT = 200
+"""Parts that were uploaded and are not joined: each takes four rows."""
+
+_TAKEN = "SELECT 1 FROM file_uploads WHERE upload = ?"
+_NEW_UPLOAD = "INSERT INTO file_uploads VALUES (?, ?, 0, ?)"
+_NEW_CONTENT = "INSERT INTO file_contents VALUES (?, 0, 0, 0, x'', ?)"
+_NEW_JOIN = "INSERT INTO file_joins VALUES (?, ?, ?, ?)"
+BEGUN = f"""
+SELECT upload, path, content, {wall_of("began_ms")}, headers FROM file_joins JOIN file_uploads USING (content)
+"""  # noqa: S608 - no user's text
+_BEGUN_ONE = f"{BEGUN} WHERE upload = ?"
+_UPLOAD = """
+SELECT content, segments, bytes, grp FROM file_uploads JOIN file_contents ON id = content WHERE upload = ?
+"""
+_OLD_PART = "SELECT content, length(headers) FROM file_parts WHERE whole = ? AND number = ?"
+_NEW_PART = "INSERT INTO file_parts VALUES (?, ?, ?, ?, ?)"
+_RENEW = "UPDATE file_uploads SET expires_ms = ? WHERE content = ?"
+_GROUP = "UPDATE file_contents SET grp = ? WHERE id = ?"
+PARTS = f"""
+SELECT number, content, bytes, {wall_of("time_ms")}, file_parts.headers
+FROM file_parts JOIN file_contents ON id = content
+"""  # noqa: S608
+_ONE_PART = f"{PARTS} WHERE whole = ? AND number = ?"
+_SIZES = """
+SELECT content, number, bytes, chunks, length(headers) FROM file_parts JOIN file_contents ON id = content
+WHERE whole = ? ORDER BY number
+"""
+_SEAL = "UPDATE file_contents SET refs = 1, bytes = ?, chunks = ? WHERE id = ?"
+_NO_UPLOAD = "DELETE FROM file_uploads WHERE content = ?"
+_FIRST_GROUP = 2
+
+
+def begun(db: sqlite3.Connection, upload: bytes) -> BegunFile | None:
+    return next(begun_in(db.execute(_BEGUN_ONE, (upload,))), None)
+
+
+def begun_in(rows: Iterable[Any]) -> Iterator[BegunFile]:
+    """Rows of BEGUN."""
+    for upload, path, content, began_ms, headers in rows:
+        yield BegunFile(upload, path, content, began_ms, unpacked(headers))
+
+
+def parts_in(rows: Iterable[Any]) -> Iterator[FilePart]:
+    """Rows of PARTS."""
+    for number, content, size_bytes, modified_ms, headers in rows:
+        yield FilePart(number, content, size_bytes, modified_ms, unpacked(headers))
+
+
+def _unknown() -> Rejected:
+    return Rejected("not_found", "there is no such upload; it was joined or given up, or has expired")
+
+
+def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Result:
+    if db.execute(_TAKEN, (command.upload,)).fetchone():
+        return Rejected("conflict", "there is an upload with this id already; mint another one")
+    content, headers = context.revision << ID_BITS, packed(command.headers)
+    expires_ms = context.time_ms + JOINING_MS
+    db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
+    # Empty contents have a group too; the first part gives this one its own.
+    db.execute(_NEW_CONTENT, (content, _FIRST_GROUP))
+    db.execute(_NEW_JOIN, (content, command.path, headers, context.time_ms))
+    context.counts[STATE_BYTES] += 2 * ROW_BYTES + len(command.path.encode()) + len(headers)
+    found = begun(db, command.upload)
+    assert found is not None
+    return Ok(found)
+
+
+def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Result:
+    whole = begun(db, command.whole)
+    upload = db.execute(_UPLOAD, (command.upload,)).fetchone()
+    if whole is None or upload is None:
+        return _unknown()
+    content, segments, size_bytes, group = upload
+    if segments <= 0 or size_bytes != command.size_bytes:
+        return Rejected(
+            "conflict", f"{size_bytes} bytes were claimed, and the part is to have {command.size_bytes}"
+        )
+    headers = packed(command.headers)
+    seal(db, content, segments, command.sha256, context)
+    for old, old_headers in db.execute(_OLD_PART, (whole.content, command.number)).fetchall():
+        drop_part(db, whole.content, command.number, old, old_headers, context)
+    db.execute(_NEW_PART, (whole.content, command.number, content, context.time_ms, headers))
+    db.execute(_GROUP, (group, whole.content))
+    db.execute(_RENEW, (context.time_ms + JOINING_MS, whole.content))
+    context.counts[STATE_BYTES] += ROW_BYTES + len(headers)
+    return Ok(next(parts_in(db.execute(_ONE_PART, (whole.content, command.number)))))
+
+
+def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Result:
+    whole = begun(db, command.upload)
+    if whole is None:
+        return _unknown()
+    rows = db.execute(_SIZES, (whole.content,)).fetchall()
+    wanted = set(command.parts)
+    joined = [row for row in rows if row[0] in wanted]
+    if tuple(row[0] for row in joined) != command.parts:
+        return Rejected("conflict", "a part is not there, or came again meanwhile; ask which there are")
+    if len(rows) - len(joined) > MOST_LEFT_OUT:
+        return Rejected("conflict", f"more than {MOST_LEFT_OUT} parts are left out; begin again without them")
+    size_bytes = sum(row[2] for row in joined)
+    spot = find(db, whole.path)
+    if refusal := check_target(db, spot, command.expect_version, size_bytes):
+        return refusal
+    for content, number, _, _, headers in rows:
+        if content not in wanted:
+            drop_part(db, whole.content, number, content, headers, context)
+    db.execute(_SEAL, (size_bytes, sum(row[3] for row in joined), whole.content))
+    db.execute(_NO_UPLOAD, (whole.content,))
+    forget_join(db, whole.content, context)
+    made = Content(whole.content, size_bytes, "", packed(command.headers))
+    return Ok(write(db, spot, made, command.author, context))

@@ -1,0 +1,57 @@
+"""The members that keep chunks, and which groups each of them holds: written by members and the planner."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+
+from raftos.state.command import Ok, Result
+from raftos.state.domain import Context
+from raftos.state.domains.files.chunk_types import (
+    Enroll,
+    GroupsPlaced,
+    Keeper,
+    Keepers,
+    Place,
+    Placed,
+    Stores,
+    Withdraw,
+)
+
+_STORES = "SELECT member, zone, capacity_bytes, leaving FROM file_stores ORDER BY member"
+_ENROLL = "REPLACE INTO file_stores VALUES (?, ?, ?, ?)"
+_WITHDRAW = "DELETE FROM file_stores WHERE member = ?"
+_SEEN = "SELECT revision FROM file_groups WHERE number = ?"
+_PLACE = "REPLACE INTO file_groups VALUES (?, ?, ?, ?)"
+
+encode = msgspec.msgpack.Encoder().encode
+decode_members = msgspec.msgpack.Decoder(tuple[str, ...]).decode
+
+
+def list_stores(db: sqlite3.Connection, _query: Stores) -> Keepers:
+    return Keepers(
+        [Keeper(member, zone, size, bool(leaving)) for member, zone, size, leaving in db.execute(_STORES)]
+    )
+
+
+def apply_enroll(db: sqlite3.Connection, command: Enroll, _context: Context) -> Result:
+    db.execute(_ENROLL, (command.member, command.zone, command.capacity_bytes, command.leaving))
+    return Ok(Keeper(command.member, command.zone, command.capacity_bytes, command.leaving))
+
+
+def apply_withdraw(db: sqlite3.Connection, command: Withdraw, _context: Context) -> Result:
+    db.execute(_WITHDRAW, (command.member,))
+    return Ok(list_stores(db, Stores()))
+
+
+def apply_place(db: sqlite3.Connection, command: Place, context: Context) -> Result:
+    changed = []
+    for group, revision, holders, former in map(msgspec.structs.astuple, command.items):
+        (seen,) = db.execute(_SEEN, (group,)).fetchone() or (0,)
+        if seen == revision:
+            db.execute(_PLACE, (group, encode(holders), encode(former), context.revision))
+            changed.append(group)
+    if changed:
+        context.emit(GroupsPlaced(changed))
+    return Ok(Placed(changed))

@@ -1,0 +1,156 @@
+"""Bundles: many short files that are claimed by one command, and made by another.
+
+A bundle is an upload with one chunk for each file. `files.claim_many` takes the references before anything is
+sent, as `files.claim` does; `files.commit_many` gives each file the reference of its chunk, and lets go of
+those that are left over. So a file costs a hundredth of each command.
+
+Each file is judged by itself: one that is refused does not keep the others from being made.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from raftos.errors import InvalidInput
+from raftos.levels import FILES_SINCE
+from raftos.state.command import Answers, Command, described
+from raftos.state.domains.files.chunk_types import Group, Upload, check_upload
+from raftos.state.domains.files.spec import (
+    CHUNK_BYTES,
+    GROUPS,
+    Author,
+    ExpectVersion,
+    Headers,
+    Path,
+    Sha256,
+    check_expected,
+    check_file,
+    check_hashes,
+    check_headers,
+    check_sha256,
+)
+from raftos.state.limits import check_count, check_number
+
+MAX_BUNDLED = 100
+"""Files of one bundle: each takes up to seven rows ..."""
+MAX_FOLDERS = 150
+"""... and each folder that may have to be made for them up to two."""
+
+
+def folders_above(path: str) -> tuple[str, int]:
+    """The folder of a file, and how many there are down to it."""
+    folder, _, _ = path.rpartition("/")
+    return folder, folder.count("/")
+
+
+class ClaimMany(Command, frozen=True, tag="files.claim_many"):
+    """Claim the contents of many short files, each of them one chunk, before any is sent.
+
+    Rejected with `conflict` when there is an upload with this id.
+    """
+
+    since: ClassVar[int] = FILES_SINCE
+
+    upload: Upload
+    group: Group
+    hashes: Annotated[
+        tuple[
+            Annotated[bytes, described("A hash.", examples=["MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="])],
+            ...,
+        ],
+        described("The BLAKE3 hash of each content, 32 bytes.", minItems=1, maxItems=MAX_BUNDLED),
+    ]
+    sizes: Annotated[
+        tuple[int, ...],
+        described("The bytes of each.", minItems=1, maxItems=MAX_BUNDLED),
+    ]
+
+    def validate(self) -> None:
+        check_upload(self.upload)
+        check_number("group", self.group, 0, GROUPS - 1)
+        check_count("chunks", len(self.hashes), 1, MAX_BUNDLED)
+        check_hashes(self.hashes)
+        if len(self.sizes) != len(self.hashes):
+            raise InvalidInput(f"there are {len(self.hashes)} hashes and {len(self.sizes)} sizes")
+        if not 1 <= min(self.sizes) <= max(self.sizes) <= CHUNK_BYTES:
+            raise InvalidInput(f"each content has from 1 to {CHUNK_BYTES} bytes; claim others alone")
+
+
+class Bundled(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A file of a bundle. `chunk` is the place of its content in the claim."""
+
+    path: Path
+    chunk: Annotated[int, described("The place of its content in the claim, from 0.", minimum=0)]
+    size_bytes: Annotated[int, described("The bytes of its content.", minimum=1, maximum=CHUNK_BYTES)]
+    sha256: Sha256
+    expect_version: ExpectVersion = None
+    headers: Headers = msgspec.field(default_factory=dict)
+
+
+class CommitMany(Command, frozen=True, tag="files.commit_many"):
+    """Make files of a bundle whose chunks are synced by a majority of their holders, in this order.
+
+    No path and no chunk may be there twice. Each file is made or refused as by `files.commit`, and the upload
+    ends whatever becomes of them. Rejected with `not_found` without the upload.
+    """
+
+    since: ClassVar[int] = FILES_SINCE
+
+    upload: Upload
+    files: Annotated[
+        tuple[Bundled, ...],
+        described(
+            f"The files. Their folders may have {MAX_FOLDERS} parts together, each folder counted once.",
+            minItems=1,
+            maxItems=MAX_BUNDLED,
+        ),
+    ]
+    author: Author = ""
+
+    def validate(self) -> None:
+        check_upload(self.upload)
+        check_count("files", len(self.files), 1, MAX_BUNDLED)
+        for each in self.files:
+            check_file(each.path)
+            check_number("chunk", each.chunk, 0, MAX_BUNDLED - 1)
+            check_number("size_bytes", each.size_bytes, 1, CHUNK_BYTES)
+            check_sha256(each.sha256)
+            check_expected(each.expect_version)
+            if each.headers:
+                check_headers(each.headers)
+        if len({each.path for each in self.files}) + len({each.chunk for each in self.files}) != 2 * len(
+            self.files
+        ):
+            raise InvalidInput("a path or a chunk is there twice; make another bundle of the second one")
+        folders = dict(folders_above(each.path) for each in self.files)
+        check_count("parts of folders", sum(folders.values()), 0, MAX_FOLDERS)
+
+
+class ClaimedMany(msgspec.Struct, frozen=True):
+    """For each chunk the group it is in, and whether its holders are to have it already.
+
+    One that is not stored has to be sent; of one that is, the holders may be asked whether they lack it.
+    """
+
+    groups: list[int]
+    stored: list[bool]
+
+
+class Made(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The version that a file has now, or the reason why it was refused."""
+
+    version: int = 0
+    code: str = ""
+    message: str = ""
+
+
+class WrittenMany(msgspec.Struct, frozen=True):
+    """What became of each file, in order."""
+
+    items: list[Made]
+
+
+ANSWERS: Answers = {ClaimMany: ClaimedMany, CommitMany: WrittenMany}
+"""The answer to each of these commands."""

@@ -1,0 +1,216 @@
+"""Deleting, and taking apart what time has ended: versions, files and whole trees.
+
+Deleting touches only the topmost entry: a file or a folder leaves the tree and is remembered by the path it
+had (`file_trash`). Once its time is over, `files.expire` takes it apart in steps of a few hundred rows. What
+was brought back meanwhile is not found any more, and its place in the queue is dropped.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.state.command import MAX_ROWS, Ok, Result
+from raftos.state.domain import Context
+from raftos.state.domains.files.chunk_types import Done, Expire
+from raftos.state.domains.files.contents import (
+    CONTENT,
+    TRASH,
+    TREE,
+    VERSION,
+    drop_parts,
+    forget_upload,
+    give_back,
+    leave,
+    take_apart,
+)
+from raftos.state.domains.files.history import unlink_predecessor
+from raftos.state.domains.files.spec import MAX_CHUNKS, OLD_BYTES
+from raftos.state.domains.files.tree import drop_folder, unlink
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
+
+FILE, FOLDER = 0, 1
+
+_CURRENT = """
+SELECT version, content, ifnull(bytes, 0) FROM file_versions LEFT JOIN file_contents ON id = content
+WHERE file = ? ORDER BY version DESC LIMIT 1
+"""
+_NEW_VERSION = "INSERT INTO file_versions VALUES (?, ?, ?, ?, ?, ?)"
+_VERSIONS = """
+SELECT version, content, ifnull(bytes, 0), length(headers)
+FROM file_versions LEFT JOIN file_contents ON id = content
+WHERE file = ? ORDER BY version LIMIT ?
+"""
+_VERSION = """
+SELECT version, content, ifnull(bytes, 0), length(headers)
+FROM file_versions LEFT JOIN file_contents ON id = content
+WHERE file = ? AND version = ?
+"""
+_DROP_VERSION = "DELETE FROM file_versions WHERE file = ? AND version = ?"
+_BURY = "INSERT INTO file_trash VALUES (?, ?, ?, ?)"
+_DIG_UP = "DELETE FROM file_trash WHERE id = ?"
+_BURIED = "SELECT kind, subject, path FROM file_trash WHERE id = ?"
+
+_DUE = "SELECT kind, subject, part FROM file_leaving WHERE id = ? AND due_ms <= ?"
+_LEFT = "DELETE FROM file_leaving WHERE id = ?"
+_GO_ON = "UPDATE file_leaving SET part = ? WHERE id = ?"
+_IS_OVER = "SELECT 1 FROM file_uploads WHERE content = ? AND expires_ms <= ?"
+_ENTRIES = "SELECT name, id FROM file_entries WHERE parent = ? ORDER BY name LIMIT ?"
+
+
+def current(db: sqlite3.Connection, file: int) -> tuple[int, int, int]:
+    """The newest version of a file, its content (0: deleted) and its size."""
+    version, content, size_bytes = db.execute(_CURRENT, (file,)).fetchone()
+    return version, content, size_bytes
+
+
+def add_version(
+    db: sqlite3.Connection,
+    file: int,
+    version: int,
+    content: int,
+    author: str,
+    context: Context,
+    headers: bytes = b"",
+) -> None:
+    db.execute(_NEW_VERSION, (file, version, content, context.time_ms, author, headers))
+    context.counts[STATE_BYTES] += ROW_BYTES + len(headers)
+
+
+def supersede(db: sqlite3.Connection, file: int, keep_ms: int, context: Context) -> tuple[int, int]:
+    """Let the newest version become an old one; its number and its size."""
+    version, _, size_bytes = current(db, file)
+    leave(db, context.time_ms + keep_ms, VERSION, file, version)
+    context.counts[OLD_BYTES] += size_bytes
+    return version, size_bytes
+
+
+def bury(
+    db: sqlite3.Connection, path: str, kind: int, subject: int, keep_ms: int, context: Context, number: int
+) -> None:
+    """Remember what left the tree by the path it had."""
+    db.execute(_BURY, (number, path, kind, subject))
+    leave(db, context.time_ms + keep_ms, TRASH, number)
+    context.counts[STATE_BYTES] += ROW_BYTES + len(path.encode())
+
+
+def dig_up(db: sqlite3.Connection, number: int, path: str, context: Context) -> None:
+    db.execute(_DIG_UP, (number,))
+    context.counts[STATE_BYTES] -= ROW_BYTES + len(path.encode())
+
+
+# What is due
+
+
+def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
+    rows = 0
+    for number in command.items:
+        # The largest step is a segment of chunks.
+        if rows > MAX_ROWS - MAX_CHUNKS - 10:
+            break
+        if number < 0:
+            rows += _end_upload(db, -number, context)
+        elif found := db.execute(_DUE, (number, context.time_ms)).fetchone():
+            rows += _STEPS[found[0]](db, number, found[1], found[2], context)
+    return Ok(Done(rows))
+
+
+_MOST = 100
+"""Versions, entries or parts of one step: each takes up to four rows."""
+
+
+def _end_upload(db: sqlite3.Connection, content: int, context: Context) -> int:
+    """Give up an upload that was cut off, unless it was claimed again meanwhile."""
+    if db.execute(_IS_OVER, (content, context.time_ms)).fetchone() is not None:
+        forget_upload(db, content, context)
+    return 2
+
+
+def _end_content(db: sqlite3.Connection, number: int, content: int, part: int, context: Context) -> int:
+    if dropped := drop_parts(db, content, _MOST, context):
+        return 4 * dropped
+    chunks, following = take_apart(db, content, part, context)
+    if following is None:
+        db.execute(_LEFT, (number,))
+    else:
+        db.execute(_GO_ON, (following, number))
+    return chunks + 3
+
+
+def _end_version(db: sqlite3.Connection, number: int, file: int, version: int, context: Context) -> int:
+    db.execute(_LEFT, (number,))
+    found = find_version(db, file, version)
+    if found is not None:
+        drop_version(db, file, found, context)
+    return 4
+
+
+def find_version(db: sqlite3.Connection, file: int, version: int) -> tuple[int, int, int, int] | None:
+    """A version's number, its content (0: deleted), its size and the size of its headers."""
+    found: tuple[int, int, int, int] | None = db.execute(_VERSION, (file, version)).fetchone()
+    return found
+
+
+def drop_version(
+    db: sqlite3.Connection, file: int, found: tuple[int, int, int, int], context: Context
+) -> None:
+    version, content, size_bytes, headers = found
+    db.execute(_DROP_VERSION, (file, version))
+    context.counts[STATE_BYTES] -= ROW_BYTES + headers
+    context.counts[OLD_BYTES] -= size_bytes
+    if content:
+        give_back(db, content, context)
+
+
+def _drop_file(db: sqlite3.Connection, file: int, most: int, context: Context) -> tuple[int, bool]:
+    """Drop the oldest versions: how many (a predecessor link counts as one), and whether all are gone."""
+    found = db.execute(_VERSIONS, (file, most + 1)).fetchall()
+    for each in found[:most]:
+        drop_version(db, file, each, context)
+    if len(found) > most:
+        return most, False
+    return len(found) + unlink_predecessor(db, file, context), True
+
+
+def _end_trash(db: sqlite3.Connection, number: int, removal: int, _part: int, context: Context) -> int:
+    found = db.execute(_BURIED, (removal,)).fetchone()
+    rows, is_over = 1, True
+    if found is not None:
+        kind, subject, path = found
+        if kind == FILE:
+            dropped, is_over = _drop_file(db, subject, _MOST, context)
+            rows += 4 * dropped
+        else:
+            leave(db, context.time_ms, TREE, subject)
+        if is_over:
+            dig_up(db, removal, path, context)
+    if is_over:
+        db.execute(_LEFT, (number,))
+    return rows + 2
+
+
+def _end_tree(db: sqlite3.Connection, number: int, folder: int, _part: int, context: Context) -> int:
+    entries = db.execute(_ENTRIES, (folder, _MOST + 1)).fetchall()
+    left = _MOST
+    for name, subject in entries:
+        if left <= 0:
+            return 4 * _MOST
+        if name.endswith("/"):
+            leave(db, context.time_ms, TREE, subject)
+            left -= 1
+        else:
+            dropped, is_over = _drop_file(db, subject, left, context)
+            left -= dropped
+            if not is_over:
+                return 4 * _MOST
+        unlink(db, folder, name, context)
+    db.execute(_LEFT, (number,))
+    drop_folder(db, folder, context)
+    return 4 * (_MOST - left) + 2
+
+
+_STEPS = {
+    VERSION: _end_version,
+    TRASH: _end_trash,
+    TREE: _end_tree,
+    CONTENT: _end_content,
+}

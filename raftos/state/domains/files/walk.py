@@ -1,0 +1,96 @@
+"""The files beneath a folder in the order of their names from there on, as S3 lists keys.
+
+A folder's name ends in `/` among the entries, so going down into each where it stands gives that order. A
+page begins where the one before ended, without counting what lies before it: with `after` = `b/c/x` the walk
+goes from the folder's entry `b/` to `c/` in there, and lists what follows `x`.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.errors import NotFound
+from raftos.state.clock import wall_of
+from raftos.state.domains.files.apply import unpacked
+from raftos.state.domains.files.multipart_types import Found, FoundFiles, Walk
+from raftos.state.domains.files.queries import at_once
+from raftos.state.domains.files.tree import find, missing
+
+_ENTRIES = f"""
+SELECT e.name, e.id, lasting, {wall_of("made_ms")}, ifnull(c.bytes, 0), version, {wall_of("time_ms")},
+    lower(hex(ifnull(sha256, x''))), headers
+FROM file_entries AS e LEFT JOIN file_folders AS f ON f.id = e.id
+LEFT JOIN file_versions AS v ON v.file = e.id
+    AND version = (SELECT max(version) FROM file_versions WHERE file = e.id)
+LEFT JOIN file_contents AS c ON c.id = v.content
+WHERE e.parent = ? AND e.name >= ? ORDER BY e.name
+"""  # noqa: S608 - no user's text
+_FOLDER = f"""
+SELECT id, lasting, {wall_of("made_ms")} FROM file_entries JOIN file_folders USING (id)
+WHERE file_entries.parent = ? AND file_entries.name = ?
+"""  # noqa: S608
+
+
+@at_once
+def walk(db: sqlite3.Connection, query: Walk) -> FoundFiles:
+    spot = find(db, query.path)
+    if spot.folder is None:
+        raise NotFound(missing(query.path).message)
+    walking = _Walking(db, query)
+    folder = spot.folder.number
+    above, _, prefix = query.prefix.rpartition("/")
+    base = f"{above}/" if "/" in query.prefix else ""
+    row: tuple[int, int, int] | None = None
+    for part in base.split("/")[:-1]:
+        row = db.execute(_FOLDER, (folder, f"{part}/")).fetchone()
+        if row is None:
+            return FoundFiles([], more=False)
+        folder = row[0]
+    if row is not None and row[1] and not prefix and base > query.after:
+        walking.add(_folder(base, row[2]))
+    if query.after.startswith(base):
+        walking.go(folder, base, prefix, query.after[len(base) :])
+    elif query.after < base:
+        walking.go(folder, base, prefix, "")
+    return FoundFiles(walking.items[: query.limit], more=len(walking.items) > query.limit)
+
+
+def _folder(name: str, made_ms: int) -> Found:
+    return Found(name, 0, 0, made_ms, "", {})
+
+
+class _Walking:
+    """One page, and one more item to know whether others follow."""
+
+    def __init__(self, db: sqlite3.Connection, query: Walk) -> None:
+        self._db = db
+        self._query = query
+        self.items: list[Found] = []
+
+    def add(self, found: Found) -> bool:
+        """Whether there is room for another one."""
+        self.items.append(found)
+        return len(self.items) <= self._query.limit
+
+    def go(self, folder: int, at: str, prefix: str, after: str) -> bool:
+        """List what is in a folder, whose name is `at`; whether there is room for more."""
+        first, slash, rest = after.partition("/")
+        # What `after` leads through: itself no more, but what is in it.
+        passed = first + slash
+        for name, number, lasting, made_ms, *described, headers in self._db.execute(
+            _ENTRIES, (folder, max(prefix, passed))
+        ):
+            if not name.startswith(prefix):
+                break
+            if lasting is None:
+                size_bytes, version, modified_ms, sha256 = described
+                found = Found(at + name, size_bytes, version, modified_ms, sha256, unpacked(headers))
+                if name != passed and not self.add(found):
+                    return False
+                continue
+            is_shown = name != passed and (lasting or not self._query.deep)
+            if is_shown and not self.add(_folder(at + name, made_ms)):
+                return False
+            if self._query.deep and not self.go(number, at + name, "", rest if name == passed else ""):
+                return False
+        return True

@@ -1,0 +1,142 @@
+"""Logins of browsers: a cookie is half a token, and a code is good once."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftos.api.cookies import Sessions
+from raftos.api.http.connection import Request
+from raftos.rpc.access import LoggedIn, LogIn
+from raftos.security import keys, passwords
+from raftos.state.domains.access import PutUser, RevokeToken
+from tests.unit.api.harness import Api, Response, run
+from tests.unit.api.test_roles import agreed, token_of
+
+ANN = {"user": "ann", "password": "correct", "cookie": True}
+
+
+def cookie_of(answer: Response) -> str:
+    """The cookie as a browser sends it back."""
+    return answer.headers["set-cookie"].partition(";")[0]
+
+
+async def page(api: Api, path: str = "/v1/login/enter", wanted: Any = None) -> dict[str, str | None]:
+    """The headers of a page that has just logged in; without a request as the administrator."""
+    if wanted is None:
+        wanted = {**(await api.post("/v1/login/code", {})).json, "cookie": True}
+    answer = await api.post(path, wanted, authorization=None)
+    assert answer.status == 200, answer.body
+    return {"cookie": cookie_of(answer), "authorization": f"Bearer {answer.json['token']}"}
+
+
+def test_a_cookie_alone_opens_nothing(tmp_path: Path) -> None:
+    """Nor does what the page has, nor halves of two logins; the two that belong together do, anywhere."""
+
+    async def scenario(api: Api) -> None:
+        await agreed(api, PutUser("ann", "operator", passwords.hashed("correct")))
+        one, other = await page(api, "/v1/login", ANN), await page(api)
+        nothing: dict[str, str | None] = {"cookie": None, "authorization": None}
+        pairs = [(one, one), (other, other), (one, other), (one, nothing), (nothing, one)]
+        answers = [
+            await api.get("/v1/whoami", cookie=kept["cookie"], authorization=sent["authorization"])
+            for kept, sent in pairs
+        ]
+        assert [answer.status for answer in answers] == [200, 200, 401, 401, 401]
+        assert answers[0].json["name"] == "ann"
+        half, cookie = str(one["authorization"]).removeprefix("Bearer "), str(one["cookie"]).partition("=")[2]
+        elsewhere = await api.members["n2"].identify(keys.whole(half, cookie), time.monotonic() + 5)
+        assert elsewhere.role == "operator"
+
+    run(tmp_path, scenario, names=["n1", "n2"])
+
+
+def test_pages_of_others_achieve_nothing_with_the_cookie(tmp_path: Path) -> None:
+    """Not even with both halves: browsers say where a page is from."""
+
+    async def scenario(api: Api) -> None:
+        own = await page(api)
+        for header, value in (("sec-fetch-site", "same-site"), ("origin", "http://127.0.0.1:8080")):
+            answer = await api.request("GET", "/v1/whoami", headers={**own, header: value})
+            assert answer.status == 403
+        assert (
+            await api.request("GET", "/v1/whoami", headers={**own, "sec-fetch-site": "none"})
+        ).status == 200
+
+    run(tmp_path, scenario)
+
+
+def test_logging_out_clears_the_cookie(tmp_path: Path) -> None:
+    """And revokes the token, for whoever has kept both halves."""
+
+    async def scenario(api: Api) -> None:
+        own = await page(api)
+        gone = await api.request("POST", "/v1/logout", b"{}", own)
+        assert f"raftos-{api.port}=; " in gone.headers["set-cookie"]
+        assert "Max-Age=0" in gone.headers["set-cookie"]
+        assert (await api.request("GET", "/v1/whoami", headers=own)).status == 401
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(
+    ("tls", "host", "begins", "secure"),
+    [
+        (False, "localhost:4001", "raftos-4001=", False),
+        (True, "[::1]:4003", "raftos-4003=", True),
+        (True, "db1.example", "raftos-443=", True),
+    ],
+)
+def test_no_script_reads_the_cookie_and_no_other_cluster_replaces_it(
+    tls: bool, host: str, begins: str, secure: bool
+) -> None:
+    """Clusters on one host have other ports; with TLS the cookie crosses no wire in the clear."""
+    request = Request(headers={b"host": host.encode()})
+    given = LoggedIn(str(keys.mint(keys.PLAIN)), "ann", "viewer", None)
+    _, header = Sessions(tls=tls).begin(request, LogIn("ann", "x", cookie=True), given)
+    assert header.startswith(f"Set-Cookie: {begins}")
+    assert "; HttpOnly; SameSite=Strict" in header
+    assert ("; Secure" in header) is secure
+
+
+def test_a_code_lets_one_browser_in(tmp_path: Path) -> None:
+    """Under the same name, once and within a minute, also if that one has logged out; the audit knows."""
+
+    async def scenario(api: Api) -> None:
+        noted: list[tuple[Any, ...]] = []
+        api.member.on_done = lambda *said: noted.append(said)
+        code = (await api.post("/v1/login/code", {})).json["code"]
+        late = (await api.post("/v1/login/code", {})).json["code"]
+        own = await page(api, wanted={"code": code, "cookie": True})
+        me = await api.request("GET", "/v1/whoami", headers=own)
+        assert (me.json["name"], me.json["role"]) == ("admin", "admin")
+        assert (await api.request("POST", "/v1/logout", b"{}", own)).status == 200
+        api.consensus.behind_ms = -61_000
+        for used in (code, late, f"x{code}", "nonsense"):
+            refused = await api.post("/v1/login/enter", {"code": used}, authorization=None)
+            assert (refused.status, "good once" in refused.sentence) == (401, True), used
+        assert noted == [("admin", "127.0.0.1", "login", "", None)]
+
+    run(tmp_path, scenario)
+
+
+def test_a_browser_is_logged_out_with_the_login_that_let_it_in(tmp_path: Path) -> None:
+    """However it was let in: by that one, or by a browser that was."""
+
+    async def scenario(api: Api) -> None:
+        header = await token_of(api, "viewer")
+        first = await api.post("/v1/login/code", {}, authorization=header)
+        browser = await page(api, wanted={**first.json, "cookie": True})
+        second = await api.request("POST", "/v1/login/code", b"{}", browser)
+        other = await page(api, wanted={**second.json, "cookie": True})
+        left = await api.request("POST", "/v1/login/code", b"{}", other)
+        assert (await api.request("GET", "/v1/whoami", headers=other)).json["role"] == "viewer"
+        await agreed(api, RevokeToken(header.split("_")[2]))
+        for each in (browser, other):
+            assert (await api.request("GET", "/v1/whoami", headers=each)).status == 401
+        assert (await api.post("/v1/login/enter", left.json, authorization=None)).status == 401
+
+    run(tmp_path, scenario)

@@ -1,0 +1,95 @@
+"""The dashboard's files, and the history it draws."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import re
+from pathlib import Path
+
+import pytest
+
+from raftos.api.routes import dashboard
+from raftos.member.load_history import LEADS, Row
+from raftos.rpc.history import MAX_SAMPLES
+from tests.unit.api.harness import Api, run
+
+MOST_BYTES = 100_000
+
+
+def test_the_whole_page_is_small_and_comes_from_the_member(tmp_path: Path) -> None:
+    """Every file is there without a credential, and names nothing that is elsewhere."""
+
+    async def scenario(api: Api) -> None:
+        size_bytes = 0
+        for path in dashboard.FILES:
+            found = await api.get(path, authorization=None, **{"accept-encoding": "gzip"})
+            assert found.status == 200
+            policy = found.headers["content-security-policy"]
+            assert "default-src 'none'; script-src 'self'; style-src 'self'" in policy
+            assert "unsafe" not in policy
+            text = gzip.decompress(found.body).decode()
+            assert not re.findall(r'(?:src|href|from|import)[ =(]*"(?:https?:)?//', text), path
+            size_bytes += len(found.body)
+        assert size_bytes < MOST_BYTES
+
+    run(tmp_path, scenario)
+
+
+def test_every_module_names_files_that_exist() -> None:
+    """There is no build step that would find a wrong name."""
+    for file in dashboard.PAGE.rglob("*.js"):
+        for name in re.findall(r'(?:from|import) ?"(\.[^"]+)"', file.read_text(encoding="utf-8")):
+            assert (file.parent / name).is_file(), f"{file.name} imports {name}"
+
+
+def test_every_module_is_asked_for_at_once() -> None:
+    """A browser finds those that others import only one after the other; the page names all of them."""
+    text = (dashboard.PAGE / "index.html").read_text(encoding="utf-8")
+    named = re.findall(r'(?:src|modulepreload" href)="/page/(.*\.js)"', text)
+    assert sorted(named) == sorted(
+        file.relative_to(dashboard.PAGE).as_posix() for file in dashboard.PAGE.rglob("*.js")
+    )
+
+
+def test_the_libraries_are_unchanged() -> None:
+    """vendor/README.md names their checksums; `python -m tools.page_libraries` wrote both."""
+    folder = dashboard.PAGE / "vendor"
+    rows = re.findall(r"\| `(.*)` \| `([0-9a-f]{64})` \|", (folder / "README.md").read_text(encoding="utf-8"))
+    assert {name for name, _ in rows} == {file.name for file in folder.glob("*.js")}
+    for name, checksum in rows:
+        assert hashlib.sha256((folder / name).read_bytes()).hexdigest() == checksum
+
+
+def test_a_member_alone_remembers_that_it_led(tmp_path: Path) -> None:
+    """Asked for what is later than the newest sample, it has nothing to say."""
+
+    async def scenario(api: Api) -> None:
+        past = api.member.past
+        await past.note()
+        await past.note()
+        known = (await api.get("/v1/history")).json
+        [lane] = known["nodes"].values()
+        assert lane["role"] == [LEADS, LEADS]
+        assert known["times"][0] < known["times"][1]
+        later = (await api.get(f"/v1/history?since_ms={known['times'][1]}")).json
+        assert (later["times"], later["nodes"]) == ([], {})
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("nodes", [3, 100, 1_000])
+def test_an_answer_stays_small_with_any_number_of_nodes(tmp_path: Path, nodes: int) -> None:
+    """Of many nodes only every third sample is told, the newest always."""
+
+    async def scenario(api: Api) -> None:
+        past = api.member.past
+        sample: dict[str, tuple[int, ...]] = {
+            f"n{number}": (1, 50, 30, 12_000, 9_000, 2) for number in range(nodes)
+        }
+        past._rows.extend(Row(at_ms, at_ms, sample) for at_ms in range(1, 900_000, 2_000))
+        known = (await api.get("/v1/history")).json
+        assert len(known["times"]) * nodes <= MAX_SAMPLES + nodes
+        assert known["times"][-1] == past._rows[-1].at_ms
+
+    run(tmp_path, scenario)

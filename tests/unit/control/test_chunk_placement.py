@@ -1,0 +1,188 @@
+"""Placement, round after round, until nothing is left to do."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import msgspec
+
+from raftos.control import chunk_placement
+from raftos.control.view import Liveness, View
+from raftos.levels import FILES_SINCE
+from raftos.rpc.stores import StoreReport
+from raftos.state.domains.files import GROUPS, GroupHolders, Keeper, Place, Withdraw, copies_of
+
+GIGABYTE = 10**9
+
+
+class Cluster:
+    """Members that do at once what a placement asks of them, unless they are silent."""
+
+    def __init__(self, count: int, zones: int = 1) -> None:
+        self.stores = {
+            f"m{number}": Keeper(f"m{number}", f"z{number % zones}", 100 * GIGABYTE, leaving=False)
+            for number in range(count)
+        }
+        self.groups: dict[int, GroupHolders] = {}
+        self.silent_ms: dict[str, int] = {}
+        self.removed: set[str] = set()
+        self.strangers: set[str] = set()
+        self.used_bytes = 0
+        self.revision = 0
+        self.most_at_once = 0
+
+    def view(self) -> View:
+        return View(
+            leading_ms=10**9,
+            down_after_ms=3_000,
+            level=FILES_SINCE,
+            members={
+                member: Liveness("alive", self.silent_ms.get(member, 0))
+                for member in self.stores
+                if member not in self.strangers
+            },
+            removed=frozenset(self.removed),
+            stores=list(self.stores.values()),
+            groups=tuple(self.groups.values()),
+            reports={
+                member: StoreReport(revision=self.revision, used_bytes=self.used_bytes)
+                for member in self.stores
+                if member not in self.silent_ms
+            },
+        )
+
+    def settle(self) -> int:
+        """Carry out plans until there is none; how many groups changed."""
+        changed = 0
+        for _ in range(200):
+            plan = chunk_placement.plan(self.view())
+            if not plan:
+                return changed
+            self.revision += 1
+            for command in plan:
+                if isinstance(command, Withdraw):
+                    del self.stores[command.member]
+                    continue
+                assert isinstance(command, Place)
+                command.validate()
+                changed += len(command.items)
+                for item in command.items:
+                    self.apply(item.group, item.holders, item.former)
+        raise AssertionError("the planner never comes to rest")
+
+    def apply(self, group: int, holders: tuple[str, ...], former: tuple[str, ...]) -> None:
+        before = self.groups.get(group)
+        if before and not {*before.holders} & self.silent_ms.keys() and not {*before.holders} & self.removed:
+            lost = {*before.holders} - {*holders}
+            assert not lost or len(holders) >= min(copies_of(group), len(self.held()) - 1)
+            assert len(lost) <= 1 or any(self.stores[each].leaving for each in lost)
+            assert lost <= {*former}, (
+                "whoever gives a group up is asked for its chunks until others have them"
+            )
+        self.groups[group] = GroupHolders(group, copies_of(group), holders, former, self.revision)
+
+    def held(self) -> Counter[str]:
+        return Counter(member for group in self.groups.values() for member in group.holders)
+
+    def is_whole(self) -> bool:
+        """Whether each group has its copies, or one on each member that is there."""
+        there = [
+            each
+            for each, store in self.stores.items()
+            if each not in self.silent_ms and each not in self.removed and not store.leaving
+        ]
+        return len(self.groups) == GROUPS and all(
+            len({*group.holders} & {*there}) >= min(group.copies, len(there))
+            for group in self.groups.values()
+        )
+
+
+def test_every_group_gets_its_copies_and_members_equal_shares() -> None:
+    """Within a fifth of each other, in as few moves as there are groups."""
+    cluster = Cluster(6)
+    assert cluster.settle() == GROUPS
+    assert cluster.is_whole()
+    held = cluster.held()
+    assert max(held.values()) < 1.25 * min(held.values())
+
+
+def test_copies_are_in_different_zones() -> None:
+    """As long as there are zones enough."""
+    cluster = Cluster(6, zones=3)
+    cluster.settle()
+    for group in cluster.groups.values():
+        zones = {cluster.stores[member].zone for member in group.holders}
+        assert len(zones) == min(3, group.copies)
+
+
+def test_a_silent_member_is_replaced_only_once_patience_is_over() -> None:
+    """10 s and a second for each GB; then everything is whole again, and back it gets its own share only."""
+    cluster = Cluster(4)
+    cluster.settle()
+    before = {group.group: {*group.holders} for group in cluster.groups.values()}
+    cluster.used_bytes = 20 * GIGABYTE
+    cluster.silent_ms = {"m1": 30_000}
+    assert cluster.settle() == 0
+    cluster.silent_ms = {"m1": 30_001}
+    cluster.settle()
+    assert cluster.is_whole()
+    cluster.silent_ms = {}
+    cluster.settle()
+    assert {group.group: {*group.holders} for group in cluster.groups.values()} == before
+
+
+def test_without_a_replacement_a_silent_member_keeps_its_groups() -> None:
+    """Of three members one is away: nothing would be gained."""
+    cluster = Cluster(3)
+    cluster.settle()
+    cluster.silent_ms = {"m1": 10**6}
+    for group in cluster.groups.values():
+        if group.copies >= 3:
+            assert "m1" in group.holders
+    cluster.settle()
+    assert all("m1" in group.holders for group in cluster.groups.values() if group.copies >= 3)
+
+
+def test_a_new_member_takes_no_more_than_its_share() -> None:
+    """Each move is three steps: one more holder, one less, and that one is forgotten."""
+    cluster = Cluster(5)
+    cluster.settle()
+    cluster.stores["m9"] = Keeper("m9", "z0", 100 * GIGABYTE, leaving=False)
+    assert cluster.settle() < 3.3 * sum(cluster.held().values()) / 6
+    assert cluster.is_whole()
+
+
+def test_a_member_that_leaves_holds_nothing_in_the_end() -> None:
+    """Then it can be removed, and its store is forgotten."""
+    cluster = Cluster(4)
+    cluster.settle()
+    cluster.stores["m2"] = msgspec.structs.replace(cluster.stores["m2"], leaving=True)
+    cluster.settle()
+    assert not cluster.held()["m2"]
+    assert not any("m2" in group.former for group in cluster.groups.values())
+    assert cluster.is_whole()
+    cluster.removed = {"m2"}
+    cluster.settle()
+    assert "m2" not in cluster.stores
+
+
+def test_a_removed_member_is_named_by_no_group() -> None:
+    """Also where nobody can take its place."""
+    cluster = Cluster(3)
+    cluster.settle()
+    cluster.removed = {"m0"}
+    cluster.settle()
+    assert not cluster.held()["m0"]
+    assert cluster.is_whole()
+
+
+def test_members_of_the_cluster_before_a_restore_hold_nothing() -> None:
+    """Else a majority of the holders would be out of reach for ever."""
+    cluster = Cluster(3)
+    cluster.settle()
+    cluster.strangers = {"m0", "m1", "m2"}
+    cluster.silent_ms = dict.fromkeys(cluster.strangers, 10**6)
+    cluster.stores["new"] = Keeper("new", "", 100 * GIGABYTE, leaving=False)
+    cluster.settle()
+    assert {group.holders for group in cluster.groups.values()} == {("new",)}
+    assert set(cluster.stores) == {"new"}

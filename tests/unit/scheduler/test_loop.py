@@ -1,0 +1,167 @@
+"""Tasks from submit to their end, with agents that run nothing: leader, desk and domains together."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from raftos.agent.load_sampler import LoadSampler
+from raftos.node.background import Background
+from raftos.rpc.agents import About, Assigned, Sync, Told
+from raftos.rpc.base import HOLDER
+from raftos.state.command import Command
+from raftos.state.domains import agents, tasks
+from raftos.state.domains.agents.domain import found
+from raftos.state.domains.tasks.queries import show
+from raftos_cli.bench.fake_agents import Act, Actor, succeed
+from tests.unit.api.harness import Api, run
+
+
+@asynccontextmanager
+async def acting(
+    api: Api, *names: str, act: Act = succeed, cores: int = 2, beside: bool = False
+) -> AsyncIterator[list[Actor]]:
+    """All members at work, unless they are already, and agents that speak with the first one."""
+    for member in api.members.values():
+        member.config = msgspec.structs.replace(member.config, down_after_ms=1_000)
+    background = [] if beside else [Background(member, LoadSampler()) for member in api.members.values()]
+    for each in background:
+        each.start()
+    if not beside:
+        api.cluster.elect(api.cluster.leader_id)
+
+    async def say(sync: Sync) -> Told:
+        return await api.member.desk.sync(sync, HOLDER, time.monotonic() + 10)
+
+    capacity = {"cpu": cores * tasks.CORE}
+    actors = [
+        Actor(say, About(name, capacity=capacity, labels={"zone": name[-1]}), act, wait_ms=100)
+        for name in names
+    ]
+    lives = [asyncio.create_task(actor.live()) for actor in actors]
+    try:
+        yield actors
+    finally:
+        for life in lives:
+            life.cancel()
+        await asyncio.gather(*lives, return_exceptions=True)
+        for each in background:
+            await each.stop()
+
+
+async def submitted(api: Api, command: Command) -> Any:
+    path = f"/v1/{command.__struct_config__.tag}".replace(".", "/")
+    body = msgspec.to_builtins(command)
+    del body["type"]
+    answer = await api.post(path, body)
+    assert answer.status == 200, answer.body
+    return answer.json
+
+
+async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:
+    """Wait for something that comes by itself."""
+    async with asyncio.timeout(timeout_s):
+        while not condition():  # noqa: ASYNC110 - there is no event for what many parts do together
+            await asyncio.sleep(0.01)
+
+
+def goes_on(_assigned: Assigned) -> None:
+    """An attempt that runs until somebody ends it."""
+
+
+def agent(api: Api, name: str) -> agents.Agent:
+    known = api.member.read_now(lambda db: found(db, name))
+    assert known is not None
+    return known
+
+
+def state_of(api: Api, name: str) -> Any:
+    return api.member.read_now(lambda db: show(db, tasks.Show(name)))
+
+
+def test_tasks_run_from_submit_to_their_end(tmp_path: Path) -> None:
+    """Each once, spread over all nodes."""
+
+    async def scenario(api: Api) -> None:
+        async with acting(api, "a1", "a2") as actors:
+            name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)), count=50)))["id"]
+            await until(lambda: state_of(api, name).state == "succeeded")
+            ran = [key for actor in actors for key in actor.ran]
+            assert len(ran) == len(set(ran)) == 50
+            assert all(len(actor.ran) > 10 for actor in actors)
+
+    run(tmp_path, scenario, names=["n1", "n2"])
+
+
+def test_tasks_of_a_silent_node_run_elsewhere(tmp_path: Path) -> None:
+    """Only after the whole silence, and then at once; the node that returns is told to stop."""
+
+    async def scenario(api: Api) -> None:
+        async with acting(api, "a1", act=goes_on) as [first]:
+            name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
+            await until(lambda: bool(first.ran))
+            first.is_silent = True
+            silent_s = time.monotonic()
+            async with acting(api, "a2", beside=True) as [second]:
+                await until(lambda: state_of(api, name).state == "succeeded")
+                assert time.monotonic() - silent_s > api.member.config.down_after_ms / 1000
+                assert list(second.ran) == [(name, 2)]
+                assert [each.state for each in state_of(api, name).attempts] == ["lost", "succeeded"]
+                assert agent(api, "a1").state == "down"
+                first.is_silent = False
+                await until(lambda: not first.held and agent(api, "a1").state == "alive")
+
+    run(tmp_path, scenario)
+
+
+def test_a_cancelled_task_is_stopped_where_it_runs(tmp_path: Path) -> None:
+    """Its node hears of it while it waits for news."""
+
+    async def scenario(api: Api) -> None:
+        async with acting(api, "a1", act=goes_on) as [actor]:
+            name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
+            await until(lambda: bool(actor.ran))
+            await submitted(api, tasks.Cancel(name))
+            await until(lambda: state_of(api, name).state == "cancelled")
+            await until(lambda: not actor.held)
+
+    run(tmp_path, scenario)
+
+
+def test_a_new_leader_goes_on_where_the_last_one_was(tmp_path: Path) -> None:
+    """What runs goes on under it, and what waits is placed."""
+
+    async def scenario(api: Api) -> None:
+        async with acting(api, "a1", act=goes_on) as [actor]:
+            name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)), count=3)))["id"]
+            await until(
+                lambda: len(actor.ran) >= 2
+            )  # The actor has no room to mind, and may start what comes ahead.
+            api.cluster.elect("id-n2")
+            await asyncio.sleep(0.3)
+            actor.end_all()
+            await until(lambda: len(actor.ran) == 3)
+            actor.end_all()
+            await until(lambda: state_of(api, name).state == "succeeded")
+            assert [attempt for _, attempt in actor.ran] == [1, 1, 1]
+
+    run(tmp_path, scenario, names=["n1", "n2"])
+
+
+def test_a_task_that_fits_nowhere_says_which_node_comes_nearest(tmp_path: Path) -> None:
+    """It waits, and runs as soon as a machine is there that has enough."""
+
+    async def scenario(api: Api) -> None:
+        async with acting(api, "a1"):
+            name = (await submitted(api, tasks.Submit(tasks.Spec(("true",), needs={"cpu": 64_000}))))["id"]
+            await until(lambda: state_of(api, name).waits_for == "64 cores; a1 comes nearest with 2 cores")
+            async with acting(api, "a2", beside=True, cores=64):
+                await until(lambda: state_of(api, name).state == "succeeded")
+
+    run(tmp_path, scenario)

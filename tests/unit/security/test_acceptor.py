@@ -1,0 +1,132 @@
+"""Strangers at a port with TLS: before anything of theirs is read they can wait, and little else."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import cast
+
+import pytest
+import uvloop
+
+from raftos.security import acceptor
+from raftos.security.acceptor import Acceptor, bind
+from raftos.security.certificates import Certificates
+from raftos.security.tls import trusting
+
+OWN = Certificates([b"s" * 32])
+CLIENT_HELLO = b"\x16\x03\x01"
+
+
+class Echo(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        self.transport.write(data)
+
+
+class Port:
+    """A port behind which everything is echoed; `refused` has why somebody did not get there."""
+
+    def __init__(self, patience_s: float) -> None:
+        self.refused: list[str] = []
+        listener = bind("127.0.0.1", 0)
+        self.number: int = listener.getsockname()[1]
+        self.arrivals = Acceptor(
+            listener,
+            Echo,
+            lambda _remote, reason: self.refused.append(reason),
+            context=OWN.api,
+            patience_s=patience_s,
+            plain=b"speak TLS",
+        )
+
+    async def say(self, first: bytes = b"") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect without TLS and say something."""
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.number)
+        writer.write(first)
+        return reader, writer
+
+    async def echoes(self) -> bool:
+        """Whether somebody who means it gets in."""
+        context = trusting(OWN.authorities_pem)
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.number, ssl=context)
+        writer.write(b"hello")
+        answer = await reader.read(5)
+        writer.transport.abort()
+        return answer == b"hello"
+
+
+@asynccontextmanager
+async def port(patience_s: float = 5.0) -> AsyncIterator[Port]:
+    opened = Port(patience_s)
+    opened.arrivals.start()
+    try:
+        async with asyncio.timeout(20):
+            yield opened
+    finally:
+        await opened.arrivals.close()
+
+
+def test_silent_strangers_do_not_keep_anybody_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With more connections than may wait the oldest goes, silent or in the middle of its handshake."""
+    monkeypatch.setattr(acceptor, "MAX_WAITING", 20)
+    monkeypatch.setattr(acceptor, "MAX_HANDSHAKES", 5)
+
+    async def scenario() -> None:
+        async with port() as opened:
+            strangers = [await opened.say() for _ in range(30)]
+            strangers += [await opened.say(CLIENT_HELLO) for _ in range(10)]
+            assert await opened.echoes()
+            assert opened.refused
+            assert set(opened.refused) == {"too many connections began at the same time"}
+            assert await strangers[0][0].read() == b""
+            for _, writer in strangers:
+                writer.transport.abort()
+
+    uvloop.run(scenario())
+
+
+@pytest.mark.parametrize("first", [b"", CLIENT_HELLO], ids=["silent", "half a handshake"])
+def test_who_does_not_begin_is_dropped(first: bytes) -> None:
+    """After the time it has for it."""
+
+    async def scenario() -> None:
+        async with port(patience_s=0.2) as opened:
+            reader, writer = await opened.say(first)
+            assert await reader.read() == b""
+            assert opened.refused == ["it did not begin in time"]
+            writer.transport.abort()
+
+    uvloop.run(scenario())
+
+
+def test_who_speaks_plainly_is_told_to_speak_tls() -> None:
+    """The whole answer arrives, although there was more to read than was looked at."""
+
+    async def scenario() -> None:
+        async with port() as opened:
+            reader, writer = await opened.say(b"POST / HTTP/1.1\r\n\r\n" + bytes(300_000))
+            assert await reader.read() == b"speak TLS"
+            writer.close()
+            await asyncio.sleep(0.1)
+            assert opened.refused == ["it does not speak TLS"]
+
+    uvloop.run(scenario())
+
+
+def test_nobody_waits_for_strangers_when_the_port_closes() -> None:
+    """Nor are they complained about."""
+
+    async def scenario() -> None:
+        async with port() as opened:
+            strangers = [await opened.say(first) for first in (b"", CLIENT_HELLO)]
+            await asyncio.sleep(0.05)
+        assert not opened.refused
+        for reader, writer in strangers:
+            assert await reader.read() == b""
+            writer.transport.abort()
+
+    uvloop.run(scenario())

@@ -1,0 +1,97 @@
+"""Renews the pictures of the documentation from a real cluster: `python -m tools.screenshots`.
+
+Needs chromium. A secret that a page shows is overwritten before the picture is taken.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from tools import browser, console
+from tools.markdown import ROOT
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Page
+
+FOLDER = ROOT / "docs" / "images"
+MOST_BYTES = 200_000
+
+_OVERWRITE = """secret => {
+    const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+    while (texts.nextNode()) {
+        texts.currentNode.data = texts.currentNode.data.replaceAll(secret, "SECRET");
+    }
+}"""
+
+
+def said(command: str, home: Path) -> str:
+    """What a command prints; ends the program when it fails."""
+    code, output = console.run(command, home)
+    if code:
+        sys.exit(f"$ {command}\nended with {code}\n{output}")
+    return output.strip()
+
+
+def take_api_docs(page: Page, endpoint: str, secret: str, target: Path) -> None:
+    """`/docs` with `kv.put` as it was just tried out."""
+    page.goto(f"{endpoint}/docs")
+    browser.authorize(page, secret)
+    operation = browser.try_out(page, "kv", "kv_put")
+    page.fill(".operation-filter-input", "kv")
+    page.locator(".opblock-tag-section").nth(1).wait_for(state="detached")
+    page.evaluate(_OVERWRITE, secret)
+    page.evaluate("document.activeElement.blur(), scrollTo(0, 0)")
+    answered = operation.locator(".live-responses-table").bounding_box()
+    assert answered is not None
+    height = answered["y"] + answered["height"] + 20
+    page.screenshot(path=target, full_page=True, clip={"x": 0, "y": 0, "width": 1280, "height": height})
+
+
+def live(home: Path) -> None:
+    """Something to see in the dashboard: writes, tasks, and a member that was away."""
+    said("raftos chat create general", home)
+    said("raftos chat send general 'the new model is trained'", home)
+    said("raftos task submit --count 12 -- sh -c 'sleep $((RAFTOS_TASK_INDEX % 5 + 2))'", home)
+    time.sleep(20)
+    said("raftos dev kill 3", home)
+    said("raftos kv put config/colour blue", home)
+    time.sleep(12)
+    said("raftos dev restart 3", home)
+    said("raftos task submit -- sh -c 'for step in 1 2 3 4 5 6; do echo epoch $step; sleep 4; done'", home)
+    time.sleep(15)
+
+
+def take_dashboard(page: Page, home: Path) -> None:
+    """The overview, and a task with its output."""
+    page.goto(said("raftos dashboard --print", home))
+    page.get_by_role("heading", name="Activity").wait_for()
+    time.sleep(3)
+    page.set_viewport_size({"width": 1280, "height": 760})
+    page.screenshot(path=FOLDER / "dashboard.png")
+    page.get_by_role("link", name="Tasks", exact=True).click()
+    page.locator(".rows a").first.click()
+    page.get_by_text("epoch 3").wait_for()
+    page.screenshot(path=FOLDER / "dashboard-task.png")
+
+
+def main() -> None:
+    FOLDER.mkdir(exist_ok=True)
+    with console.temporary_home() as home, browser.page() as page:
+        said("raftos dev start --detach", home)
+        member = json.loads(said("raftos dev status -o json", home))["nodes"][0]
+        take_api_docs(page, member["endpoint"], said("raftos token show", home), FOLDER / "api-docs.png")
+        live(home)
+        take_dashboard(page, home)
+    for picture in FOLDER.glob("*.png"):
+        size_bytes = picture.stat().st_size
+        if size_bytes > MOST_BYTES:
+            sys.exit(f"{picture} has {size_bytes} bytes, more than {MOST_BYTES}")
+        print(f"wrote {picture.relative_to(ROOT)}, {size_bytes} bytes", file=sys.stderr)
+
+
+if __name__ == "__main__":
+    main()
