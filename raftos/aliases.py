@@ -27,6 +27,7 @@ MODULES: dict[str, str] = {
     "raftos.client.syncing": "raftos.client.transfer.dir_sync",
     "raftos.client.uploading": "raftos.client.transfer.upload",
     "raftos.services": "raftos.rpc",
+    "raftos.services.stores": "raftos.rpc.chunks",
     "raftos.services.table": "raftos.rpc.registry",
     "raftos.services.verbs": "raftos.rpc.base",
     "raftos.state.domains.files.bundles": "raftos.state.domains.files.bundle_types",

@@ -1,4 +1,4 @@
-"""Bytes from a connection right into memory that its reader gives, and no faster than the reader asks.
+"""Reads an HTTP body directly into the caller's buffer, with backpressure.
 
 Large bodies are worth it: gathered in pieces that are joined, a gigabyte costs two seconds of processor time,
 and so a tenth of that. The API reads bodies in this way, the client answers.

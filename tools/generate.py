@@ -22,7 +22,7 @@ from raftos_cli.common.base import Command, common_options
 from raftos_cli.main import root
 from tools import sdk_reference
 
-FOLDER = Path(__file__).parent
+FOLDER = Path(__file__).parents[1] / "docs"
 MARKER = "<!-- From here on: python -m tools.generate -->"
 
 COMMON_OPTIONS = {name for option in common_options() for name in option.opts} | {"-h", "--help"}

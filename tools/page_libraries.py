@@ -2,8 +2,8 @@
 
 They are ES modules, taken as they are published but for two things. An import by the name of a package
 becomes one of the file beside it: a map of names would be a script in the page, which its policy forbids. And
-the line that names a source map goes. `tests/unit/api/test_dashboard.py` holds the files to the checksums written
-down here.
+the line that names a source map goes. `tests/unit/api/test_dashboard.py` holds the files to the checksums
+written down here.
 """
 
 from __future__ import annotations

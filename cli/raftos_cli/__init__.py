@@ -1,0 +1,1 @@
+"""The `raftos` command line."""

@@ -1,4 +1,4 @@
-"""`raftos kv get KEY` without all that takes long to load, because scripts read keys in loops.
+"""A fast path for `raftos kv get KEY` that avoids slow imports.
 
 Loading the command line and the client takes ten times as long as the read. Who reads may ask twice, so this
 need not understand much: whatever is not as plain as it looks here - an option, a cluster named by the

@@ -1,4 +1,4 @@
-"""The options with which `raftos start` finds its cluster by itself, each also a variable.
+"""The bootstrap options of `raftos start`, and their environment variables.
 
 In a container there are only variables. None of them is called as those that Kubernetes makes up for a
 service of the name `raftos` (`RAFTOS_PORT`, `RAFTOS_SERVICE_HOST` and the like).

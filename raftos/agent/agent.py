@@ -2,8 +2,9 @@
 
     cluster <-- sync, regularly and with news --> agent <-- orders, events --> keeper --> commands
 
-It talks to the cluster like any client. `attempts.py` decides, `supervisor_client.py` has the commands run, this file
-waits: for answers, for events, for the next second. Whatever stops it stops no command before its lease ends.
+It talks to the cluster like any client. `attempts.py` decides, `supervisor_client.py` has the commands run,
+this file waits: for answers, for events, for the next second. Whatever stops it stops no command before its
+lease ends.
 
 Several syncs may be under way, as one with news does not wait for the one before. An answer counts only if
 none to a later sync was taken before: what it assigns may have run and ended since.
@@ -105,8 +106,8 @@ class Agent:
         self._settings = settings
         self._cluster = cluster
         self._load = load
-        self.keeping = SupervisorClient(folder, self._heard, kind=kind, stand_in=_stand_in(settings))
-        self.shelf = OutputStore(folder / "output")
+        self.supervisor = SupervisorClient(folder, self._heard, kind=kind, stand_in=_stand_in(settings))
+        self.output_store = OutputStore(folder / "output")
         self.on_errands: Callable[[Sequence[Errand]], None] | None = None
         """Takes requests for a machine that does not listen."""
         self._attempts = Attempts(self, settings.about.capacity, settings.gpus, pick_ports)
@@ -156,24 +157,24 @@ class Agent:
                 await asyncio.sleep(RETRY_S)
 
     async def _serve(self) -> None:
-        keeping = asyncio.create_task(self.keeping.run(), name="keeping")
+        supervisor = asyncio.create_task(self.supervisor.run(), name="keeping")
         try:
             # Everything an earlier daemon left is found or ended before the cluster hears of this one.
-            await first_of(keeping, self.keeping.caught_up.wait())
+            await first_of(supervisor, self.supervisor.caught_up.wait())
             await asyncio.to_thread(self._clear_work)
-            await asyncio.to_thread(self.shelf.find, self._attempts.is_running)
+            await asyncio.to_thread(self.output_store.find, self._attempts.is_running)
             self._spawn(self._renew_overdue_leases(), self._chores)
             while True:
                 self._due.clear()
                 self._spawn(self._sync(), self._syncs)
-                await first_of(keeping, self._due.wait())
+                await first_of(supervisor, self._due.wait())
                 await asyncio.sleep(BUSY_GATHER_S if self._attempts.has_more else GATHER_S)
                 if self._reporting is not None:
                     await asyncio.wait([self._reporting])
                 while len(self._syncs) >= MOST_SYNCS:
                     await asyncio.wait(self._syncs, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            tasks = (keeping, *self._syncs, *self._chores)
+            tasks = (supervisor, *self._syncs, *self._chores)
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -256,10 +257,10 @@ class Agent:
 
     def _about(self) -> About:
         """This machine; how it limits memory is known once a keeper runs."""
-        if (here := self.keeping.here) is not None:
+        if (here := self.supervisor.here) is not None:
             self._memory_limit = {MEMORY_LIMIT: "kernel" if here.limits_memory else "measured"}
         about = self._settings.about
-        level = self.keeping.level if self._cluster_level >= AGENT_LEVELS_SINCE else msgspec.UNSET
+        level = self.supervisor.level if self._cluster_level >= AGENT_LEVELS_SINCE else msgspec.UNSET
         return msgspec.structs.replace(about, labels={**self._memory_limit, **about.labels}, level=level)
 
     def _has_more_than(self, sync: Sync) -> bool:
@@ -282,7 +283,7 @@ class Agent:
 
     def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None:
         spec, needs = assigned.spec, taken.needs
-        self.keeping.start(Order(
+        self.supervisor.start(Order(
             run=run,
             argv=[
                 word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv
@@ -291,7 +292,7 @@ class Agent:
             user=self._settings.user,
             folder=spec.cwd,
             scratch=str(self._settings.work / run),
-            output=str(self.keeping.folder / "output" / run),
+            output=str(self.supervisor.folder / "output" / run),
             until_s=until_s,
             time_limit_s=None if spec.time_limit_ms is None else spec.time_limit_ms / 1000,
             memory_bytes=needs.get("memory"),
@@ -301,19 +302,19 @@ class Agent:
         ))  # fmt: skip
 
     def cover(self, leases: dict[str, float]) -> None:
-        self.keeping.cover(leases)
+        self.supervisor.cover(leases)
 
     def stop(self, run: str, grace_s: float) -> None:
-        self.keeping.stop(run, grace_s)
+        self.supervisor.stop(run, grace_s)
 
     def forget(self, run: str) -> None:
-        self.keeping.forget(run)
+        self.supervisor.forget(run)
 
     # What the keeper says.
 
     def _heard(self, event: Running | Ended) -> None:
         if event.run.startswith(SESSION):  # An `exec` that an earlier keeper left on record is not a task.
-            self.keeping.forget(event.run)
+            self.supervisor.forget(event.run)
             return
         if isinstance(event, Running):
             self._attempts.found(event.run, msgspec.convert(event.note, Allocation))
@@ -322,7 +323,7 @@ class Agent:
         self._attempts.begin(boot_s())
         self._due.set()
         if event.end.output_bytes:
-            self._spawn(asyncio.to_thread(self.shelf.ended, event.run), self._chores)
+            self._spawn(asyncio.to_thread(self.output_store.ended, event.run), self._chores)
         if (left := self._settings.work / event.run).exists():
             self._spawn(asyncio.to_thread(shutil.rmtree, left, ignore_errors=True), self._chores)
 

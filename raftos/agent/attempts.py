@@ -89,12 +89,12 @@ class Attempts:
 
     def __init__(
         self,
-        hands: Executor,
+        executor: Executor,
         capacity: Mapping[str, int],
         gpus: Sequence[int] = (),
         pick_ports: Callable[[Iterable[str]], dict[str, int]] = lambda _names: {},
     ) -> None:
-        self._hands = hands
+        self._executor = executor
         self._capacity = capacity
         self._gpus = gpus
         self._pick_ports = pick_ports
@@ -197,7 +197,7 @@ class Attempts:
                 end = Ended(attempt.task, attempt.attempt, reason="cancelled before it began")
                 self._held[run] = Held(attempt, "ended", Allocation({}), end=end)
         elif held.state == "running":
-            self._hands.stop(run, GRACE_S if cancelled else 0.0)
+            self._executor.stop(run, GRACE_S if cancelled else 0.0)
             if not cancelled:
                 held.state = "dropped"
         elif held.state == "ended" and not cancelled:
@@ -211,7 +211,7 @@ class Attempts:
             if held.state == "running":
                 leases[run] = held.until_s
         if leases:
-            self._hands.cover(leases)
+            self._executor.cover(leases)
 
     def begin(self, now_s: float) -> None:
         """Start all that may run and has room, in the order it was assigned."""
@@ -232,7 +232,7 @@ class Attempts:
                 gpus = self._free_gpus(held.taken.needs.get("gpu", 0))
                 held.taken = msgspec.structs.replace(held.taken, gpus=gpus)
                 held.state = "running"
-                self._hands.start(run, held.assigned, held.taken, held.until_s)
+                self._executor.start(run, held.assigned, held.taken, held.until_s)
 
     def _give_back(self, now_s: float) -> None:
         """Report what has waited for room for too long as not started; it never begins here."""
@@ -247,7 +247,7 @@ class Attempts:
 
     def _forget(self, run: str) -> None:
         del self._held[run]
-        self._hands.forget(run)
+        self._executor.forget(run)
 
     # What happens on the machine.
 

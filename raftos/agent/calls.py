@@ -1,4 +1,4 @@
-"""What is asked of a machine that does not listen: it comes with the answers to its syncs."""
+"""Handles calls that reach an agent in heartbeat responses, since it has no listener."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands that somebody started on this machine by its name, with their input and output at hand.
+"""Commands started by `raftos exec`, with their input and output streams.
 
 The keeper runs them as it runs tasks, but with pipes of ours in place of files, and bound to a connection
 instead of a lease: if this daemon ends, or nobody reads any more, so does the command. Output waits here
@@ -206,8 +206,8 @@ async def _writable(pipe: int) -> None:
 class Sessions:
     """All such commands of this machine. `user` is the one they run as; None for the daemon's own."""
 
-    def __init__(self, keeping: SupervisorClient, user: str | None) -> None:
-        self._keeping = keeping
+    def __init__(self, supervisor: SupervisorClient, user: str | None) -> None:
+        self._supervisor = supervisor
         self._user = user
         self._open: dict[str, Session] = {}
         self._unread: dict[str, asyncio.TimerHandle] = {}
@@ -217,7 +217,7 @@ class Sessions:
         name = wanted.session or secrets.token_hex(16)
         try:
             async with asyncio.timeout(KEEPER_START_S):
-                await self._keeping.ready()
+                await self._supervisor.ready()
         except TimeoutError:
             raise Unavailable("this machine cannot start commands; see its log") from None
         if name in self._open:
@@ -236,8 +236,8 @@ class Sessions:
             folder=wanted.cwd,
         )
         try:
-            session = self._open[name] = Session(connect(self._keeping.folder))
-            self._keeping.set_sessions(len(self._open))
+            session = self._open[name] = Session(connect(self._supervisor.folder))
+            self._supervisor.set_sessions(len(self._open))
             self._is_read(name)
             await session.begin(order)
         except OSError as error:
@@ -282,6 +282,6 @@ class Sessions:
     def _close(self, name: str) -> None:
         if (session := self._open.pop(name, None)) is not None:
             session.close()
-            self._keeping.set_sessions(len(self._open))
+            self._supervisor.set_sessions(len(self._open))
         if (timer := self._unread.pop(name, None)) is not None:
             timer.cancel()

@@ -1,4 +1,4 @@
-"""The stand-in: renews the leases of commands while the daemon that ordered them is away.
+"""Renews the leases of running tasks while their daemon restarts.
 
     keeper -- says what runs, and when the daemon's connection ends --> stand-in -- sync --> cluster
        ^---------------------------- covers what the answers cover ---------|

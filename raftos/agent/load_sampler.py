@@ -1,4 +1,4 @@
-"""How busy this machine is: processor, memory and network, as psutil sees them.
+"""Samples this host's CPU, memory and network load.
 
 `sample` is called at intervals by whoever owns the clock; `load` gives the last sample at once, so
 asking for the status never waits for a measurement. All but the memory is the mean since the sample

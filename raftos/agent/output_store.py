@@ -1,4 +1,4 @@
-"""All output on this machine: read by pages, and bounded together.
+"""Paged reads and size limits for the task output on this node.
 
 Each command has its own limit (`output.py`). When all of it is more than it may be, or less than a tenth
 of the disk is free, that of the command that ended first goes, and so on; the newest 64 MiB stay whatever the

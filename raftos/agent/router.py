@@ -1,4 +1,4 @@
-"""Requests to any member about any machine: output of tasks, commands by name of the machine, processes.
+"""Routes log, exec and process requests to the node that they concern.
 
 Whoever is asked answers for its own machine, and passes everything else on to the agent that has the answer,
 as a client of that one. A request that was passed on is never passed on again, so an address that is out of
@@ -63,7 +63,7 @@ class NodeRouter:
         self._agent = agent
         self._cluster = cluster
         self._access = access
-        self._sessions = Sessions(agent.keeping, agent.user)
+        self._sessions = Sessions(agent.supervisor, agent.user)
         self._processes = Processes(name)
         self._others: dict[str, Core] = {}
         self.served = (
@@ -155,18 +155,18 @@ class NodeRouter:
 
     async def _own_logs(self, wanted: verbs.ReadLogs, until_s: float) -> verbs.Logs:
         assert wanted.attempt is not None
-        shelf, run, after = self._agent.shelf, run_of(wanted.id, wanted.attempt), wanted.after
+        output_store, run, after = self._agent.output_store, run_of(wanted.id, wanted.attempt), wanted.after
         if wanted.tail is not None:
-            after = await asyncio.to_thread(shelf.tail, run, wanted.tail)
+            after = await asyncio.to_thread(output_store.tail, run, wanted.tail)
         while True:
             # Asked before the output is read: what ends in between has its last words read the next time.
             size = None if self._agent.holds(run) else await self._final_size(wanted.id, wanted.attempt)
             over = size is not None
-            pieces, following = await asyncio.to_thread(shelf.page, run, after, verbs.PAGE_BYTES)
+            pieces, following = await asyncio.to_thread(output_store.page, run, after, verbs.PAGE_BYTES)
             if pieces or over or time.monotonic() >= until_s:
                 break
             await asyncio.sleep(LOOK_S)
-        if size and following < size and not await asyncio.to_thread(shelf.has_more, run, following):
+        if size and following < size and not await asyncio.to_thread(output_store.has_more, run, following):
             pieces.append(Piece(following, 0, GAP, b"", size - following))  # Evicted, or never written.
             following = size
         return verbs.Logs(
@@ -246,7 +246,7 @@ class NodeRouter:
             return None
 
     async def _own_processes(self, wanted: verbs.ListProcesses) -> list[verbs.Process]:
-        runs = await self._agent.keeping.pids()
+        runs = await self._agent.supervisor.pids()
         of_tasks = {pid: attempt_of(run).task for pid, run in runs.items() if not run.startswith(SESSION)}
         return await asyncio.to_thread(self._processes.list, wanted, of_tasks)
 

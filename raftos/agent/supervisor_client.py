@@ -1,4 +1,4 @@
-"""The agent's end of its keeper: starts one if there is none, orders, and hears what becomes of the orders.
+"""The agent's connection to its supervisor, which it starts if necessary.
 
     FOLDER/
         keeper.socket, record, lock     see `keeper/`

@@ -90,10 +90,10 @@ def routes_of(
         *SnapshotService(member).served,
         *BeaconService(member).served,
         *more,
-        HISTORY.by(member.past.show),
+        HISTORY.by(member.load_history.show),
         *(files.served if files else ()),
-        SYNC.by(member.desk.sync),
-        RETURN.by(member.errands.returned),
+        SYNC.by(member.agent_relay.sync),
+        RETURN.by(member.agent_caller.returned),
     )
     dressed = {LOGIN.name: sessions.begin, ENTER.name: sessions.begin, LOGOUT.name: sessions.end}
     routes: dict[str, dict[str, Handler]] = {

@@ -1,4 +1,4 @@
-"""The API of a member that still looks for its cluster: it lives, is not ready, and says why.
+"""The HTTP API during bootstrap: live, not ready, with the reason.
 
 | asked for        | answer                                             | takes the credential |
 |------------------|----------------------------------------------------|----------------------|

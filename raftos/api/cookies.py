@@ -1,4 +1,4 @@
-"""Logins of pages: half of a token in a cookie, the other half sent by the page (`security/keys.py`).
+"""Browser logins: half of a token is in a cookie, and the page sends the other half.
 
     POST /v1/login {"user", "password", "cookie": true}
         -> Set-Cookie: raftos-4001=HALF; HttpOnly; SameSite=Strict     kept by the browser, shown to no script

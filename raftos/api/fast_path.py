@@ -1,4 +1,4 @@
-"""Commands whose head was seen before: neither parsed nor judged nor routed again, and answered together.
+"""A fast path for writes with repeated headers: cached parsing and routing, batched responses.
 
 A client that keeps its connection sends the same head with each command, byte for byte, and another body.
 What the gate, the routes and the parser make of a request follows from its head alone, so that is kept, and

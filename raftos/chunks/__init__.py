@@ -1,0 +1,1 @@
+"""Content-addressed chunk storage on one disk."""

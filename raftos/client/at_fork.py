@@ -1,4 +1,4 @@
-"""Clients in a forked child, as of a web server that loads its application before it forks its workers.
+"""Resets clients in a forked child, such as a worker of a preforking web server.
 
 Threads, event loops and connections stay in the parent. What stands on them forgets them in the child, and
 makes its own with the next call: to the application nothing has happened. Two things do stay behind. A lock

@@ -22,6 +22,7 @@ from raftos.client.core import Core
 from raftos.client.transfer.dir_sync import Synced, synchronize
 from raftos.client.transfer.download import Download, Downloaded
 from raftos.client.transfer.handles import AsyncReading, AsyncWriting, Reading, Writing, placed
+from raftos.client.transfer.remote import Found as Found
 from raftos.client.transfer.salvage import drop_lost, resend
 from raftos.client.transfer.sender import Sender
 from raftos.client.transfer.upload import (
@@ -94,13 +95,6 @@ class Usage(msgspec.Struct, frozen=True):
     path: str
     files: int
     size_bytes: int
-
-
-class Found(msgspec.Struct, frozen=True):
-    """An entry somewhere beneath a folder, with its whole path."""
-
-    path: str
-    entry: Entry
 
 
 _decode_status = msgspec.msgpack.Decoder(Status).decode

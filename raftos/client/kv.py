@@ -19,6 +19,9 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core, check
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, following
+from raftos.client.kv_types import Item as Item
+from raftos.client.kv_types import KeyChange as KeyChange
+from raftos.client.kv_types import KeyPage as KeyPage
 from raftos.client.mirror import AsyncMirror, CallbackThread, Copy, Mirror, OnChange
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.command import MAX_ROWS, tag_of
@@ -42,32 +45,6 @@ from raftos.state.domains.kv import (
     Written,
 )
 
-
-class Item(msgspec.Struct, frozen=True):
-    """A key and what is kept of it; the value is empty where only keys were asked for."""
-
-    key: str
-    version: int
-    revision: int
-    value: bytes = b""
-    expires_ms: int | None = None
-
-
-class KeyChange(msgspec.Struct, frozen=True):
-    """What happened to a key. Only a put has a `version`.
-
-    Watched with `values=True`, a put has its `value` too, unless the key has changed again: then that change,
-    which comes later, has the new one.
-    """
-
-    kind: Literal["put", "delete", "expire"]
-    key: str
-    version: int | None
-    revision: int
-    time_ms: int
-    value: bytes | None = None
-
-
 Default = TypeVar("Default")
 
 
@@ -81,14 +58,6 @@ class _Missing(Enum):
 
 
 _RAISE = _Missing.RAISE
-
-
-class KeyPage(msgspec.Struct, frozen=True):
-    """Some keys, the `cursor` that leads to the next ones, and the cluster's revision they were read at."""
-
-    items: list[Item]
-    cursor: str | None
-    revision: int
 
 
 _decode_written = msgspec.msgpack.Decoder(Written).decode

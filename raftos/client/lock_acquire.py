@@ -1,4 +1,4 @@
-"""Taking a lock: one claim, from the first attempt to the lease or to the end of patience.
+"""Lock acquisition: retries and waits until the lock is held or the timeout expires.
 
 Whoever comes too late waits for the lock to be free, told by its events, or by looking at it now and then
 where no member tells them. Then everybody who waits tries again, and one is first: there is no queue. A

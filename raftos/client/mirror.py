@@ -19,16 +19,23 @@ import time
 from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, Sequence, ValuesView
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Protocol, Self
 
 from raftos.client import at_fork
 from raftos.client.blocking import Background
 from raftos.client.core import Core
 from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News
+from raftos.client.kv_types import KeyChange, KeyPage
 from raftos.errors import Compacted, InvalidInput, RaftosError
 
-if TYPE_CHECKING:
-    from raftos.client.kv import AsyncKv, KeyChange
+
+class KeySource(Protocol):
+    """The part of `client.kv` that a mirror reads."""
+
+    async def page(self, prefix: str, *, cursor: str | None = None) -> KeyPage: ...
+
+    def watch(self, key: str, *, prefix: bool, since: int, values: bool) -> AsyncFollowing[KeyChange]: ...
+
 
 LONGEST_PAUSE_S = 5.0
 
@@ -41,7 +48,7 @@ _log = logging.getLogger(__name__)
 class Copy:
     """The keys under a prefix, kept current by a task."""
 
-    def __init__(self, core: Core, kv: AsyncKv, prefix: str, on_change: OnChange | None) -> None:
+    def __init__(self, core: Core, kv: KeySource, prefix: str, on_change: OnChange | None) -> None:
         self._core = core
         self._kv = kv
         self._prefix = prefix

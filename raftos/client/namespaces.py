@@ -1,4 +1,4 @@
-"""The nouns of a client: `client.kv`, `client.chat` and the rest. Each is loaded when it is first used.
+"""The lazily loaded namespaces of a client: `client.kv`, `client.chat` and the others.
 
 A noun is one file, with its verbs for asyncio and below them the table of the same verbs for ordinary code. A
 new one is that file, and a property in each of the two classes here.
@@ -13,7 +13,6 @@ from raftos.client.blocking import Blocking
 
 if TYPE_CHECKING:
     from raftos.client.access import AsyncAccess, BlockingAccess
-    from raftos.client.aio import AsyncClient
     from raftos.client.backup import AsyncBackup, BlockingBackup
     from raftos.client.beacons import AsyncBeacons, BlockingBeacons
     from raftos.client.chat import AsyncChat, BlockingChat
@@ -129,7 +128,7 @@ class AsyncNouns:
 class BlockingNouns(Blocking):
     """Those of `Client`."""
 
-    _verbs: AsyncClient
+    _verbs: AsyncNouns
 
     @cached_property
     def kv(self) -> BlockingKv:

@@ -1,4 +1,4 @@
-"""The way into its cluster for whoever may read the secret, as commands within a member's container do.
+"""Derives admin credentials from the cluster secret, for commands run on a member.
 
 The variables are those of `raftos start --seeds`. The member of this machine is asked first, then the seeds.
 Certificate and token follow from the secret, so nobody logs in and nothing is stored.

@@ -1,0 +1,1 @@
+"""Raft consensus with its durable log, snapshots and peer connections."""

@@ -92,7 +92,7 @@ class Driver:
         self._journal, self._snapshots, self._machine = opened.journal, opened.snapshots, opened.machine
         self._timings = Timings(config.heartbeat_ms / 1000, config.election_timeout_ms / 1000)
         self._replica: Replica
-        self._keeper: SnapshotManager
+        self._snapshot_manager: SnapshotManager
         self._transport: Transport
         self._loop: asyncio.AbstractEventLoop
         self._disk: Disk
@@ -104,7 +104,7 @@ class Driver:
         self._timer: asyncio.TimerHandle | None = None
         self._handler: Handler | None = None
         self._calls = Calls()
-        self._questions: PeerRpc
+        self._peer_rpc: PeerRpc
         self._worker: Worker
         self._followed: Configuration | None = None
         self._role_listeners: list[Callable[[Role, int], None]] = []
@@ -144,11 +144,11 @@ class Driver:
             contexts=self._links,
             refused=self._refused,
         )
-        self._questions = PeerRpc(self._transport.send, self._answer)
+        self._peer_rpc = PeerRpc(self._transport.send, self._answer)
         self._disk = Disk(self._loop.call_soon_threadsafe)
         self._removals = Removals(self._disk, self._journal.writer.remove, self._not_removed)
         self._worker = Worker(self._fail)
-        self._keeper = SnapshotManager(
+        self._snapshot_manager = SnapshotManager(
             self,
             self._snapshots,
             self._journal,
@@ -181,7 +181,7 @@ class Driver:
         self._calls.abandon()
         if self._timer is not None:
             self._timer.cancel()
-        self._questions.stop()
+        self._peer_rpc.stop()
         await self._transport.stop()
         await self._worker.stop()
         await self._loop.run_in_executor(None, self._disk.stop)
@@ -202,7 +202,7 @@ class Driver:
         return joined(await asyncio.gather(*calls, return_exceptions=True))
 
     async def read_barrier(self, deadline: float) -> int:
-        trouble = self._replica.core.trouble or self._keeper.trouble
+        trouble = self._replica.core.trouble or self._snapshot_manager.trouble
         if trouble is not None:
             raise NotReady(f"this member cannot catch up: {trouble}; ask another member")
         call = self._calls.new()
@@ -230,7 +230,7 @@ class Driver:
             else:
                 made.set_result(stored)
 
-        self._keeper.want(self._machine.applied_index, done)
+        self._snapshot_manager.want(self._machine.applied_index, done)
         try:
             async with asyncio.timeout_at(self._loop.time() + deadline - time.monotonic()):
                 stored = await made
@@ -252,7 +252,7 @@ class Driver:
 
     def distrust(self, sentence: str) -> None:
         if self._started:
-            self._keeper.distrust(sentence)
+            self._snapshot_manager.distrust(sentence)
             self._trouble("distrust", sentence)
         else:
             self._troubles.note("distrust", sentence)  # `start` tells the replica.
@@ -265,7 +265,7 @@ class Driver:
 
     def status(self) -> Status:
         status = self._replica.status()
-        trouble = status.trouble or self._keeper.trouble
+        trouble = status.trouble or self._snapshot_manager.trouble
         return status if trouble is None else msgspec.structs.replace(status, trouble=trouble)
 
     # What happens: links, frames, time, syncs.
@@ -295,11 +295,11 @@ class Driver:
             for frame in frames:
                 message = messages.decode(frame)
                 if isinstance(message, Asked):
-                    self._questions.asked(peer, generation, message)
+                    self._peer_rpc.asked(peer, generation, message)
                 elif isinstance(message, Answered):
-                    self._questions.answered(message)
+                    self._peer_rpc.answered(message)
                 elif isinstance(message, SnapshotWanted | SnapshotPiece):
-                    self._keeper.received(peer, generation, message)
+                    self._snapshot_manager.received(peer, generation, message)
                 elif self._replica.received(now, peer, generation, message):
                     self._kick()
         except Malformed:
@@ -313,7 +313,7 @@ class Driver:
             now = time.monotonic()
             self._replica.see_clock(now, _wall_ms())
             self._replica.tick(now)
-            self._keeper.tick()
+            self._snapshot_manager.tick()
             if self._machine.sync_trouble and not self.failed.done():
                 self._fail(CannotApply(self._machine.sync_trouble))
         except Exception as failure:  # noqa: BLE001 - as in `_run`
@@ -375,7 +375,7 @@ class Driver:
         self._write_and_promise()
         self._calls.end(output.done)
         if output.offers:
-            self._keeper.offered(output.offers)
+            self._snapshot_manager.offered(output.offers)
         if output.committed:
             self._stuck.extend(output.committed)
         if self._stuck and "apply" not in self._troubles:
@@ -564,7 +564,7 @@ class Driver:
 
     async def _ask(self, peer: str, channel: int, body: bytes, timeout_s: float) -> bytes:
         generation = self._replica.core.links.get(peer)
-        return await self._questions.ask(peer, generation, channel, body, timeout_s)
+        return await self._peer_rpc.ask(peer, generation, channel, body, timeout_s)
 
 
 def _wall_ms() -> int:

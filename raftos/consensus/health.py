@@ -1,4 +1,4 @@
-"""The reasons why a member may not take part as usual; the gravest one is the member's trouble.
+"""The conditions that keep a member from participating, ordered by severity.
 
 | reason     | begins with                                   | ends with              |
 |------------|-----------------------------------------------|------------------------|

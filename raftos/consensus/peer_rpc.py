@@ -1,4 +1,4 @@
-"""Soft questions between members, each with its answer or an error: status, load, and calls for the leader.
+"""Request and response calls between members, outside the log.
 
 They travel as frames among the others, with ids of their own. Nothing is promised: a question whose link
 closes, or whose answer takes too long, ends as Unreachable.

@@ -1,4 +1,4 @@
-"""Going on after a majority is lost for good: one member becomes the only voter, by order of a person.
+"""Disaster recovery after a permanent loss of quorum: makes one member the only voter.
 
 It is the one place where raftos gives up a promise, and so it is never done by itself: what the lost majority
 acknowledged and this member had not received is gone, and what this member had received, acknowledged or

@@ -1,4 +1,4 @@
-"""Opening what a member keeps on its disk, and making its parts agree after whatever stopped it.
+"""Crash recovery at startup: opens and reconciles the journal, the snapshots and the state.
 
 A member keeps three things, each durable by itself: the journal, the applied state, and snapshots. Every
 step that concerns two of them can be cut short, and is finished here:

@@ -1,0 +1,1 @@
+"""The leader's periodic planners: liveness, membership, upgrades, expiry and chunk placement."""

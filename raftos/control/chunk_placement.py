@@ -1,4 +1,4 @@
-"""Decides which members hold which placement group: a pure function of the view.
+"""Plans which members store each placement group.
 
 **Rank.** For each group the members stand in an order of their own, by a hash of group and member that is
 weighted by capacity (rendezvous hashing). The first ones hold the group, but no two of one zone while another

@@ -1,4 +1,4 @@
-"""Proposes what the domains want done because time passed: expiry, retention.
+"""Plans the expiry and retention commands that are due.
 
 What is due a domain reads from its own tables (`Domain.due`); it names what it saw there, so that a plan
 made from a moment ago changes nothing that has changed since.

@@ -13,7 +13,7 @@ from typing import Any, Literal
 import msgspec
 
 from raftos.levels import FILES_SINCE, FIRST_LEVEL
-from raftos.rpc.stores import StoreReport
+from raftos.rpc.chunks import StoreReport
 from raftos.state.command import Command, Query
 from raftos.state.domains import cluster, files, members
 

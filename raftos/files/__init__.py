@@ -1,0 +1,1 @@
+"""File contents across members: upload, download, replication, repair and garbage collection."""

@@ -1,4 +1,4 @@
-"""The state of all files, as the disks of the members say now: `fs fsck`, and the replicas of `fs stat`.
+"""Checks the replicas of files on all members, for `fs fsck` and `fs stat`.
 
 Each member compares its own disk with what it is to hold, and begins to fetch what it lacks. The one that was
 asked adds up: a chunk has as many copies as holders that answer and do not lack it.
@@ -22,11 +22,11 @@ from raftos.state.domains.files.losses import Affected
 
 
 class Fsck:
-    def __init__(self, store: Store, groups: Groups, peers: Peers, keeping: RepairWorker) -> None:
+    def __init__(self, store: Store, groups: Groups, peers: Peers, repair: RepairWorker) -> None:
         self._store = store
         self._groups = groups
         self._peers = peers
-        self._keeping = keeping
+        self._repair = repair
         self.served = (
             verbs.REPLICAS.by(self._find_replicas),
             verbs.CHECK.by(self._check),
@@ -77,7 +77,7 @@ class Fsck:
                 found += [name for name in page if name not in here]
             if found:
                 lacking.append(verbs.Lack(group, found))
-        self._keeping.look_through([each.group for each in lacking])
+        self._repair.look_through([each.group for each in lacking])
         return verbs.Inspected(lacking, len(self._store.disk.damaged()))
 
     async def _check(self, _wanted: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:

@@ -1,4 +1,4 @@
-"""Chunks that may go, and the one way in which they do.
+"""Garbage collection of unreferenced and relocated chunks.
 
 1. They are noted as leaving (`store.py`): uploads of them wait, and whoever asks is told that they are not
    here.

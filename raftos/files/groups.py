@@ -7,6 +7,7 @@ as former holders keep chunks until the present ones have them. What is stored g
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, TypeVar
@@ -17,7 +18,7 @@ from raftos.errors import NotReady, RaftosError
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
 from raftos.state.command import Command, Query
-from raftos.state.domains import files
+from raftos.state.domains import files, members
 from raftos.state.domains.files.losses import Affected, versions_with
 from raftos.state.domains.files.queries import groups_in_use
 from raftos.state.domains.files.replication import pending_chunks
@@ -140,3 +141,20 @@ def checked(query: Asked) -> Asked:
 def majority(group: files.GroupHolders) -> int:
     """How many holders have to have a chunk for it to count as stored."""
     return len(group.holders) // 2 + 1
+
+
+async def choose(groups: Groups, copies: int, own_id: str = "") -> int:
+    """A group with so many copies. Raises NotReady where no group has holders yet.
+
+    The fewest holders that are down, then this member among them, then any: so the load is spread.
+    """
+    table = await groups.placed()
+    known = await groups.ask(members.List())
+    down = {member.id for member in known.items if member.state == "down"}
+    candidates = [table[number] for number in files.groups_of(copies)]
+
+    def rank(group: files.GroupHolders) -> tuple[int, bool, float]:
+        gone = sum(holder in down for holder in group.holders)
+        return gone, own_id not in group.holders, random.random()  # noqa: S311 - spreading load, not secrets
+
+    return min(candidates, key=rank).group

@@ -1,4 +1,4 @@
-"""The part of one member in the file space: all that moves bytes, wired together, and the verbs for it.
+"""Wires together a member's part of the file store, and serves its RPCs.
 
     Store       this member's chunks                 Uploads     a stream becomes a file
     Groups      who holds what, as agreed            Downloads   a file becomes a stream
@@ -27,18 +27,16 @@ from raftos.errors import RaftosError
 from raftos.files.download import Downloads
 from raftos.files.fsck import Fsck
 from raftos.files.gc import GarbageCollector, spared_until
-from raftos.files.groups import Groups, checked
+from raftos.files.groups import Groups, checked, choose
 from raftos.files.peers import Peers
-from raftos.files.placing import choose
 from raftos.files.repair import RepairWorker
-from raftos.files.replication import QuorumWriter
-from raftos.files.settling import PreCommitRepair
+from raftos.files.replication import PreCommitRepair, QuorumWriter
 from raftos.files.store import Store
 from raftos.files.upload import Uploads
 from raftos.member.member import Member
 from raftos.rpc import chunks as verbs
 from raftos.rpc.base import Identity
-from raftos.rpc.stores import StoreReport
+from raftos.rpc.chunks import StoreReport
 from raftos.state.domains import files
 
 ENROLL_RETRY_S = 1.0
@@ -62,11 +60,11 @@ class Files:
         )
         self.groups = Groups(member)
         self.peers = Peers(own_id, self.store, self.groups, access)
-        self.spreading = QuorumWriter(self.groups, self.peers)
-        self.uploads = Uploads(member, self.store, self.groups, self.spreading)
+        self.quorum_writer = QuorumWriter(self.groups, self.peers)
+        self.uploads = Uploads(member, self.store, self.groups, self.quorum_writer)
         self.downloads = Downloads(self.store, self.groups, self.peers)
-        self.keeping = RepairWorker(self.store, self.groups, self.peers, self.downloads)
-        self.sweeping = GarbageCollector(self.store, self.groups, self.peers, spared_s)
+        self.repair = RepairWorker(self.store, self.groups, self.peers, self.downloads)
+        self.gc = GarbageCollector(self.store, self.groups, self.peers, spared_s)
         self._unfilled = folder / "unfilled"
         """There from the first start with an empty disk until that has its copies, also after a restart."""
         if self.store.disk.is_empty():
@@ -83,7 +81,7 @@ class Files:
             verbs.HAS.by(self._has),
             verbs.KEEP.by(self._keep),
             verbs.READ.by(self._read),
-            *Fsck(self.store, self.groups, self.peers, self.keeping).served,
+            *Fsck(self.store, self.groups, self.peers, self.repair).served,
         )
         """Verbs, for the API."""
 
@@ -92,12 +90,12 @@ class Files:
         self.groups.on_leap = self._leap
         self.store.on_damage = self._mend
         self._member.settle = PreCommitRepair(
-            self._member, self.store, self.spreading, self.downloads, self.peers
+            self._member, self.store, self.quorum_writer, self.downloads, self.peers
         ).settle
         self.downloads.on_loss = self._lose
         self._member.report_store = self._report
-        self.keeping.start()
-        self.sweeping.start()
+        self.repair.start()
+        self.gc.start()
         self._placed.set()
         self._tasks = [
             asyncio.create_task(self._enroll(), name="enroll store"),
@@ -113,8 +111,8 @@ class Files:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self.keeping.stop()
-        await self.sweeping.stop()
+        await self.repair.stop()
+        await self.gc.stop()
         await self.uploads.close()
         await self.peers.close()
         await self.store.close()
@@ -124,19 +122,19 @@ class Files:
     def _hear(self, event: dict[str, Any]) -> None:
         match event["type"]:
             case "files.stored":
-                self.keeping.look_at(event["groups"])
+                self.repair.look_at(event["groups"])
             case "files.released":
-                self.sweeping.release(event["hashes"])
+                self.gc.release(event["hashes"])
             case "files.placed":
                 self._placed.set()
 
     def _leap(self) -> None:
         """Another state took the place of this one, and what lies between was not told."""
         self._placed.set()
-        self.keeping.look_through(self.keeping.held)
+        self.repair.look_through(self.repair.held)
 
     def _lose(self, group: int) -> None:
-        self.keeping.look_through([group])
+        self.repair.look_through([group])
 
     def _mend(self, name: bytes) -> None:
         """A copy was found damaged: compare its group."""
@@ -150,10 +148,10 @@ class Files:
             await self.store.look_again(name)  # It may be the only copy there is.
         with suppress(RaftosError):
             answer = await self.groups.ask(files.Needed(name))
-            ours = {chunk.group for chunk in answer.items}.intersection(self.keeping.held)
-            self.keeping.look_through(ours)
+            ours = {chunk.group for chunk in answer.items}.intersection(self.repair.held)
+            self.repair.look_through(ours)
             if not ours:  # What was set aside of it goes as the chunk would.
-                self.sweeping.release([name])
+                self.gc.release([name])
 
     async def _enroll(self) -> None:
         """Tell the cluster that this member keeps chunks, unless it knows."""
@@ -196,7 +194,7 @@ class Files:
             held = {group.group for group in groups if self.peers.own_id in group.holders}
             if not groups or (
                 self.peers.own_id in keepers
-                and held <= self.keeping.looked_through
+                and held <= self.repair.looked_through
                 and all(len(keepers.intersection(g.holders)) >= min(g.copies, len(keepers)) for g in groups)
             ):
                 self._unfilled.unlink(missing_ok=True)
@@ -217,9 +215,9 @@ class Files:
                 continue
             own_id = self.peers.own_id
             held = [each.group for each in table if own_id in each.holders]
-            self.keeping.hold(held)
-            self.sweeping.stay(held)
-            self.sweeping.leave(
+            self.repair.hold(held)
+            self.gc.stay(held)
+            self.gc.leave(
                 [each.group for each in table if own_id in each.former and own_id not in each.holders]
             )
             self._revision = max((each.revision for each in table), default=0)
@@ -229,11 +227,11 @@ class Files:
         return StoreReport(
             capacity_bytes=disk.capacity_bytes,
             free_bytes=disk.free_bytes(),
-            used_bytes=sum(self.keeping.sizes.values()),
+            used_bytes=sum(self.repair.sizes.values()),
             revision=self._revision,
-            lacking=dict(self.keeping.lacking),
-            lacking_ms=self.keeping.lacking_ms(),
-            former=self.sweeping.former,
+            lacking=dict(self.repair.lacking),
+            lacking_ms=self.repair.lacking_ms(),
+            former=self.gc.former,
             damaged=len(disk.damaged()),
         )
 
@@ -247,12 +245,12 @@ class Files:
         self, wanted: verbs.FindLacking, _who: Identity, _deadline: float
     ) -> verbs.Lacking:
         verbs.check_hashes(wanted.hashes)
-        lacking = await self.spreading.lacking(wanted.group, set(wanted.hashes))
+        lacking = await self.quorum_writer.lacking(wanted.group, set(wanted.hashes))
         return verbs.Lacking([name for name in dict.fromkeys(wanted.hashes) if name in lacking])
 
     async def _store(self, wanted: verbs.Store, _who: Identity, _deadline: float) -> verbs.Stored:
         verbs.check_contents(wanted.contents)
-        await self.spreading.keep_small(wanted.group, wanted.contents)
+        await self.quorum_writer.keep_small(wanted.group, wanted.contents)
         return verbs.Stored(len(wanted.contents))
 
     # Verbs for members.

@@ -1,4 +1,4 @@
-"""A holder keeps what it is to hold: it compares the state with its disk, and fetches what it lacks.
+"""Chunk repair and scrubbing: fetches the replicas that this member lacks.
 
 | a group is looked through                | from                                  |
 |------------------------------------------|---------------------------------------|

@@ -7,7 +7,8 @@ for an upload that does not come to its end is given back at once; if this membe
 
 The memory of a chunk is free again once it is stored, so the client is read no faster than the disks take it.
 
-Short files that come at the same time are claimed, stored and committed together (`client/transfer/bundler.py`).
+Short files that come at the same time are claimed, stored and committed together
+(`client/transfer/bundler.py`).
 """
 
 from __future__ import annotations
@@ -28,8 +29,7 @@ from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.client.transfer.bundler import Bundler, Chunk, Short
 from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unavailable
-from raftos.files.groups import Groups
-from raftos.files.placing import choose
+from raftos.files.groups import Groups, choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon
 from raftos.files.replication import QuorumWriter
 from raftos.files.spool import Fill, Receiver
@@ -87,15 +87,15 @@ def is_short(size_bytes: int | None) -> TypeGuard[int]:
 class Uploads:
     """All uploads that this member takes as a stream."""
 
-    def __init__(self, member: Member, store: Store, groups: Groups, spreading: QuorumWriter) -> None:
+    def __init__(self, member: Member, store: Store, groups: Groups, quorum_writer: QuorumWriter) -> None:
         self._member = member
         self._store = store
         self._groups = groups
-        self._spreading = spreading
+        self._quorum_writer = quorum_writer
         self._abandoning: set[asyncio.Task[None]] = set()
         self._chosen: dict[int, tuple[float, int]] = {}
         """By number of copies, the group of short files, and until when."""
-        self._bundling = Bundler(self)
+        self._bundler = Bundler(self)
         self._short = asyncio.Semaphore(SHORT_AT_ONCE)
 
     async def receive(self, who: Identity, wish: UploadRequest, fill: Fill) -> tuple[files.Written, int]:
@@ -151,7 +151,7 @@ class Uploads:
         try:
             # From wherever somebody writes, the files are theirs.
             writer = msgspec.structs.replace(who, address="")
-            version, sent_bytes = await self._bundling.put(short, group, writer)
+            version, sent_bytes = await self._bundler.put(short, group, writer)
         except Unavailable:
             self._chosen.clear()
             raise
@@ -169,9 +169,9 @@ class Uploads:
         for group, contents in groups.items():
             here = known[group]
             if here:
-                here -= await self._spreading.lacking(group, here)
+                here -= await self._quorum_writer.lacking(group, here)
             wanted = {name: data for name, data in contents.items() if name not in here}
-            await self._spreading.keep_small(group, [bytes(data) for data in wanted.values()])
+            await self._quorum_writer.keep_small(group, [bytes(data) for data in wanted.values()])
             sent |= {name: len(data) for name, data in wanted.items()}
         return [sent.pop(chunk.name, 0) for chunk in chunks]
 
@@ -218,9 +218,9 @@ class Uploads:
         command = files.Commit(
             stored.upload, wish.path, stored.size_bytes, stored.sha256, wish.expect_version
         )
-        return await self.agree(who, command, files.Written)
+        return await self.submit(who, command, files.Written)
 
-    async def agree(self, who: Identity, command: Command, answer: type[Value]) -> Value:
+    async def submit(self, who: Identity, command: Command, answer: type[Value]) -> Value:
         """Have a command agreed on, under one request id until it is known what became of it."""
         until = time.monotonic() + PATIENCE_S
         request_id = new_request_id(self._member.consensus.cluster_time_ms())
@@ -238,12 +238,14 @@ class Uploads:
 
     async def keep(self, group: int, name: bytes, buffer: memoryview, size_bytes: int) -> bool:
         """Have a chunk stored by a majority of its holders; whether that took sending it."""
-        if not await self._spreading.is_new(group, name) and not await self._spreading.lacking(group, [name]):
+        if not await self._quorum_writer.is_new(group, name) and not await self._quorum_writer.lacking(
+            group, [name]
+        ):
             return False
         if size_bytes < SMALL_BYTES:
-            await self._spreading.keep_small(group, [bytes(buffer[:size_bytes])])
+            await self._quorum_writer.keep_small(group, [bytes(buffer[:size_bytes])])
         else:
-            await self._spreading.keep(group, name, buffer, size_bytes)
+            await self._quorum_writer.keep(group, name, buffer, size_bytes)
         return True
 
     @property
@@ -258,7 +260,7 @@ class Uploads:
     async def close(self) -> None:
         for task in self._abandoning:
             task.cancel()
-        await self._bundling.close()
+        await self._bundler.close()
 
 
 def _compare(wish: UploadRequest, size_bytes: int, sha256: str) -> None:
@@ -361,7 +363,7 @@ class _Upload:
         last_bytes = self._read[-1].size_bytes if self._read else 0
         held = max(0, len(self._names) - 1) * CHUNK_BYTES + last_bytes
         claim = files.Claim(self.id, self._segment, self._group, tuple(self._names), held, sent)
-        claimed = await self._uploads.agree(MEMBER, claim, files.Claimed)
+        claimed = await self._uploads.submit(MEMBER, claim, files.Claimed)
         read, self._read = self._read, []
         for chunk, group in zip(read, claimed.groups[len(self._names) - len(read) :], strict=True):
             task = asyncio.create_task(self._keep(group, chunk))

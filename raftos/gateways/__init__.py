@@ -1,0 +1,1 @@
+"""Gateways that serve the protocols of other systems."""

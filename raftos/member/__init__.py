@@ -1,0 +1,1 @@
+"""A member's request handling: authorization, proposals, queries, status and agent relays."""

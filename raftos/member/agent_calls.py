@@ -1,4 +1,4 @@
-"""Requests for machines that do not listen, such as those behind another network.
+"""Sends calls to agents that have no listener, and waits for their results.
 
     this member -- errand --> leader -- news --> member where the agent waits -- answer to its sync --> agent
          ^------------------------------------ POST /v1/agents/return ------------------------------------|
@@ -83,7 +83,7 @@ class AgentCaller:
             raise Unavailable("this member does not lead yet")
         await self._pass_on(agent_id, errand)
 
-    async def hear(self, _peer_id: str, body: bytes) -> bytes:
+    async def receive(self, _peer_id: str, body: bytes) -> bytes:
         """Pass on the errand of another member. Raises Unavailable if this member does not lead."""
         try:
             agent_id, errand = _decode(body)

@@ -1,5 +1,4 @@
-"""The desk where agents speak: each member passes on what its agents say, and holds their answers back until
-there is something new.
+"""Relays agent heartbeats to the leader in batches, and long-polls for updates.
 
 Nothing of it is kept, and nothing enters the log here. The syncs of many agents go to the leader together: at
 once if one of them brings news, such as a task that ended, else after a moment. One message brings them, and
@@ -189,7 +188,7 @@ class AgentRelay:
 
     # From other members
 
-    async def hear(self, peer_id: str, body: bytes) -> bytes:
+    async def receive(self, peer_id: str, body: bytes) -> bytes:
         """Answer the agents of another member. Raises Unavailable where this member does not lead."""
         try:
             syncs = _decode_syncs(body)
@@ -197,15 +196,15 @@ class AgentRelay:
             raise InvalidInput(f"this version cannot read what agents say: {error}") from error
         return _encode(await self._answered(syncs, peer_id))
 
-    async def hear_news(self, _peer_id: str, body: bytes) -> bytes:
+    async def receive_updates(self, _peer_id: str, body: bytes) -> bytes:
         """The leader has news for agents that wait here."""
         try:
-            self.tell(_decode_news(body))
+            self.notify(_decode_news(body))
         except UNDECODABLE as error:
             raise InvalidInput(f"this version cannot read the news: {error}") from error
         return b""
 
-    def tell(self, news: list[tuple[str, Told]]) -> None:
+    def notify(self, news: list[tuple[str, Told]]) -> None:
         """Bring agents, by their ids, what happened; who does not wait here hears it with the next sync."""
         for agent_id, told in news:
             self._release(agent_id, told)

@@ -1,4 +1,4 @@
-"""Calls of one turn of the event loop, answered together.
+"""Batches the calls made in one iteration of the event loop.
 
 Sixty-four clients with one write each cost consensus one proposal this way, and sixty-four readers one read
 barrier. Calls whose deadlines are far apart are answered apart, so that nobody waits less because an

@@ -201,7 +201,7 @@ class Beacons:
 
     # What peers say.
 
-    async def hear(self, peer_id: str, body: bytes) -> bytes:
+    async def receive(self, peer_id: str, body: bytes) -> bytes:
         """Take in what a peer's clients announced; the answer confirms it. Raises InvalidInput."""
         try:
             told = _decode_told(body)

@@ -1,4 +1,4 @@
-"""Before a member goes for good, others have all that it keeps of files.
+"""Moves a member's chunks to other members before it is removed.
 
 Its store is marked as leaving, so that the planner gives its groups to others; they fetch what they lack,
 from it too as long as it answers. It may go once it holds no group any more and nobody lacks anything.
@@ -14,7 +14,7 @@ from typing import Any
 from raftos.errors import Moving, RaftosError
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
-from raftos.rpc.stores import StoreReport
+from raftos.rpc.chunks import StoreReport
 from raftos.state.command import Query
 from raftos.state.domains import files
 from raftos.state.domains.files.queries import any_chunk

@@ -1,4 +1,4 @@
-"""The last 15 minutes of every node, the dead among them.
+"""The last 15 minutes of load for every node, including those that are down.
 
     leader   every 2 s   asks everybody for the status         -> one row more
     others   every 2 s   ask the leader for what they lack     -> its rows
@@ -66,7 +66,7 @@ class LoadHistory:
         if leader_id in {None, self._member_id} or not await self._follow(str(leader_id)):
             self._add([_row(await self._status(), self._now_ms())])
 
-    async def hear(self, _peer_id: str, body: bytes) -> bytes:
+    async def receive(self, _peer_id: str, body: bytes) -> bytes:
         """Tell another member what is later than what it has. Raises InvalidInput."""
         if not body.isdigit():
             raise InvalidInput("this version does not understand which part of the history is asked for")

@@ -51,8 +51,8 @@ from raftos.member.quarantine import Quarantine
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
+from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Leader, StateHash, Status
-from raftos.rpc.stores import StoreReport
 from raftos.security.keys import login_of
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
@@ -102,7 +102,7 @@ class Member:
         self._load = load
         self.is_stopping = False
         """It was told to stop: it finishes what it has, and wants nothing new."""
-        self._trust = trust or Quarantine()
+        self._quarantine = trust or Quarantine()
         self.credentials = credentials or Credentials()
         self.credentials.find = self._find_credential
         self.credentials.cluster = config.cluster
@@ -116,32 +116,32 @@ class Member:
         self._loop_reader = machine.reader()
         self._thread_reader = machine.reader()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
-        self._writing = Proposer(consensus)
+        self._proposer = Proposer(consensus)
         self._reads = CallBatcher(self._answer_behind_barrier)
         self._fresh_at = time.monotonic()
         self.beacons = beacons.Beacons(config.member_id, consensus)
-        self.desk = agent_relay.AgentRelay(config.member_id, consensus)
-        self.errands = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
-        self.overview = ClusterMonitor(
+        self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus)
+        self.agent_caller = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
+        self.monitor = ClusterMonitor(
             config, consensus, machine, report=self.report, records=self.records, heed=self._heed
         )
-        self.past = load_history.LoadHistory(config.member_id, consensus, self.status)
+        self.load_history = load_history.LoadHistory(config.member_id, consensus, self.status)
         self._peer_answers: Mapping[bytes, Handler] = {
             ASK_REPORT: self._answer_report,
             TELL_VERDICT: self._hear_verdict,
-            beacons.ASK: self.beacons.hear,
-            load_history.ASK: self.past.hear,
-            agent_relay.ASK: self.desk.hear,
-            agent_relay.NEWS: self.desk.hear_news,
-            agent_calls.ERRAND: self.errands.hear,
+            beacons.ASK: self.beacons.receive,
+            load_history.ASK: self.load_history.receive,
+            agent_relay.ASK: self.agent_relay.receive,
+            agent_relay.NEWS: self.agent_relay.receive_updates,
+            agent_calls.ERRAND: self.agent_caller.receive,
         }
         consensus.on_ask(self._answer_peer)
         consensus.on_applied(self._note_freshness)
         consensus.on_applied(self._note_access)
         machine.on_replaced(self._note_access)
         self._note_access()
-        if self._trust.lost is not None:
-            consensus.distrust(self._trust.lost)
+        if self._quarantine.lost is not None:
+            consensus.distrust(self._quarantine.lost)
 
     # Writes and reads
 
@@ -170,7 +170,7 @@ class Member:
             refused |= await _unsettled(self.settle, uploads, writes, deadline)
         if refused:
             admitted = {place: write for place, write in admitted.items() if place not in refused}
-        agreed = await self._writing.agree(list(admitted.values()), deadline) if admitted else []
+        agreed = await self._proposer.propose(list(admitted.values()), deadline) if admitted else []
         outcomes = _in_order(refused, agreed)
         for (_, command), outcome in zip(writes, outcomes, strict=True):
             if (tag := tag_of(type(command))) in roles.AUDITED:
@@ -388,32 +388,32 @@ class Member:
             trouble=status.trouble or self._fault(),
             state_hash=StateHash(self.machine.applied_index, self.machine.state_hash.hex()),
             level=LEVEL,
-            lost=self._trust.lost,
+            lost=self._quarantine.lost,
             wall_ms=wall_ms(),
             stamps=list(self.machine.stamps),
-            lagging=dict(self.overview.heard.lagging),
+            lagging=dict(self.monitor.heard.lagging),
             store=self.report_store(),
-            machines=self.desk.machines(),
+            machines=self.agent_relay.machines(),
         )
 
     def distrust(self, reason: str) -> None:
         """The state of this member is wrong, because of `reason`: it serves no more, also after a restart."""
-        self._trust.lose(reason)
-        if self._trust.lost is not None:
-            self.consensus.distrust(self._trust.lost)
+        self._quarantine.lose(reason)
+        if self._quarantine.lost is not None:
+            self.consensus.distrust(self._quarantine.lost)
 
     def keep_verdict(self) -> None:
         """Write down why the state is not to be trusted, where the disk did not take it before."""
-        self._trust.keep()
+        self._quarantine.keep()
 
     @property
     def lost(self) -> str | None:
         """Why the state of this member is not to be trusted, or None."""
-        return self._trust.lost
+        return self._quarantine.lost
 
     def _require_trust(self) -> None:
-        if self._trust.lost is not None:
-            raise NotReady(self._trust.lost)
+        if self._quarantine.lost is not None:
+            raise NotReady(self._quarantine.lost)
 
     def _fault(self) -> str | None:
         faults = self.machine.faults
@@ -449,11 +449,11 @@ class Member:
 
     async def reports(self) -> dict[str, Report]:
         """The reports of all members that answer within 300 ms, this member's own among them."""
-        return {member_id: reading.report for member_id, reading in (await self.overview.readings()).items()}
+        return {member_id: reading.report for member_id, reading in (await self.monitor.readings()).items()}
 
     async def status(self) -> Status:
         """The whole cluster, asking every member; takes at most about 300 ms."""
-        return await self.overview.status(self._agents)
+        return await self.monitor.status(self._agents)
 
     def _agents(self) -> list[agents.Agent]:
         """The machines that run tasks, as this member knows them."""
@@ -462,7 +462,7 @@ class Member:
 
     def alarms(self) -> list[Alarm]:
         """The alarms known without asking: all on a leader, else those of this member."""
-        return self.overview.alarms()
+        return self.monitor.alarms()
 
     def records(self) -> dict[str, Any]:
         """What the cluster has agreed about its members, by id; nothing where that cannot be read.
@@ -550,7 +550,7 @@ class Member:
 
     def close(self) -> None:
         self.beacons.close()
-        self.desk.close()
+        self.agent_relay.close()
         self._thread.shutdown(cancel_futures=True)
         self._thread_reader.close()
         self._loop_reader.close()

@@ -1,4 +1,4 @@
-"""The cluster as one member sees it: who answers, what it says, and what is wrong.
+"""Collects the members' reports into the cluster status and alarms.
 
 Soft: everybody is asked at once, and whoever does not answer in time is listed as `unreachable` (`down` once
 the cluster has agreed that it is), never left out. Any member can be asked. What takes time to notice only
@@ -33,8 +33,8 @@ from raftos.member.reports import (
     encode_verdict,
     judge,
 )
+from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Node, Status
-from raftos.rpc.stores import StoreReport
 from raftos.state.domains.agents import Agent
 from raftos.state.machine import Machine
 
@@ -222,7 +222,7 @@ class ClusterMonitor:
 
     # What the leader does with it.
 
-    async def hear(self) -> dict[str, Report]:
+    async def receive(self) -> dict[str, Report]:
         """One round on the leader: ask everybody, remember it, and tell a member that its state is wrong."""
         readings = await self.readings()
         self.heard.note(readings, time.monotonic(), self.everyone())
@@ -236,10 +236,10 @@ class ClusterMonitor:
             )
         self._judged = judged
         for member_id, verdict in judged.wrong.items():
-            await self._tell(member_id, verdict)
+            await self._notify(member_id, verdict)
         return reports
 
-    async def _tell(self, member_id: str, verdict: Verdict) -> None:
+    async def _notify(self, member_id: str, verdict: Verdict) -> None:
         if member_id == self._config.member_id:
             self._heed(verdict)
             return

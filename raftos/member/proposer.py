@@ -1,4 +1,4 @@
-"""Commands on their way into consensus, under request ids.
+"""Assigns request ids to commands and proposes them in batches.
 
 **One proposal for many.** A lone write leaves at once; while it is under way others gather, and those of one
 turn of the event loop become one proposal.
@@ -50,11 +50,11 @@ class Proposer:
 
     def __init__(self, consensus: Consensus) -> None:
         self._consensus = consensus
-        self._gathering = CallBatcher(consensus.propose)
+        self._batcher = CallBatcher(consensus.propose)
         self._alone = False
         self._ids = RequestIds()
 
-    async def agree(self, writes: Sequence[Write], deadline: float) -> list[Outcome]:
+    async def propose(self, writes: Sequence[Write], deadline: float) -> list[Outcome]:
         """Agree on commands; one outcome for each, in order."""
         asked_at = time.monotonic()
         now_ms = self._consensus.cluster_time_ms()
@@ -84,7 +84,7 @@ class Proposer:
 
     async def _proposed(self, encoded: list[bytes], deadline: float) -> list[bytes]:
         if self._alone:
-            return await self._gathering.call(encoded, deadline)
+            return await self._batcher.call(encoded, deadline)
         self._alone = True
         try:
             return await self._consensus.propose(encoded, deadline)

@@ -1,4 +1,4 @@
-"""Whether this member's own state can be trusted.
+"""Records durably that this member's state is corrupt and must not be served.
 
 A state that differs from that of a majority, or that is damaged on the disk, does not heal: the member stops
 serving until it is replaced. So the verdict is kept in its data directory, and a restart finds it:

@@ -21,8 +21,8 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from raftos.consensus.base import Role
+from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import StateHash
-from raftos.rpc.stores import StoreReport
 
 
 class Machines(msgspec.Struct, frozen=True):

@@ -1,0 +1,1 @@
+"""The daemon's entry points, which wire all other packages together."""

@@ -95,7 +95,7 @@ class Background:
             asyncio.create_task(_every(CHECKPOINT_INTERVAL_S, self._checkpoint), name="checkpoint"),
             asyncio.create_task(_every(beacons.BEAT_S, self._member.beacons.beat), name="beat"),
             asyncio.create_task(_every(hear_interval_s, self._hear), name="hear"),
-            asyncio.create_task(_every(STEP_MS / 1000, self._member.past.note), name="history"),
+            asyncio.create_task(_every(STEP_MS / 1000, self._member.load_history.note), name="history"),
             asyncio.create_task(_every(VERDICT_RETRY_S, self._keep_verdict), name="verdict"),
         ]
         self._tasks.append(asyncio.create_task(self._audit.run(), name="audit"))
@@ -115,7 +115,7 @@ class Background:
 
     def _follow_role(self, role: Role, _term: int) -> None:
         self._heard.forget()
-        self._member.overview.heard.forget()
+        self._member.monitor.heard.forget()
         self._control.on_role(leading=role == Role.LEADER)
 
     async def _register(self) -> None:
@@ -168,7 +168,7 @@ class Background:
 
     async def _hear(self) -> None:
         if self._member.consensus.status().role == Role.LEADER:
-            self._heard.note(await self._member.overview.hear(), time.monotonic())
+            self._heard.note(await self._member.monitor.receive(), time.monotonic())
 
     # What control sees and does.
 
@@ -182,9 +182,9 @@ class Background:
             leading_ms=leading_ms,
             down_after_ms=self._member.config.down_after_ms,
             removed=self._member.consensus.status().removed,
-            configuration=self._member.overview.everyone(),
+            configuration=self._member.monitor.everyone(),
             places=self._places,
-            reports=self._member.overview.stores(),
+            reports=self._member.monitor.stores(),
         )
 
     async def _query(self, query: Query) -> Any:

@@ -1,4 +1,4 @@
-"""That a member has had a journal, kept beside its configuration: its data can go as a whole.
+"""A marker outside the data directory that reveals a lost journal.
 
 Whoever lost its journal has lost entries and votes that others count on. Were it to begin anew under its old
 id, it could elect a leader without what it once helped to acknowledge. From the data alone nobody sees this:

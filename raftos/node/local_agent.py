@@ -1,4 +1,4 @@
-"""The agent of a member: what this machine gives to tasks, from the member's configuration.
+"""Builds the agent that runs inside a member.
 
 Tasks of a daemon that runs as root run as `task_user`, by default `nobody`, who may enter none of the
 daemon's folders: so they work beneath `/var/tmp`. Any other daemon runs them as itself, in its own folder.

@@ -217,7 +217,7 @@ async def running(
         authority = certificates.authorities_pem if certificates else ""
         token = str(administrator(secrets[0], pin_of(authority)))
         access = Target((member.endpoint,), token, authority=authority)
-        own = LocalAgent(config, path, access, probe, member.errands.run)
+        own = LocalAgent(config, path, access, probe, member.agent_caller.run)
         gate = Gate(host, port, tls=config.tls)
         files = _open_files(member, path / "files", access)
         s3 = Gateway(member, files, refusals)

@@ -38,8 +38,7 @@ from raftos.durable import DRAFT, sync_folder
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
 from raftos.node.directory import DataDirectory
-from raftos.state.rehome import adopt
-from raftos.state.snapshot import refuse_unfit
+from raftos.state.snapshot import adopt, refuse_unfit
 
 WORDS = ("snapshot", "recover")
 """The first word of what belongs here; anything else runs a daemon."""

@@ -1,4 +1,4 @@
-"""Services: requests to one member that belong to no domain, such as `status`, `join` or `beacons`.
+"""Request and response types of the RPCs: calls to one node, outside the replicated state.
 
 What a domain is to the replicated state, a service is to the members: a table of verbs. It is written in two
 places, each once:

@@ -1,4 +1,4 @@
-"""Logging in and out, and the question who one is.
+"""Login, logout and the caller's identity.
 
 Users and tokens themselves are a domain (`state/domains/access`), with commands of their own.
 

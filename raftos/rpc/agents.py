@@ -1,4 +1,4 @@
-"""The talk between an agent and the cluster: `POST /v1/agents/sync`.
+"""The heartbeat protocol between agents and the cluster.
 
 An agent runs tasks on its machine. At short intervals it says what it holds and what has changed, and is
 told what is new for it. Both sides compare whole lists, not changes, so an answer that is lost, late or out

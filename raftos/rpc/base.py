@@ -1,4 +1,4 @@
-"""The verb of a service, and the identity of who asks for it.
+"""The definition of an RPC method, and the identity of its caller.
 
 A **verb** is one row of a service's table: the type of its request, whose fields are the body (POST) or the
 URL's parameters (GET), and the type of its answer. The docstring of the request is the verb's description,

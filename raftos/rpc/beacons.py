@@ -1,4 +1,4 @@
-"""Soft state that lives as long as it is announced: presence, typing.
+"""Ephemeral state that expires unless it is refreshed, such as presence and typing.
 
 Never in the log: no leader is needed, every member knows it about 50 ms later, and a member that restarts
 forgets what its own clients announced.

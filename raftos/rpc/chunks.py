@@ -1,4 +1,4 @@
-"""Chunks: the bytes of files, in pieces of up to 4 MiB, each on the members that hold its group.
+"""File contents in chunks of up to 4 MiB, stored on the members of their placement group.
 
 An upload claims chunks (`files.claim`), asks which of them too few members have (`chunks.lacking`), sends
 those to any member, claims the next ones, and makes a file of them (`files.commit`). Long chunks go one by
@@ -234,3 +234,22 @@ READ = Verb(name="stores.read", request=ReadStore, answer=Contained, patience_s=
 INSPECT = Verb(name="stores.inspect", request=Inspect, answer=Inspected, patience_s=60.0)
 
 VERBS = (CHOOSE, LACKING, STORE, REPLICAS, CHECK, HAS, KEEP, READ, INSPECT)
+
+
+class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A member's store as it is now."""
+
+    capacity_bytes: int = 0
+    free_bytes: int = 0
+    """Above the floor that stays free; at 0 it takes nothing more."""
+    used_bytes: int = 0
+    revision: int = 0
+    """The newest revision of a group that it has acted on: what follows is as of that placement."""
+    lacking: dict[int, int] = {}
+    """By group that it holds, how many stored chunks it lacks."""
+    lacking_ms: int = 0
+    """For how long it has lacked anything."""
+    former: list[int] = []
+    """Groups that it does not hold any more, and still has chunks of."""
+    damaged: int = 0
+    """Chunks that were found damaged here and are not replaced yet."""

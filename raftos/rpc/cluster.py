@@ -1,4 +1,4 @@
-"""The cluster itself: who is in it, who leads, and how it does.
+"""Cluster status, membership and leadership.
 
 Status is soft: what the member asked believes now. The members of the cluster are as agreed. Changes of
 them are made one at a time: one that finds another under way waits for it until its deadline.

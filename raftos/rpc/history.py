@@ -1,4 +1,4 @@
-"""The last 15 minutes of every node, as every member knows them."""
+"""The last 15 minutes of load for every node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What runs on the machines: output of tasks, processes, and commands for one machine by name.
+"""Task output, process lists and remote commands on nodes.
 
 Any member can be asked; it passes a request on to the machine that has the answer, marked as `relayed`.
 

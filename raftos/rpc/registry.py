@@ -1,4 +1,4 @@
-"""Every service this version knows, by name. A new one is its own file, one line here, and its handlers.
+"""All RPC groups by name. A new group is a module, a line here and its handlers.
 
 Routes, `/openapi.json` and docs/api.md are derived from this table; a test sees that each verb is served.
 """

@@ -1,4 +1,4 @@
-"""The roles, and all that each may do, on one page.
+"""The permissions of each role.
 
 Each of the first four may do what the one before may as well. `member` and `agent` may do one thing each,
 which beside them only an `admin` may: who joins learns the cluster's secret.

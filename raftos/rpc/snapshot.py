@@ -1,4 +1,4 @@
-"""The whole state as one file."""
+"""The replicated state as one file, without file contents."""
 
 from __future__ import annotations
 

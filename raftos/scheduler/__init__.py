@@ -1,0 +1,1 @@
+"""The task scheduler. Only `loop` performs I/O."""

@@ -1,4 +1,4 @@
-"""The board: all nodes and open tasks, as the leader has them in memory.
+"""The leader's in-memory view of nodes and unfinished tasks.
 
 It is built once from the tables, when a member begins to lead, and from then on events move it; nothing else
 does. So a plan that was refused, or lost with its answer, leaves no trace here, and the next round plans
@@ -339,7 +339,7 @@ class SchedulerCache:
         queue.waiting[task] = None
         self._line_up(queue)
 
-    def rouse(self, now_ms: int) -> None:
+    def release_due(self, now_ms: int) -> None:
         """Let tasks and nodes whose rest is over take part again."""
         while self.resting and self.resting[0][0] <= now_ms:
             _, task = heapq.heappop(self.resting)

@@ -1,4 +1,4 @@
-"""The leader's side of the talk with agents: who is there, what may run, and what is lost.
+"""Processes agent heartbeats: liveness, leases and lost attempts.
 
 **Nothing runs twice.** An agent runs an attempt only while that is covered by a lease, which an answer gives
 from the moment the agent *sent* its sync. Here is the other side of it (docs/decisions/tasks.md has the whole
@@ -81,14 +81,14 @@ class HeartbeatTracker:
 
     def __init__(
         self,
-        board: SchedulerCache,
+        cache: SchedulerCache,
         term: int,
         *,
         leading_s: float,
         down_after_ms: int,
         work_of: Callable[[Iterable[int]], dict[int, Work]],
     ) -> None:
-        self.board = board
+        self.cache = cache
         self._term = term
         self._last_s = leading_s
         self._listened_s = 0.0
@@ -104,7 +104,7 @@ class HeartbeatTracker:
 
     # What they say
 
-    def hear(self, syncs: Sequence[Sync], via: str, now_s: float) -> list[Command]:
+    def receive(self, syncs: Sequence[Sync], via: str, now_s: float) -> list[Command]:
         """Note what agents say, and what has to be agreed on before they are answered."""
         commands: list[Command] = []
         endings: list[Ending] = []
@@ -118,15 +118,15 @@ class HeartbeatTracker:
             self._heard[sync.agent] = LastHeartbeat(listened_s, via, held, sync)
             for key in self._withheld.keys() & held:
                 del self._withheld[key]
-            name = self.board.names.get(sync.agent)
+            name = self.cache.names.get(sync.agent)
             if name is None:
                 continue
-            self.board.report(name, max(sync.load.cpu, sync.load.memory))
+            self.cache.report(name, max(sync.load.cpu, sync.load.memory))
             endings += [self._excuse_node_fault(_ending(name, ended)) for ended in sync.ends]
             for ended in sync.ends:
-                self.board.took(task_of(ended.task), ended.usage.wall_ms if ended.started else LONG_MS)
+                self.cache.took(task_of(ended.task), ended.usage.wall_ms if ended.started else LONG_MS)
                 if not ended.started and ended.reason:
-                    self.board.nodes[name].obstacle = ended.reason
+                    self.cache.nodes[name].obstacle = ended.reason
             starts += [
                 Starting(name, task_of(wanted.task), wanted.attempt, wanted.ports)
                 for wanted in sync.starts
@@ -145,21 +145,21 @@ class HeartbeatTracker:
         if item.started or not item.reason or self._is_unstarted_of_group(item):
             return item
         if self._is_open((item.task, item.attempt)):
-            self.board.places[item.task].node_fault = True
+            self.cache.places[item.task].node_fault = True
         return msgspec.structs.replace(item, reason="")
 
     def _is_unstarted_of_group(self, item: Ending) -> bool:
-        queue = self.board.queues.get(item.task >> NUMBER_BITS)
+        queue = self.cache.queues.get(item.task >> NUMBER_BITS)
         return not item.started and bool(item.reason) and queue is not None and bool(queue.demand.together)
 
     def _register(self, agent_id: str, about: About) -> list[Command]:
-        name = self.board.names.get(agent_id)
-        known = self.board.nodes[name].agent if name else None
+        name = self.cache.names.get(agent_id)
+        known = self.cache.nodes[name].agent if name else None
         if known is not None and known.state == "alive" and about == About(
             known.name, known.endpoint, known.version, known.capacity, known.labels, known.level
         ):  # fmt: skip
             return []
-        wanted = self.board.nodes.get(about.name)
+        wanted = self.cache.nodes.get(about.name)
         is_same = wanted is not None and wanted.agent is not None and wanted.agent.id == agent_id
         if wanted is not None and wanted.tasks and not is_same:
             # Whoever had the name may still run them; the newcomer would be told to do the same once more.
@@ -186,13 +186,13 @@ class HeartbeatTracker:
         """The answer to a sync that was heard."""
         if sync.agent in self._refused:
             return Told(refused=self._refused.pop(sync.agent))
-        name = self.board.names.get(sync.agent)
+        name = self.cache.names.get(sync.agent)
         if name is None:
             return Told(introduce=True)
         held = {(task_of(each.task), each.attempt) for each in sync.held}
         ended = {(task_of(each.task), each.attempt) for each in sync.ends}
         wanted = {(task_of(each.task), each.attempt) for each in sync.starts}
-        told = self._news(self.board.nodes[name], held | wanted, ended)
+        told = self._news(self.cache.nodes[name], held | wanted, ended)
         told = msgspec.structs.replace(
             told,
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
@@ -207,10 +207,10 @@ class HeartbeatTracker:
     def loads(self) -> dict[str, dict[str, int | float]]:
         """How busy those are that are no members, by their ids, as members say it of themselves."""
         found = {}
-        for node in self.board.nodes.values():
+        for node in self.cache.nodes.values():
             heard = self._heard.get(node.agent.id) if node.agent and not node.agent.endpoint else None
             if node.agent is not None and heard is not None and node.alive:
-                load, running = heard.sync.load, sum(task not in self.board.ahead for task in node.tasks)
+                load, running = heard.sync.load, sum(task not in self.cache.ahead for task in node.tasks)
                 found[node.agent.id] = {
                     "tasks_running": running,
                     "cpu_percent": round(load.cpu * 100, 1),
@@ -221,8 +221,8 @@ class HeartbeatTracker:
     def news(self) -> dict[str, list[tuple[str, Told]]]:
         """The news for agents since they spoke: by the member they came by, each agent's id with it."""
         found: dict[str, list[tuple[str, Told]]] = {}
-        for name, started in self.board.take_news():
-            node = self.board.nodes[name]
+        for name, started in self.cache.take_news():
+            node = self.cache.nodes[name]
             heard = self._heard.get(node.agent.id) if node.agent else None
             if node.agent is None or heard is None or not heard.waits:
                 continue
@@ -237,7 +237,7 @@ class HeartbeatTracker:
         return found
 
     def _may_run(self, name: str, key: Key) -> bool:
-        place = self.board.places.get(key[0])
+        place = self.cache.places.get(key[0])
         return (
             place is not None and (place.node, place.attempt, place.state) == (name, key[1], RUNNING)
             and key not in self._given_up
@@ -245,11 +245,11 @@ class HeartbeatTracker:
 
     def _own(self, node: Node) -> set[Key]:
         """The attempts that are the node's."""
-        return {(task, self.board.places[task].attempt) for task in node.tasks} - self._given_up
+        return {(task, self.cache.places[task].attempt) for task in node.tasks} - self._given_up
 
     def _news(self, node: Node, held: set[Key], ended: set[Key]) -> Told:
         """Everything that an agent which holds these attempts, and saw those end, does not know yet."""
-        places, own = self.board.places, self._own(node)
+        places, own = self.cache.places, self._own(node)
         stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
         new: list[Key] = []
         for key in sorted(own - ended):
@@ -261,7 +261,7 @@ class HeartbeatTracker:
         return Told(assigned=tuple(self._assigned(new, node.level)), stop=tuple(stop))
 
     def _understands(self, node: Node, task: int) -> bool:
-        return node.level >= self.board.queues[task >> NUMBER_BITS].demand.level
+        return node.level >= self.cache.queues[task >> NUMBER_BITS].demand.level
 
     def _assigned(self, new: list[Key], level: int) -> Iterable[Assigned]:
         found = self._work_of(task for task, _ in new) if new else {}
@@ -273,7 +273,7 @@ class HeartbeatTracker:
                     task=name_of(task),
                     attempt=attempt,
                     token=work.token,
-                    granted=self.board.places[task].state == RUNNING,
+                    granted=self.cache.places[task].state == RUNNING,
                     spec=without_hints(work.spec, level),
                     item=work.item,
                     count=work.count,
@@ -286,7 +286,7 @@ class HeartbeatTracker:
         if together == 1:
             return None
         number = task & (1 << NUMBER_BITS) - 1
-        place = self.board.places.get(task - (number - 1) % together)
+        place = self.cache.places.get(task - (number - 1) % together)
         return place.node if place else None
 
     # Who is silent
@@ -296,7 +296,7 @@ class HeartbeatTracker:
         commands: list[Command] = []
         self._given_up = {key for key in self._given_up if self._is_open(key)}
         listened_s = self._listen(now_s)
-        for name, node in self.board.nodes.items():
+        for name, node in self.cache.nodes.items():
             heard = self._heard.get(node.agent.id) if node.agent else None
             silent_ms = (listened_s - (heard.at_s if heard else 0.0)) * 1000
             if silent_ms < self._down_after_ms:
@@ -313,13 +313,13 @@ class HeartbeatTracker:
         """Give up attempts whose agent was downgraded after placement, once any lease on them has expired."""
         self._withheld = {
             key: self._withheld.get(key, listened_s)
-            for node in self.board.nodes.values()
+            for node in self.cache.nodes.values()
             if node.level < LEVEL and node.agent and (heard := self._heard.get(node.agent.id))
             for key in self._own(node) - heard.held
             if not self._understands(node, key[0])
         }
         for key, since_s in self._withheld.items():
-            if (listened_s - since_s) * 1000 >= self._patience_ms(key[0], self.board.places[key[0]]):
+            if (listened_s - since_s) * 1000 >= self._patience_ms(key[0], self.cache.places[key[0]]):
                 self._given_up.add(key)
 
     def _listen(self, now_s: float) -> float:
@@ -329,12 +329,12 @@ class HeartbeatTracker:
         return self._listened_s
 
     def _is_open(self, key: Key) -> bool:
-        place = self.board.places.get(key[0])
+        place = self.cache.places.get(key[0])
         return place is not None and place.attempt == key[1]
 
     def _give_up(self, node: Node, silent_ms: float) -> None:
         for task in node.tasks:
-            place = self.board.places[task]
+            place = self.cache.places[task]
             if silent_ms >= self._patience_ms(task, place):
                 self._given_up.add((task, place.attempt))
 
@@ -342,14 +342,14 @@ class HeartbeatTracker:
         """Have agreed on what is given up, until it is: its agent may be back, and was told to stop it."""
         lost: defaultdict[str, list[Key]] = defaultdict(list)
         for key in sorted(self._given_up):
-            lost[self.board.places[key[0]].node].append(key)
+            lost[self.cache.places[key[0]].node].append(key)
         return [
             tasks.Lose(self._term, name, tuple(part)) for name, keys in lost.items() for part in _parts(keys)
         ]
 
     def _patience_ms(self, task: int, place: TaskLocation) -> int:
         """How long its agent may be silent; only what was started may have a longer lease of its own."""
-        own_ms = self.board.queues[task >> NUMBER_BITS].demand.lost_after_ms
+        own_ms = self.cache.queues[task >> NUMBER_BITS].demand.lost_after_ms
         if own_ms is None or place.state == ASSIGNED:
             return self._down_after_ms
         return max(own_ms, self._down_after_ms)

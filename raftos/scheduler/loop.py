@@ -1,4 +1,4 @@
-"""Runs the tasks of the cluster while this member leads: wires board, planners and agents to the member.
+"""The scheduling loop, which runs on the leader.
 
 | step   | does                                                                                             |
 |--------|--------------------------------------------------------------------------------------------------|
@@ -8,8 +8,8 @@
 | answer | notes what agents say, has it agreed on, confirms that this member leads, answers                |
 | tell   | brings news to agents that wait at a member                                                      |
 
-All of it ends with the leadership, and nothing of it is needed by the next leader. `scheduler/heartbeats.py` has
-the rules.
+All of it ends with the leadership, and nothing of it is needed by the next leader. `scheduler/heartbeats.py`
+has the rules.
 """
 
 from __future__ import annotations
@@ -73,10 +73,10 @@ class SchedulerTerm:
         self._leading_s = time.monotonic()
         self._early: list[events.EventBatch] | None = []
         """Events that came before the board was built."""
-        self._board = SchedulerCache()
+        self._cache = SchedulerCache()
         self._agents: HeartbeatTracker | None = None
         self._stirred = asyncio.Event()
-        self._telling: set[asyncio.Task[None]] = set()
+        self._notifying: set[asyncio.Task[None]] = set()
         self._placing: dict[asyncio.Task[bool], list[tasks.Assignment]] = {}
         """Rounds of placement that are being agreed on."""
         self._explained_s = 0.0
@@ -120,11 +120,11 @@ class SchedulerTerm:
         # After the claim is applied: what earlier leaders had agreed on is in the tables.
         self._early = []
         revision, opened = await member.read_at_once(_read_all)
-        board, early = SchedulerCache(), self._early
-        board.load(*opened, member.consensus.cluster_time_ms())
-        self._board, self._early = board, None
+        cache, early = SchedulerCache(), self._early
+        cache.load(*opened, member.consensus.cluster_time_ms())
+        self._cache, self._early = cache, None
         self._agents = HeartbeatTracker(
-            board,
+            cache,
             self._term,
             leading_s=self._leading_s,
             down_after_ms=member.config.down_after_ms,
@@ -133,7 +133,7 @@ class SchedulerTerm:
         for told in early:
             if told.last_revision > revision:
                 self._follow_one(told)
-        _log.info("tasks: planning", term=self._term, nodes=len(board.nodes), tasks=len(board.places))
+        _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.places))
 
     def follow(self, told: Sequence[events.EventBatch]) -> None:
         """Move the board on; called with the events of each turn."""
@@ -142,23 +142,23 @@ class SchedulerTerm:
             return
         for each in told:
             self._follow_one(each)
-        if self._board.has_ended:
-            self._board.has_ended = False
+        if self._cache.has_ended:
+            self._cache.has_ended = False
             self._wake_upkeep()
-        if self._board.has_news:
-            self._tell_soon()
+        if self._cache.has_news:
+            self._notify_soon()
 
     def _follow_one(self, told: events.EventBatch) -> None:
-        changes = self._board.changes
-        names = self._board.follow(told)
+        changes = self._cache.changes
+        names = self._cache.follow(told)
         for name in dict.fromkeys(names):
             agent = self._member.read_now(lambda db, name=name: found(db, name))  # type: ignore[misc]
-            self._board.forget(name) if agent is None else self._board.know(agent)
-        while self._board.cancelled:
-            number = self._board.cancelled.pop()
+            self._cache.forget(name) if agent is None else self._cache.know(agent)
+        while self._cache.cancelled:
+            number = self._cache.cancelled.pop()
             if self._member.read_now(lambda db, number=number: is_ending(db, number)):  # type: ignore[misc]
-                self._board.hold(number)
-        if self._board.changes != changes:
+                self._cache.hold(number)
+        if self._cache.changes != changes:
             self._stirred.set()
 
     def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
@@ -169,34 +169,34 @@ class SchedulerTerm:
     async def _round(self) -> None:
         assert self._agents is not None
         now_s, now_ms = time.monotonic(), self._member.consensus.cluster_time_ms()
-        self._board.rouse(now_ms)
+        self._cache.release_due(now_ms)
         commands = self._agents.tick(now_s)
-        changes = self._board.changes
+        changes = self._cache.changes
         is_time = now_s - self._explained_s >= EXPLAIN_S
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
-        if self._board.lines and not is_paused:
+        if self._cache.lines and not is_paused:
             self._place(now_ms)
         # While others wait there is seldom anything to take back, so that is looked for now and then.
-        if is_time or (changes != self._planned and not self._board.lines):
-            stolen = stealing.plan(self._board, now_ms)
+        if is_time or (changes != self._planned and not self._cache.lines):
+            stolen = stealing.plan(self._cache, now_ms)
             commands += [tasks.Recall(self._term, tuple(stolen))] if stolen else []
         explained: list[tuple[int, str]] = []
         if is_time:
             self._explained_s = now_s
-            explained = placement.explain(self._board, now_ms, AWAITING_RESTORE if is_paused else None)
+            explained = placement.explain(self._cache, now_ms, AWAITING_RESTORE if is_paused else None)
             if explained:
                 commands.append(tasks.Explain(self._term, tuple(explained)))
             commands += self._forgotten()
         if commands:
             await self._submit(commands)
-            self._board.note_explained(explained)
+            self._cache.note_explained(explained)
         self._planned = changes
 
     def _place(self, now_ms: int) -> None:
         """Assign what can be assigned, without waiting for the rounds before to be agreed on."""
         if len(self._placing) < MOST_PLACING:
             under_way = chain.from_iterable(self._placing.values())
-            assignments = placement.plan(self._board, now_ms, under_way=under_way)
+            assignments = placement.plan(self._cache, now_ms, under_way=under_way)
             if assignments:
                 assign = tasks.Assign(self._term, tuple(assignments))
                 task = asyncio.create_task(self._try(lambda: self._submit([assign])), name="assign")
@@ -213,7 +213,7 @@ class SchedulerTerm:
         members = self._member.records()
         return [
             agents.Forget(name)
-            for name, node in self._board.nodes.items()
+            for name, node in self._cache.nodes.items()
             if node.agent is not None and node.agent.state == "down" and not node.tasks
             and node.agent.endpoint and members and node.agent.id not in members
         ]  # fmt: skip
@@ -241,7 +241,7 @@ class SchedulerTerm:
         level = self._member.machine.level
         # One field above the level would get a command rejected that also carries other agents' reports.
         too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
-        commands = known.hear([sync for sync in syncs if sync.agent not in too_new], via, time.monotonic())
+        commands = known.receive([sync for sync in syncs if sync.agent not in too_new], via, time.monotonic())
         if commands:
             refusals, _ = await asyncio.gather(self._submit(commands), self._confirm())
         else:
@@ -258,7 +258,7 @@ class SchedulerTerm:
         known = self._agents
         if known is None:
             return Machines()
-        return Machines(known.loads(), self._board.failing(self._member.consensus.cluster_time_ms()))
+        return Machines(known.loads(), self._cache.failing(self._member.consensus.cluster_time_ms()))
 
     async def pass_on(self, agent_id: str, errand: Errand) -> None:
         """Send an errand to an agent. Raises Unavailable if nobody has heard of it."""
@@ -267,7 +267,7 @@ class SchedulerTerm:
             raise Unavailable("the machine has not been heard of since this leader leads")
         told = [(agent_id, Told(errands=(errand,)))]
         if via == self._member.config.member_id:
-            self._member.desk.tell(told)
+            self._member.agent_relay.notify(told)
         else:
             await self._send(via, told)
 
@@ -279,23 +279,23 @@ class SchedulerTerm:
         if status.role != Role.LEADER or status.term != self._term:
             raise Conflict("another member leads now")
 
-    def _tell_soon(self) -> None:
-        if not self._telling:
-            task = asyncio.get_running_loop().create_task(self._tell(), name="news for agents")
-            self._telling.add(task)
-            task.add_done_callback(self._has_told)
+    def _notify_soon(self) -> None:
+        if not self._notifying:
+            task = asyncio.get_running_loop().create_task(self._notify(), name="news for agents")
+            self._notifying.add(task)
+            task.add_done_callback(self._on_notified)
 
-    def _has_told(self, task: asyncio.Task[None]) -> None:
-        self._telling.discard(task)
-        if self._board.has_news:
-            self._tell_soon()
+    def _on_notified(self, task: asyncio.Task[None]) -> None:
+        self._notifying.discard(task)
+        if self._cache.has_news:
+            self._notify_soon()
 
-    async def _tell(self) -> None:
+    async def _notify(self) -> None:
         if self._agents is None:
             return
         own_id = self._member.config.member_id
         news = self._agents.news()
-        self._member.desk.tell(news.pop(own_id, []))
+        self._member.agent_relay.notify(news.pop(own_id, []))
         sent = [self._send(member_id, items) for member_id, items in news.items()]
         await asyncio.gather(*sent)
 
@@ -322,12 +322,12 @@ class Scheduler:
         self._wake_upkeep = wake_upkeep
         self._started = False
         self._term: int | None = None
-        self._leadership: SchedulerTerm | None = None
+        self._current: SchedulerTerm | None = None
         self._task: asyncio.Task[None] | None = None
         member.consensus.on_role(self._follow_role)
         member.machine.on_events(self._follow)
-        member.desk.led_by(self._answer, self._machines)
-        member.errands.led_by(self._pass_on)
+        member.agent_relay.led_by(self._answer, self._machines)
+        member.agent_caller.led_by(self._pass_on)
 
     def start(self) -> None:
         self._started = True
@@ -346,28 +346,28 @@ class Scheduler:
         self._begin()
 
     def _begin(self) -> None:
-        if self._started and self._term is not None and self._leadership is None:
-            self._leadership = SchedulerTerm(self._member, self._term, self._wake_upkeep)
-            self._task = asyncio.get_running_loop().create_task(self._leadership.run(), name="tasks")
+        if self._started and self._term is not None and self._current is None:
+            self._current = SchedulerTerm(self._member, self._term, self._wake_upkeep)
+            self._task = asyncio.get_running_loop().create_task(self._current.run(), name="tasks")
 
     def _end(self) -> None:
         if self._task is not None:
             self._task.cancel()
-        self._leadership = self._task = None
+        self._current = self._task = None
 
     def _follow(self, told: Sequence[events.EventBatch]) -> None:
-        if self._leadership is not None:
-            self._leadership.follow(told)
+        if self._current is not None:
+            self._current.follow(told)
 
     async def _answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
-        if self._leadership is None:
+        if self._current is None:
             raise NotReady("this member does not lead")
-        return await self._leadership.answer(syncs, via)
+        return await self._current.answer(syncs, via)
 
     def _machines(self) -> Machines:
-        return Machines() if self._leadership is None else self._leadership.machines()
+        return Machines() if self._current is None else self._current.machines()
 
     async def _pass_on(self, agent_id: str, errand: Errand) -> None:
-        if self._leadership is None:
+        if self._current is None:
             raise NotReady("this member does not lead")
-        await self._leadership.pass_on(agent_id, errand)
+        await self._current.pass_on(agent_id, errand)

@@ -1,4 +1,4 @@
-"""Decides which task goes to which node: a pure function of the board.
+"""Task placement: a pure function from the scheduler cache to assignments.
 
 **Order.** The highest priority first, and a step more for each minute that it waits, so that nothing waits
 for ever. Submissions that want the same stand in one line, the oldest first.
@@ -9,9 +9,10 @@ task that did not get on with one node goes to another if that has room.
 
 **Ahead.** Once nothing has room any more, nodes are given tasks ahead, at most as much again as they have.
 These do not start: a node asks for one as soon as another ends, without waiting for a round of planning. What
-is ahead on one node while another has room is taken back (`scheduler/stealing.py`). Of a submission whose tasks are
-short, a node is given what it gets done in a moment, and may start each when there is room: to ask first
-would take longer than the task. Should one of them take long after all, the node gives back what is behind.
+is ahead on one node while another has room is taken back (`scheduler/stealing.py`). Of a submission whose
+tasks are short, a node is given what it gets done in a moment, and may start each when there is room: to ask
+first would take longer than the task. Should one of them take long after all, the node gives back what is
+behind.
 
 **Large tasks.** If no node has room for a task, smaller ones after it would take whatever becomes free, and
 it would wait for ever. So after a few seconds one node is kept free for it: the one that lacks least.
@@ -50,15 +51,15 @@ MOST_NAMED = 5
 
 
 def plan(
-    board: SchedulerCache, now_ms: int, most: int = MOST_PLACED, under_way: Iterable[Assignment] = ()
+    cache: SchedulerCache, now_ms: int, most: int = MOST_PLACED, under_way: Iterable[Assignment] = ()
 ) -> list[Assignment]:
     """The tasks to assign now, at most `most`. The board changes only by the events that come of it.
 
     Those `under_way` were assigned in rounds before, and it is not known yet whether that is agreed on.
     """
-    if not board.lines:
+    if not cache.lines:
         return []
-    round_ = _Round(board, now_ms, under_way)
+    round_ = _Round(cache, now_ms, under_way)
     short: list[tuple[Queue, int]] = []
     while most > 0 and (queue := round_.next_queue()) is not None:
         wanted = round_.wanted(queue, most)
@@ -109,10 +110,10 @@ def room_of(node: Node, demand: Demand) -> int:
 class _Round:
     """One round of planning: what it has given away so far, beside the board that does not know of it yet."""
 
-    def __init__(self, board: SchedulerCache, now_ms: int, under_way: Iterable[Assignment]) -> None:
-        self._board = board
+    def __init__(self, cache: SchedulerCache, now_ms: int, under_way: Iterable[Assignment]) -> None:
+        self._cache = cache
         self._now_ms = now_ms
-        self._ranking = board.ranking.copy()
+        self._ranking = cache.ranking.copy()
         self._ranks: dict[str, int] = {}
         self._free: dict[str, dict[str, int]] = {}
         self._given: defaultdict[str, int] = defaultdict(int)
@@ -120,18 +121,18 @@ class _Round:
         self._reserved: set[str] = set()
         self._reservations = 0
         self._placed: defaultdict[tuple[str, bool], list[int]] = defaultdict(list)
-        self._orders: dict[LineKey, list[int]] = {key: line.order.copy() for key, line in board.lines.items()}
+        self._orders: dict[LineKey, list[int]] = {key: line.order.copy() for key, line in cache.lines.items()}
         self._heads: list[tuple[int, int]] = []
-        takers = sum(node.alive and not node.draining for node in board.nodes.values()) or 1
-        numbers = chain.from_iterable(line.members for line in board.lines.values())
-        waiting = sum(len(board.queues[number].waiting) for number in numbers)
-        self._level = (waiting + len(board.places)) // takers
+        takers = sum(node.alive and not node.draining for node in cache.nodes.values()) or 1
+        numbers = chain.from_iterable(line.members for line in cache.lines.values())
+        waiting = sum(len(cache.queues[number].waiting) for number in numbers)
+        self._level = (waiting + len(cache.places)) // takers
         """The number of tasks that each node would have if all had the same."""
         self._gone: defaultdict[int, set[int]] = defaultdict(set)
         """The tasks of each submission that wait on the board only, as they are under way."""
         for given in under_way:
             for task in given.tasks:
-                if task not in board.places and (queue := board.queues.get(task >> NUMBER_BITS)) is not None:
+                if task not in cache.places and (queue := cache.queues.get(task >> NUMBER_BITS)) is not None:
                     self._gone[queue.number].add(task)
                     self._use(given.node, queue.demand, 1)
         for key in self._orders:
@@ -141,17 +142,17 @@ class _Round:
 
     def line_up(self, key: LineKey) -> None:
         """Let the next one of a line take part; a line whose head found no room has no next one."""
-        order, members = self._orders[key], self._board.lines[key].members
+        order, members = self._orders[key], self._cache.lines[key].members
         while order:
             number = heapq.heappop(order)
             if number in members:
-                queue = self._board.queues[number]
+                queue = self._cache.queues[number]
                 urgency = queue.demand.priority + (self._now_ms - queue.since_ms) // AGEING_MS
                 heapq.heappush(self._heads, (-urgency, number))
                 return
 
     def next_queue(self) -> Queue | None:
-        return self._board.queues[heapq.heappop(self._heads)[1]] if self._heads else None
+        return self._cache.queues[heapq.heappop(self._heads)[1]] if self._heads else None
 
     def most(self, queue: Queue) -> int:
         """How many of a submission may be placed in this round."""
@@ -201,13 +202,13 @@ class _Round:
         self, queue: Queue, count: int, aside: list[tuple[float, int, str, int]]
     ) -> tuple[int, bool]:
         """Place up to `count` tasks, on each node its share at once: it takes one message to tell it."""
-        demand, avoid, placed = queue.demand, self._board.avoid, 0
+        demand, avoid, placed = queue.demand, self._cache.avoid, 0
         tasks = list(islice(self._waiting(queue), count))
         while placed < count:
             name = self._node_for(tasks[placed], demand, aside)
             if not name:
                 return placed, name is None
-            share = self._level - len(self._board.nodes[name].tasks)
+            share = self._level - len(self._cache.nodes[name].tasks)
             share = max(1, min(share, self._fitting(name, demand)))
             given = tasks[placed : placed + share]
             if not avoid.keys().isdisjoint(given):  # Each of these has its own place to go to.
@@ -219,12 +220,12 @@ class _Round:
 
     def _fitting(self, name: str, demand: Demand) -> int:
         """How many tasks that want this a node has room for."""
-        free = self._free.get(name) or self._board.nodes[name].free
+        free = self._free.get(name) or self._cache.nodes[name].free
         shares = (free.get(what, 0) // amount for what, amount in demand.needs.items() if amount)
         return min((*shares, self._places_left(name)))
 
     def _places_left(self, name: str) -> int:
-        return MOST_HELD - len(self._board.nodes[name].tasks) - self._given[name]
+        return MOST_HELD - len(self._cache.nodes[name].tasks) - self._given[name]
 
     def place_ahead(self, queue: Queue, placed: int, count: int) -> int:
         """Give nodes more of a submission than they have room for, after `placed` of it; how many."""
@@ -233,7 +234,7 @@ class _Round:
         for task in islice(self._waiting(queue), placed, placed + count):
             if not candidates:
                 break
-            if task in self._board.avoid:
+            if task in self._cache.avoid:
                 continue
             used, name = heapq.heappop(candidates)
             self._use(name, demand, 1)
@@ -246,7 +247,7 @@ class _Round:
     def _with_room_ahead(self, demand: Demand, times: int) -> list[tuple[float, str]]:
         found = [
             (node.used(self._free.get(node.name, node.free)), node.name)
-            for node in self._board.nodes.values()
+            for node in self._cache.nodes.values()
             if node.alive and not node.draining and node.name not in self._reserved
             and node.rests_until_ms <= self._now_ms
             and matches(node, demand) and self._has_room_ahead(node.name, demand, times)
@@ -255,7 +256,7 @@ class _Round:
         return found
 
     def _has_room_ahead(self, name: str, demand: Demand, times: int) -> bool:
-        node = self._board.nodes[name]
+        node = self._cache.nodes[name]
         free = self._free.get(name, node.free)
         return (
             self._places_left(name) > 0
@@ -285,13 +286,13 @@ class _Round:
 
         Those without room go `aside`: no task of the same submission fits there.
         """
-        avoided = self._board.avoid.get(task)
+        avoided = self._cache.avoid.get(task)
         spared: tuple[float, int, str, int] | None = None
         found = None
         while self._ranking and found is None:
             entry = heapq.heappop(self._ranking)
             name = entry[2]
-            node = self._board.nodes[name]
+            node = self._cache.nodes[name]
             if entry[3] != self._ranks.get(name, node.rank) or name in self._reserved:
                 continue
             if (
@@ -307,7 +308,7 @@ class _Round:
                 found = name
         if spared is not None:
             # It is not worth waiting for another one, unless this one could not even start it.
-            can_start = not self._board.nodes[spared[2]].failed_starts
+            can_start = not self._cache.nodes[spared[2]].failed_starts
             if found is None and (can_start or not self._is_elsewhere(spared[2], demand)):
                 return spared[2]
             heapq.heappush(self._ranking, spared)
@@ -318,11 +319,11 @@ class _Round:
         """Whether another node could take it, if not now."""
         return any(
             node.alive and not node.draining and node.name != name and can_take(node, demand)
-            for node in self._board.nodes.values()
+            for node in self._cache.nodes.values()
         )  # fmt: skip
 
     def _use(self, name: str, demand: Demand, times: int) -> None:
-        node = self._board.nodes[name]
+        node = self._cache.nodes[name]
         free = self._free.get(name)
         if free is None:
             free = self._free[name] = node.free.copy()
@@ -340,7 +341,7 @@ class _Round:
             return
         lacks = sorted(
             (self._lack(node, demand), node.name)
-            for node in self._board.nodes.values()
+            for node in self._cache.nodes.values()
             if node.alive and not node.draining and node.name not in self._reserved
             and can_take(node, demand)
         )  # fmt: skip
@@ -348,7 +349,7 @@ class _Round:
         for _, name in lacks:
             if left > 0:
                 chosen.add(name)
-                left -= room_of(self._board.nodes[name], demand)
+                left -= room_of(self._cache.nodes[name], demand)
         if left <= 0:
             self._reserved |= chosen
             self._reservations += 1
@@ -364,29 +365,29 @@ class _Round:
         return [Assignment(node, tuple(tasks), start) for (node, start), tasks in self._placed.items()]
 
 
-def explain(board: SchedulerCache, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
+def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
     """Why submissions wait that no node could take, however long they wait; empty once one could.
 
     Only what is not noted yet: a cluster that is merely busy has nothing to note. `common` is a reason
     that applies to all submissions.
     """
     found: list[tuple[int, str]] = []
-    for line in islice(board.lines.values(), MOST_EXPLAINED):
+    for line in islice(cache.lines.values(), MOST_EXPLAINED):
         sentence = common
         for number in islice(line.members, MOST_EXPLAINED):
-            queue = board.queues[number]
+            queue = cache.queues[number]
             if now_ms - queue.since_ms < EXPLAIN_AFTER_MS:
                 continue
             if sentence is None:
-                sentence = _obstacle(board, queue.demand)
+                sentence = _obstacle(cache, queue.demand)
             if queue.explained != sentence:
                 found.append((number, sentence))
     return found[:MOST_EXPLAINED]
 
 
-def _obstacle(board: SchedulerCache, demand: Demand) -> str:
+def _obstacle(cache: SchedulerCache, demand: Demand) -> str:
     """The need that no node meets, and which comes nearest; empty if one meets all."""
-    alive = [node for node in board.nodes.values() if node.alive and not node.draining]
+    alive = [node for node in cache.nodes.values() if node.alive and not node.draining]
     if not alive:
         return "a machine that takes tasks; none is there now"
     matching = [node for node in alive if _has_labels(node, demand)]

@@ -1,4 +1,4 @@
-"""Takes back tasks that have not started and would start sooner elsewhere: a pure function of the board.
+"""Work stealing: recalls queued tasks that would start sooner on another node.
 
 | a node                      | of what was assigned to it and has not started |
 |-----------------------------|------------------------------------------------|
@@ -23,46 +23,46 @@ Attempt = tuple[int, int]
 MOST_STOLEN = 100
 
 
-def plan(board: SchedulerCache, now_ms: int) -> list[Attempt]:
+def plan(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
     """The attempts to take back."""
-    if not board.ahead:
+    if not cache.ahead:
         return []
     taken = [
         attempt
-        for node in board.nodes.values()
+        for node in cache.nodes.values()
         if node.draining or node.rests_until_ms > now_ms
-        for attempt in _not_started(board, node)
+        for attempt in _not_started(cache, node)
     ]
     taken += [
         attempt
-        for node in board.nodes.values()
+        for node in cache.nodes.values()
         if node.too_large
-        for attempt in _not_started(board, node)
+        for attempt in _not_started(cache, node)
         if attempt[0] in node.too_large
     ]
-    return (taken + _ahead(board, now_ms))[:MOST_STOLEN]
+    return (taken + _ahead(cache, now_ms))[:MOST_STOLEN]
 
 
-def _ahead(board: SchedulerCache, now_ms: int) -> list[Attempt]:
+def _ahead(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
     """Those who stand behind others, as far as there is room that nobody who waits could use."""
-    full = [node for node in board.nodes.values() if node.alive and min(node.free.values(), default=0) < 0]
+    full = [node for node in cache.nodes.values() if node.alive and min(node.free.values(), default=0) < 0]
     if not full:
         return []
     idle = [
         node
-        for node in board.nodes.values()
+        for node in cache.nodes.values()
         if node.alive and not node.draining and node.rests_until_ms <= now_ms
         and min(node.free.values(), default=0) >= 0 and node.used(node.free) < 1
         and len(node.tasks) < MOST_HELD
     ]  # fmt: skip
-    waiting = [board.queues[next(iter(line.members))].demand for line in board.lines.values()]
+    waiting = [cache.queues[next(iter(line.members))].demand for line in cache.lines.values()]
     idle = [node for node in idle if not any(can_take(node, demand) for demand in waiting)]
     room = {node.name: node.free.copy() for node in idle}
     taken: list[Attempt] = []
     for node in full:
         over = node.free.copy()
-        for task, attempt in _not_started(board, node):
-            demand = board.queues[task >> 20].demand
+        for task, attempt in _not_started(cache, node):
+            demand = cache.queues[task >> 20].demand
             if demand.together:
                 continue
             target = next(
@@ -78,9 +78,9 @@ def _ahead(board: SchedulerCache, now_ms: int) -> list[Attempt]:
     return taken
 
 
-def _not_started(board: SchedulerCache, node: Node) -> list[Attempt]:
+def _not_started(cache: SchedulerCache, node: Node) -> list[Attempt]:
     """The latest first: the others are likelier to start in a moment."""
-    waiting = [(task, board.places[task]) for task in node.tasks if board.places[task].state == ASSIGNED]
+    waiting = [(task, cache.places[task]) for task in node.tasks if cache.places[task].state == ASSIGNED]
     return [
         (task, place.attempt)
         for task, place in heapq.nlargest(MOST_STOLEN, waiting, key=lambda each: each[0])

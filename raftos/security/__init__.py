@@ -1,0 +1,1 @@
+"""Keys, certificates, passwords and the protection of listeners."""

@@ -1,4 +1,4 @@
-"""Connections as they come in at a port, until it is known that their protocol can begin.
+"""Accepts connections and bounds them until their handshake is done.
 
     accepted -> (without TLS) .......................................................... -> served
              `-> nothing said yet -> TLS handshake ..................................... -> served

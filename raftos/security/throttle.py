@@ -1,4 +1,4 @@
-"""Everybody who was refused at a port: counted, logged once a minute, and slowed down.
+"""Counts, logs and rate-limits failed authentication attempts.
 
 Whoever shows wrong credentials again and again from one address is told to wait. A right one is let in,
 whatever came before it: an address may be that of a whole office.

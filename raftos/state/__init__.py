@@ -1,0 +1,1 @@
+"""The deterministic, replicated state machine on SQLite."""

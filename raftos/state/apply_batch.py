@@ -1,4 +1,4 @@
-"""One turn of the machine: the entries of one call of `apply`, inside one SQLite transaction.
+"""Applies a batch of log entries in one SQLite transaction.
 
 A turn holds everything that is not saved yet, so that giving it up means forgetting it. For each
 request of an entry, in order:

@@ -1,4 +1,4 @@
-"""Which file of a folder is the state, and how another one takes its place.
+"""Locates the current state database, and replaces it atomically.
 
     state.sqlite3          the first
     state-1.sqlite3        what took its place, and so on: the one with the highest number counts

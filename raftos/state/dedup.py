@@ -1,4 +1,4 @@
-"""Every request is applied once: the memory of recent request ids and their results.
+"""Request deduplication: stores recent request ids and their results, so that retries apply once.
 
 A client that did not hear an answer sends the same request again, with the same id. The machine
 then answers as it did the first time, rejections included, and changes nothing.

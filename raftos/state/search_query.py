@@ -1,4 +1,4 @@
-"""Searches as people write them: words that all have to occur, "phrases", prefix*, -words to leave out."""
+"""Parses search queries: required words, "phrases", prefix* and -excluded words."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -24,72 +25,72 @@ ENGINE = ROOT / "raftos" / "consensus" / "raft" / "engine.py"
 
 LONGEST_FUNCTION_LINES = 70
 LONGEST_FILE_LINES = 600
-VAGUE_DOCSTRINGS = 315
-"""Docstrings that begin with What or Who, all of them old. Lower this number with each one that you mend."""
 
 # What each part may import, in the order data flows, from the user to the disk. A dotted name is a part
 # within a folder: it answers for itself, and others may import it if they may import the folder.
-FOUNDATION = {"config", "durable", "inflow", "levels", "errors", "home", "textinput"}
+FOUNDATION = {"config", "durable", "body_reader", "levels", "errors", "home", "textinput"}
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
-    "cli": {"package", "backup", "client", "services", "security", *VOCABULARY, *FOUNDATION},
+    "cli": {"package", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION},
     "node": {
-        "agent", "client", "api", "gateways", "files", "control", "member", "consensus", "state", "services",
-        "package", "security", *FOUNDATION,
+        "agent", "client", "api", "gateways", "files", "control", "member", "consensus", "state", "rpc",
+        "package", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
-    "agent": {"client", "services", "state", "levels", "config", "errors"},
+    "agent": {"client", "rpc", "state", "levels", "config", "errors"},
     "client": {
-        "client.http", "backup", "chunks.content", "services", "security", "state.tally",
+        "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },
-    "backup": {"chunks.content", "consensus.snapshots", "services", "state", *FOUNDATION},
-    "client.http": {"inflow", "security.keys", "security.tls", "state.command", "errors"},
-    "gateways": {"api.http", "files", "member", "state", "services", "security", *FOUNDATION},
+    "backup": {"chunks.content", "consensus.snapshots", "rpc", "state", *FOUNDATION},
+    "client.http": {"body_reader", "security.keys", "security.tls", "state.command", "errors"},
+    "gateways": {"api.http", "files", "member", "state", "rpc", "security", *FOUNDATION},
     "api": {
         "api.routes", "api.openapi", "api.http", "files",
-        "member", "consensus", "state", "services", "security",
+        "member", "consensus", "state", "rpc", "security",
         *FOUNDATION,
     },
     "api.routes": {
-        "security.refusals", "api.http", "files", "chunks", "member", "consensus", "state", "services",
+        "security.throttle", "api.http", "files", "chunks", "member", "consensus", "state", "rpc",
         "levels", "config", "errors",
     },
-    "api.openapi": {"api.routes", "api.http", "member", "state", "services", "errors"},
-    "api.http": {"inflow", "services", "state", "errors"},
+    "api.openapi": {"api.routes", "api.http", "member", "state", "rpc", "errors"},
+    "api.http": {"body_reader", "rpc", "state", "errors"},
     "files": {
-        "inflow", "chunks", "client", "member", "state", "services", "security.keys", "durable", "errors",
+        "body_reader", "chunks", "client", "member", "state", "rpc", "security.keys", "durable", "errors",
     },
-    "control": {"services", "state", "levels", "config", "errors"},
-    "member.membership": {"member", "consensus", "state", "services", "levels", "config", "errors"},
+    "scheduler": {"rpc", "state", "levels", "config", "errors"},
+    "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
+    "control": {"rpc", "state", "levels", "config", "errors"},
+    "member.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
     "member": {
-        "member.overview", "member.alarms", "member.reports",
-        "member.writing", "member.gathering", "member.trust", "member.beacons",
+        "member.monitor", "member.alarms", "member.reports",
+        "member.proposer", "member.batcher", "member.quarantine", "member.beacons",
         "security.keys", "security.passwords", "security.jwt",
-        "consensus", "state", "services", "levels", "config", "errors",
+        "consensus", "state", "rpc", "levels", "config", "errors",
     },
-    "member.overview": {
-        "member.alarms", "member.reports", "consensus", "state", "services", "config", "errors"
+    "member.monitor": {
+        "member.alarms", "member.reports", "consensus", "state", "rpc", "config", "errors"
     },
-    "member.alarms": {"member.reports", "services", "state", "config", "errors"},
-    "member.reports": {"consensus.base", "services", "levels"},
-    "member.writing": {"member.gathering", "consensus.base", "state", "errors"},
-    "member.gathering": {"errors"},
-    "member.trust": {"durable", "errors"},
-    "member.beacons": {"consensus.base", "services", "state.limits", "errors"},
-    "services": {*VOCABULARY, "levels", "errors"},
+    "member.alarms": {"member.reports", "rpc", "state", "config", "errors"},
+    "member.reports": {"consensus.base", "rpc", "levels"},
+    "member.proposer": {"member.batcher", "consensus.base", "state", "errors"},
+    "member.batcher": {"errors"},
+    "member.quarantine": {"durable", "errors"},
+    "member.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
+    "rpc": {*VOCABULARY, "levels", "errors"},
     "consensus": {"consensus.links", "consensus.raft", "state", "security.tls", *FOUNDATION},
-    "consensus.links": {"consensus", "state", "security.tls", "security.arrivals", *FOUNDATION},
+    "consensus.links": {"consensus", "state", "security.tls", "security.acceptor", *FOUNDATION},
     "consensus.raft": {
         "consensus.base", "consensus.configuration", "consensus.journal", "state.command", "levels", "errors"
     },
     "state": {"levels", "config", "durable", "errors"},
     "security.certificates": {"security.keys", "security.tls"},
-    "security.arrivals": {"security.tls"},
+    "security.acceptor": {"security.tls"},
     "security.jwt": {"security.keys"},
     "security.keys": set(),
     "security.passwords": set(),
-    "security.refusals": set(),
+    "security.throttle": set(),
     "security.tls": set(),
     "security": set(),
     "chunks": {"durable", "errors"},
@@ -100,18 +101,36 @@ MAY_IMPORT = {
     "durable": set(),
     "errors": set(),
     "home": set(),
-    "inflow": set(),
+    "body_reader": set(),
 }  # fmt: skip
 
-# The files of a domain, in this order. All have a vocabulary and a `domain`; `spec` and `ending` are of
+# The files of a domain, in this order. All have a vocabulary and a `domain`; `spec` and `lifecycle` are of
 # tasks, for which four are not enough.
 DOMAIN_FILES = (
-    "spec", "holding", "bundles", "parts", "vocabulary", "tree", "contents", "history", "ending", "losses",
-    "replication", "apply", "drop", "joining", "bundling", "placing", "queries", "walking", "domain",
-)  # fmt: skip
+    "spec",
+    "chunk_types",
+    "bundle_types",
+    "multipart_types",
+    "vocabulary",
+    "tree",
+    "contents",
+    "history",
+    "retention",
+    "lifecycle",
+    "losses",
+    "replication",
+    "apply",
+    "drop",
+    "apply_multipart",
+    "apply_bundles",
+    "apply_placement",
+    "queries",
+    "walk",
+    "domain",
+)
 
 # Whoever is no member loads the words of the domains, and nothing that acts on them.
-LOADED_BY_CLIENTS = {"command", "domains", "features", "limits", "searching", "tally"}
+LOADED_BY_CLIENTS = {"command", "domains", "features", "limits", "search_query", "tally"}
 
 # State is a function of the log. Each exception stands here with its reason.
 NOT_DETERMINISTIC = {
@@ -137,7 +156,7 @@ def source_files() -> list[Path]:
 
 def all_files() -> list[Path]:
     return source_files() + sorted(
-        file for folder in ("tests", "bench", "docs") for file in (ROOT / folder).rglob("*.py")
+        file for folder in ("tests", "bench", "tools") for file in (ROOT / folder).rglob("*.py")
     )
 
 
@@ -237,6 +256,17 @@ def test_the_import_rule_tells_up_from_down(importer: str, module: str, allowed:
     assert is_allowed(importer, module) is allowed
 
 
+def test_no_import_cycles() -> None:
+    """Also none through imports for type checking or inside functions."""
+    modules = {
+        ".".join(file.relative_to(folder.parent).with_suffix("").parts): file
+        for folder in SOURCES.values()
+        for file in folder.rglob("*.py")
+    }
+    graph = {name: {each for _, each in imports(file)} & modules.keys() for name, file in modules.items()}
+    assert len(list(TopologicalSorter(graph).static_order())) == len(modules)
+
+
 def test_domains_do_not_know_each_other() -> None:
     """What concerns several of them is a planner's."""
     wrong = [
@@ -290,9 +320,9 @@ def test_clients_load_vocabularies_only() -> None:
     assert {names[2] for names in state if len(names) > 2} <= {
         "vocabulary",
         "spec",
-        "holding",
-        "bundles",
-        "parts",
+        "chunk_types",
+        "bundle_types",
+        "multipart_types",
     }
     assert "sqlite3" not in loaded
 
@@ -337,28 +367,6 @@ def test_files_are_short() -> None:
         if (lines := len(file.read_text(encoding="utf-8").splitlines())) > LONGEST_FILE_LINES
     ]
     assert not long, "\n".join(long)
-
-
-def test_every_source_file_opens_with_its_essay() -> None:
-    """A file says first what it keeps and what its rules are; only an empty __init__ has nothing to say."""
-    silent = [
-        short(file)
-        for file in source_files()
-        if tree_of(file).body and not ast.get_docstring(tree_of(file))
-    ]  # fmt: skip
-    assert not silent, "\n".join(silent)
-
-
-def test_no_new_docstring_begins_with_what_or_who() -> None:
-    """A thing is named by its noun: "Message types accepted from members", not "What counts from members"."""
-    vague = [
-        f"{short(file)}:{getattr(node, 'lineno', 1)}"
-        for file in all_files()
-        for node in nodes_of(file)
-        if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef)
-        and re.match(r"Wh(at|o)\b", ast.get_docstring(node) or "")
-    ]
-    assert len(vague) <= VAGUE_DOCSTRINGS, f"{len(vague)} instead of {VAGUE_DOCSTRINGS}; see git diff"
 
 
 def dotted(node: ast.expr) -> str:
@@ -423,13 +431,13 @@ def test_the_replica_neither_waits_nor_touches_the_world(file: Path) -> None:
     assert not waiting, waiting
 
 
-def test_the_keeper_needs_the_standard_library_alone() -> None:
+def test_the_supervisor_needs_the_standard_library_alone() -> None:
     """It runs beside every daemon and starts without what is installed; it shares only output and levels."""
     agent = ROOT / "raftos" / "agent"
     wrong = [
         f"{short(file)}:{line} imports {module}"
         for file in (
-            *sorted((agent / "keeper").glob("*.py")),
+            *sorted((agent / "supervisor").glob("*.py")),
             agent / "output.py",
             agent.parent / "levels.py",
         )

@@ -52,8 +52,8 @@ class WireFaults(Faults):
             "flap": self._flap,
             "stall": lambda: self._stall_pair(2.0),
             "long stall": lambda: self._stall_pair(9.0),
-            "deaf": lambda: self._stall_member(hears=False),
-            "mute": lambda: self._stall_member(hears=True),
+            "deaf": lambda: self._stall_member(receives=False),
+            "mute": lambda: self._stall_member(receives=True),
             "bounce": self._bounce,
             "duplicate": self._duplicate,
         }
@@ -123,10 +123,10 @@ class WireFaults(Faults):
         pair = self._pair()
         return pair is not None and self._stall_for(longest, *pair)
 
-    def _stall_member(self, *, hears: bool) -> bool:
+    def _stall_member(self, *, receives: bool) -> bool:
         """A member hears everybody and is heard by nobody, or the other way round."""
         name = self._member()
-        ways = [(name, other) if hears else (other, name) for other in self._others(name)]
+        ways = [(name, other) if receives else (other, name) for other in self._others(name)]
         linked = [self._stall_for(5.0, *way) for way in ways]
         return any(linked)
 

@@ -130,7 +130,7 @@ class Leading:
         """Plan, and wait for the answer before the next round."""
         if not self.is_current():
             return
-        self._board.rouse(self._time_ms())
+        self._board.release_due(self._time_ms())
         commands = known.tick(self._world.now)
         if assignments := placement.plan(self._board, self._time_ms()):
             commands.append(tasks.Assign(self._term, tuple(assignments)))
@@ -144,7 +144,7 @@ class Leading:
 
     def answer(self, known: HeartbeatTracker, syncs: Sequence[Sync], via: str, reply: Reply) -> None:
         """Note, agree, confirm, answer; an agent that is not answered asks again."""
-        commands = known.hear(syncs, via, self._world.now)
+        commands = known.receive(syncs, via, self._world.now)
         open_steps = 1 + bool(commands)
 
         def done(value: object) -> None:

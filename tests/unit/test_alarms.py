@@ -10,7 +10,7 @@ from raftos.config import Config
 from raftos.member import alarms
 from raftos.member.alarms import NAMES, RULES, AlarmInputs, Heard, raised
 from raftos.member.reports import Judgement, Reading, Verdict
-from raftos.rpc.stores import StoreReport
+from raftos.rpc.chunks import StoreReport
 from raftos.state.tally import STATE_BYTES
 from tests.unit.test_reports import A, report
 

@@ -40,7 +40,7 @@ class World:
             self.messages += 1
             kind, _, content = body.partition(b" ")
             assert kind == beacons.ASK
-            return await made.hear(peer_id, content)
+            return await made.receive(peer_id, content)
 
         consensus.on_ask(answer)
         return made
@@ -366,7 +366,7 @@ def test_what_no_member_would_say_is_refused(tmp_path: Path) -> None:
     async def scenario(world: World) -> None:
         for body in (b"", b"\xc1", b"\x91\x91\xa1t", b"\x80"):
             with pytest.raises(InvalidInput):
-                await world.m1.hear("m2", body)
+                await world.m1.receive("m2", body)
         assert len(world.m1) == 0
 
     run(tmp_path, scenario)

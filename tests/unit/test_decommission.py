@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftos.member.decommission import left
-from raftos.rpc.stores import StoreReport
+from raftos.rpc.chunks import StoreReport
 from raftos.state.domains.files import GroupHolders
 
 HELD = GroupHolders(2, 3, ("m1", "m2", "m3"), (), 7)

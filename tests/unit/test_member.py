@@ -253,8 +253,8 @@ def test_a_member_that_is_gone_lags_no_more(tmp_path: Path) -> None:
     """It was far behind when it was removed; no status says so of it, however old the leader's memory."""
 
     async def scenario(api: Api) -> None:
-        await api.member.overview.hear()
-        api.member.overview.heard.lagging["id-n3"] = 1_000_000
+        await api.member.monitor.receive()
+        api.member.monitor.heard.lagging["id-n3"] = 1_000_000
         for member in api.members.values():
             assert [alarm.alarm for alarm in (await member.status()).alarms] == ["LAGGING"]
         assert [alarm.alarm for alarm in api.member.alarms()] == ["LAGGING"]
@@ -298,7 +298,7 @@ def test_a_member_whose_state_is_wrong_is_found_out_and_serves_no_more(tmp_path:
     async def scenario(api: Api) -> None:
         diverge(api, "n3")
         wrong = api.members["n3"]
-        await api.member.overview.hear()
+        await api.member.monitor.receive()
         assert "raftos dev rejoin" in (wrong.lost or "")
         assert wrong.not_ready() == wrong.lost
         assert set(await refusals(wrong)) == {wrong.lost}
@@ -316,7 +316,7 @@ def test_a_leader_whose_state_is_wrong_gives_way(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         diverge(api, "n1")
         api.cluster.elect("id-n1")
-        await api.member.overview.hear()
+        await api.member.monitor.receive()
         assert api.member.lost is not None
         assert api.cluster.leader_id != "id-n1"
         await refusals(api.member)
@@ -329,7 +329,7 @@ def test_two_members_that_differ_are_suspect_and_go_on(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         diverge(api, "n2")
-        await api.member.overview.hear()
+        await api.member.monitor.receive()
         for member in api.members.values():
             assert member.lost is None
             [alarm] = (await member.status()).alarms
@@ -515,7 +515,7 @@ def test_a_clock_is_judged_by_what_the_way_cannot_explain(
             return encode_report(msgspec.structs.replace(said, wall_ms=said.wall_ms + ahead_ms))
 
         peer.handler = late
-        reading = (await api.member.overview.readings())["id-n2"]
+        reading = (await api.member.monitor.readings())["id-n2"]
         assert abs(reading.ahead_ms - ahead_ms) <= reading.doubt_ms + 1
         assert reading.doubt_ms >= delay_s * 500
         raised = {alarm.alarm for alarm in (await api.member.status()).alarms}

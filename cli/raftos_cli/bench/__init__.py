@@ -1,0 +1,1 @@
+"""`raftos bench`: load generators."""

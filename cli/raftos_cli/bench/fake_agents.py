@@ -1,4 +1,4 @@
-"""Agents that run nothing: they speak as real ones do, and say of each attempt what a function makes of it.
+"""Simulated agents for benchmarks: they speak the real protocol and run nothing.
 
 With them a thousand machines fit into one process, for measuring the leader and for tests of it.
 """

@@ -1,0 +1,1 @@
+"""`raftos chat`: rooms and messages."""

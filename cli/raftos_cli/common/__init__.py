@@ -1,0 +1,1 @@
+"""Options, output and helpers shared by all commands."""

@@ -1,4 +1,4 @@
-"""What could stand where the cursor is: for bash, zsh and fish, and for `raftos shell`.
+"""Tab completion for bash, zsh, fish and `raftos shell`.
 
 Commands, options and choices are known to click, the names in the cluster to names.py. Whatever goes wrong,
 nothing is offered and nothing is said: a person is typing.

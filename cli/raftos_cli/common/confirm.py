@@ -1,4 +1,4 @@
-"""Questions before something that cannot be undone.
+"""Confirmation prompts before irreversible actions.
 
 A person at a terminal is asked, and a piped answer is read (`yes | raftos ...`). If nobody can answer, as
 under cron or `ssh HOST raftos ...`, nothing is done unless --yes says so.

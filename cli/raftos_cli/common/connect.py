@@ -1,4 +1,4 @@
-"""Clusters that are named on the command line: `HOST[:PORT]`, and a token that says how to know them.
+"""Connecting to a cluster given as `HOST[:PORT]` and a token.
 
 A token may stand in a file, as arguments show in `ps`.
 """

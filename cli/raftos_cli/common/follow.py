@@ -1,4 +1,4 @@
-"""What the commands that follow events have in common: where to begin, and what is said meanwhile.
+"""Options and status messages shared by the commands that follow events.
 
 They print one line for each thing that happens, at once, until they are interrupted or nobody reads them
 any more. When the member they listen to is lost they go on at another one, and people at a terminal are

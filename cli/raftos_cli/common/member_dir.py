@@ -1,4 +1,4 @@
-"""One member's own folder and configuration, from nothing to a member of a running cluster.
+"""Creation and configuration of a member's directory.
 
 Nothing else writes here: neither `raftos start` nor the development cluster, which is a list of these.
 

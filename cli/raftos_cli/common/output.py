@@ -16,7 +16,7 @@ from typing import Any, TextIO
 import click
 import msgspec
 
-from raftos_cli.common.sanitizer import one_line as one_line  # noqa: PLC0414 - commands import it from here
+from raftos_cli.common.sanitizer import one_line as one_line
 from raftos_cli.common.sanitizer import sanitize, sanitize_json
 
 # The colour of a state says how much attention it needs.

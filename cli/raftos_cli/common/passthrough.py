@@ -1,4 +1,4 @@
-"""Commands that run another one: `raftos lock acquire NAME -- CMD...`.
+"""Argument parsing for commands that run another command after `--`.
 
 Everything after the first `--` is the command line of that other command, and none of ours.
 """

@@ -1,4 +1,4 @@
-"""What a person sees while a command waits for the cluster.
+"""The notice shown while a command waits for an unavailable cluster.
 
 The SDK tries for as long as it is told to, as a restart of the whole cluster looks the same as its end. At a
 prompt that is ten silent seconds. So after one second a command has a look: if every member's port refuses,
@@ -15,13 +15,30 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import Protocol
 from urllib.parse import urlsplit
 
 from raftos.errors import RaftosError, Unreachable
+from raftos_cli.common.output import Output
 
-if TYPE_CHECKING:
-    from raftos_cli.common.base import Invocation
+
+class Invocation(Protocol):
+    """The part of a command's invocation that the notice needs."""
+
+    is_served: bool
+
+    @property
+    def endpoints(self) -> tuple[str, ...]: ...
+
+    @property
+    def context(self) -> str | None: ...
+
+    @property
+    def chosen_timeout_s(self) -> float | None: ...
+
+    @property
+    def output(self) -> Output: ...
+
 
 PATIENCE_S = 1.0
 LOOK_S = 0.5

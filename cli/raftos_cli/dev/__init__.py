@@ -1,0 +1,1 @@
+"""`raftos dev`: local development clusters."""

@@ -1,4 +1,4 @@
-"""The development clusters of one user: each has a name, which is that of its context as well.
+"""Finding and locking a user's dev clusters by name.
 
     RAFTOS_HOME/
         dev/         the cluster `dev`, which is meant unless another is named

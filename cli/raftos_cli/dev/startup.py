@@ -1,4 +1,4 @@
-"""Bringing a local cluster up, and watching it.
+"""Starting a dev cluster, waiting for readiness and reporting its changes.
 
 A cluster is up when it takes writes, which only a real write shows. All daemons are started at once
 and asked every 20 ms whether they are ready. Where some end while starting, a majority goes on without

@@ -1,0 +1,1 @@
+"""`raftos fs`: the file store."""

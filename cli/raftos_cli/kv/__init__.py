@@ -1,0 +1,1 @@
+"""`raftos kv`: the key-value store."""

@@ -1,0 +1,1 @@
+"""`raftos shell`: an interactive prompt and script runner."""

@@ -1,0 +1,1 @@
+"""`raftos task`: submit and inspect tasks."""

@@ -1,4 +1,4 @@
-"""`python -m raftos.agent.supervisor FOLDER KIND`: a keeper and its guards, which outlive the daemon.
+"""`python -m raftos.agent.supervisor FOLDER KIND`: starts the supervisor and its watchdogs.
 
     last guard (a shell) --> guard --> keeper --> commands
 

@@ -1,4 +1,4 @@
-"""The commands of one keeper: launched, followed, ended, each in its turn of the keeper's loop.
+"""The supervisor's running commands: launch, monitoring and termination.
 
 Nothing here waits: descriptors are registered with the loop, and `check` does what is due by time.
 """

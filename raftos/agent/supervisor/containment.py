@@ -1,4 +1,4 @@
-"""How all processes of a command are found and ended, those included that left its session.
+"""Tracks and kills all processes of a command, by cgroup or by process tree.
 
 | kind   | a command's processes are                                      | its memory limit is             |
 |--------|----------------------------------------------------------------|---------------------------------|

@@ -1,4 +1,4 @@
-"""The keeper: starts what it is told to, copies output, notes ends, and kills what no lease covers.
+"""The supervisor's event loop: starts commands, copies output and enforces leases.
 
 The agent speaks to it through a socket in its folder, one JSON object a line:
 
@@ -67,7 +67,7 @@ class Peer:
         self.unsent = bytearray()
         self._received = b""
 
-    def hear(self) -> list[dict[str, Any]] | None:
+    def receive(self) -> list[dict[str, Any]] | None:
         """The messages that came; None at the end of the connection."""
         try:
             received, streams, _, _ = socket.recv_fds(
@@ -186,7 +186,7 @@ class Supervisor:
             connection.setblocking(False)
             peer = Peer(connection)
             self._peers.add(peer)
-            self._selector.register(connection, selectors.EVENT_READ, lambda: self._hear(peer))
+            self._selector.register(connection, selectors.EVENT_READ, lambda: self._receive(peer))
             containment = self._commands.containment
             runs = [self._event(run) for run in self._record.known if run not in self._owners]
             peer.send({
@@ -196,8 +196,8 @@ class Supervisor:
             for event in runs:
                 peer.send(event)
 
-    def _hear(self, peer: Peer) -> None:
-        messages = peer.hear()
+    def _receive(self, peer: Peer) -> None:
+        messages = peer.receive()
         if messages is None:
             self._hang_up(peer)
             return

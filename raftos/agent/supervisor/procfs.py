@@ -1,4 +1,4 @@
-"""Processes as /proc shows them. One that has ended answers like one that never was: with nothing.
+"""Reads process information from /proc. An exited process yields no result.
 
 A pid alone names nobody, as the system gives it away again. A pid with its start time, in ticks since this
 boot, names one process for ever: `end_exactly` signals that one or none.

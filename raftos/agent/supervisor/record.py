@@ -1,4 +1,4 @@
-"""The keeper's memory: what it started and how that ended, one JSON object a line.
+"""The supervisor's record of started and finished commands, as JSON lines.
 
     {"run": ID, "boot": "...", "uid": 0, "mark": "...", "kind": "cgroup", "note": ...}   about to start
     {"run": ID, "pid": 4711, "ticks": 88123}                                            started

@@ -1,4 +1,4 @@
-"""One command, from the order to how it ended.
+"""The life cycle of one supervised command.
 
 | state    | means                                              | until                               |
 |----------|----------------------------------------------------|-------------------------------------|

@@ -1,4 +1,4 @@
-"""From an order to a process: everything that has to be so when the command begins.
+"""Spawns a command with its user, limits, directory and environment.
 
 The keeper is a member of the command's group while it starts it, so the command is born there: whatever it
 starts in its first moment is in the group too. Nothing of Python runs between fork and exec, which makes a

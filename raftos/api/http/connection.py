@@ -40,7 +40,7 @@ MAX_QUEUED_REQUESTS = 16
 """Pipelined requests that may wait on one connection before it is read no further."""
 
 
-class Request(msgspec.Struct, gc=False):
+class Request(msgspec.Struct):
     """One whole request. Header names are lower case; `refused` says why it could not be read.
 
     `who` asks is known once the gate has let it in. `head` is the head as it came, of a POST that came in one

@@ -1,4 +1,4 @@
-"""The body of a PUT, which its handler reads as fast as it can store it.
+"""A streamed request body with backpressure.
 
 The request is delivered as soon as its head is there, so it is judged before anything of the body is read: a
 client that waits for `100 Continue` sends nothing in vain. A body of known length goes straight into the

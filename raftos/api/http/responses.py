@@ -1,4 +1,4 @@
-"""What the API sends back: a status, a body and what belongs in the head.
+"""HTTP response types.
 
 Every error has the one JSON shape, whatever went wrong: `{"error": {code, message, retryable, leader}}`.
 Three refusals of HTTP itself (method, content type, malformed request) are `invalid` with a status of

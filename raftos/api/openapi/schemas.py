@@ -10,6 +10,7 @@ msgspec knows the schema of every type; this file says them in the words of the 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Any
 
@@ -33,6 +34,11 @@ class Catalogue:
         """Take in these types and those they are made of, all named with this prefix."""
         wanted = list(dict.fromkeys(kinds))
         references, schemas = msgspec.json.schema_components(wanted, ref_template=f"{FOLDER}{prefix}{{name}}")
+        # Two classes with one name are told apart by their module, whose released path is public.
+        pinned = re.sub(
+            rb"raftos\.rpc(?=\.\w+\.[A-Z])", b"raftos.services", msgspec.json.encode((references, schemas))
+        )
+        references, schemas = msgspec.json.decode(pinned)
         self._references.update(zip(wanted, references, strict=True))
         self.schemas.update({f"{prefix}{name}": tidy(schema) for name, schema in schemas.items()})
 

@@ -56,7 +56,7 @@ class ChunkRoutes:
             size_bytes = await self._receive(request, loan)
             if await self._files.store.name_of(loan.buffer[:size_bytes]) != name:
                 raise Mistaken(f"what came is not chunk {name.hex()}; send it again")
-            await self._files.spreading.keep(group, name, loan.buffer, size_bytes)
+            await self._files.quorum_writer.keep(group, name, loan.buffer, size_bytes)
         return json_answer(Stored(1))
 
     async def keep(self, request: Request) -> Response:

@@ -24,12 +24,12 @@ from typing import ClassVar
 from urllib.parse import unquote_to_bytes
 
 import msgspec
-import structlog
 
 from raftos.api.http import codec
 from raftos.api.http.connection import Request
+from raftos.api.http.downloads import no_body, parse_range, with_body
 from raftos.api.http.requests import deadline
-from raftos.api.http.responses import Outlet, Response, StreamAnswer, json_answer
+from raftos.api.http.responses import Response, StreamAnswer, json_answer
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.files.groups import checked
 from raftos.files.manager import Files
@@ -42,10 +42,8 @@ PREFIX = ROUTE.removesuffix("{path}")
 OCTETS = "application/octet-stream"
 SAFE = "Content-Security-Policy: sandbox\r\n"
 _TYPES = MimeTypes(filenames=())
-_RANGE = re.compile(r"bytes=(\d*)-(\d*)")
-_DIGEST = re.compile(r"sha-256=:([A-Za-z0-9+/=]+):")
 
-_log = structlog.get_logger(__name__)
+_DIGEST = re.compile(r"sha-256=:([A-Za-z0-9+/=]+):")
 
 
 class PreconditionFailed(Conflict):
@@ -103,20 +101,10 @@ class ContentRoutes:
         if (part := _range(request, opened.size_bytes, etag)) is not None:
             status, (start, stop) = 206, part
             headers += f"Content-Range: bytes {start}-{stop - 1}/{opened.size_bytes}\r\n"
+        response = StreamAnswer(status, b"", kind, headers, run=no_body, size_bytes=stop - start)
         if request.method == "HEAD":
-            return StreamAnswer(status, b"", kind, headers, run=_nothing, size_bytes=stop - start)
-        download = await self._files.downloads.begin(opened, start, stop)
-
-        async def run(outlet: Outlet) -> None:
-            try:
-                await download.run(outlet)
-            except RaftosError as error:
-                _log.warning("a file was not sent to its end", path=opened.path, reason=error.message)
-                raise ConnectionResetError("some of the file cannot be had now") from error
-
-        return StreamAnswer(
-            status, b"", kind, headers, run=run, size_bytes=stop - start, close=download.close
-        )
+            return response
+        return with_body(response, await self._files.downloads.begin(opened, start, stop), opened.path)
 
     async def _open(self, request: Request) -> files.Opened:
         chosen = codec.typed(codec.parameters(request.query), Chosen, from_text=True)
@@ -150,7 +138,7 @@ class ContentRoutes:
 
     async def remove(self, request: Request) -> Response:
         command = checked(files.Remove(path_in(request), expect_version=await self._expected(request)))
-        return json_answer(await self._files.uploads.agree(request.who, command, files.Removed))
+        return json_answer(await self._files.uploads.submit(request.who, command, files.Removed))
 
     async def _expected(self, request: Request) -> int | None:
         """The version that a file has to have for a change. Raises PreconditionFailed."""
@@ -168,10 +156,6 @@ class ContentRoutes:
         return opened.version
 
 
-async def _nothing(_outlet: Outlet) -> None:
-    """The body of an answer to HEAD."""
-
-
 def _names(condition: str | None, etag: str) -> bool:
     """Whether a list of ETags has this one, or means any."""
     return condition is not None and (condition.strip() == "*" or etag in condition)
@@ -185,14 +169,10 @@ def _require(request: Request, etag: str) -> None:
 
 def _range(request: Request, size_bytes: int, etag: str) -> tuple[int, int] | None:
     """The one range that is asked for, if there is one that counts. Raises OutOfRange."""
-    wanted = _RANGE.fullmatch((request.header(b"range") or "").strip())
-    if wanted is None or not any(wanted.groups()) or request.header(b"if-range") not in {None, etag}:
-        return None  # Several ranges, other units and nonsense are allowed to be ignored.
-    first, last = wanted.groups()
-    if first:
-        start, stop = int(first), min(int(last) + 1 if last else size_bytes, size_bytes)
-    else:
-        start, stop = max(0, size_bytes - int(last)), size_bytes
+    wanted = parse_range(request.header(b"range") or "", size_bytes)
+    if wanted is None or request.header(b"if-range") not in {None, etag}:
+        return None
+    start, stop = wanted
     if start >= stop:
         raise OutOfRange(f"the file has {size_bytes} bytes; ask for some of these")
     return start, stop

@@ -1,4 +1,4 @@
-"""The dashboard at `/`: files of this package, and a policy that lets the page speak with members alone.
+"""Serves the dashboard at `/` with its content security policy.
 
 No script may stand in the page itself, come from elsewhere, or be made of text (Trusted Types), so whatever
 people write into keys, names and messages stays text. The other members are named, as the page goes on at one

@@ -1,4 +1,4 @@
-"""The routes that follow from the services: `POST /v1/cluster/promote` from `cluster.promote`.
+"""HTTP routes derived from RPC methods: `cluster.promote` is `POST /v1/cluster/promote`.
 
 A request that carries msgpack is answered in msgpack, in which bytes need no rule; anything else in JSON.
 """

@@ -1,4 +1,4 @@
-"""The page `/docs`: the API to read and to try out, served from this member alone.
+"""Serves Swagger UI at `/docs`.
 
 It is Swagger UI over `/openapi.json`. Nothing comes from anywhere else, and the page's policy forbids it;
 it needs no secret to look, but what is sent from it does ("Authorize"). Only the files named here exist, so

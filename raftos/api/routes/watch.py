@@ -1,4 +1,4 @@
-"""`GET /v1/events`: watchers, from where they left off to the present, and then along with it.
+"""`GET /v1/events`: replays stored events from a revision, then streams new ones.
 
 A watcher's life:
 

@@ -1,0 +1,1 @@
+"""The SDK's HTTP transport: connection pools, batching, retries and failover."""

@@ -1,0 +1,1 @@
+"""The SDK's data path for files."""

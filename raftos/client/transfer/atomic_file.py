@@ -1,4 +1,4 @@
-"""A file that is replaced in one step, by one writer at a time: until it is whole it is called FILE.part.
+"""Atomic replacement of a local file through FILE.part, by one writer at a time.
 
 Whoever writes a part holds a lock on it until it has become FILE or is gone; the lock ends with the process,
 however that ends. So a part that nobody holds was left behind, and is replaced. As it is by name that a part

@@ -1,4 +1,4 @@
-"""Short files that are written at the same time go together: claimed, sent and committed as one bundle.
+"""Batches concurrent uploads of small files into one claim and one commit.
 
 A file that finds the line free leaves at once. While FLIGHTS bundles are under way others gather, and the
 next one takes up to a hundred of them. Each has its own answer, or its own error.
@@ -58,7 +58,7 @@ class Short(NamedTuple):
 class BundleTransport(Protocol):
     """`who` is whoever the files are written for, where that is not the same for all."""
 
-    async def agree(self, who: Any, command: Command, answer: type[Value]) -> Value:
+    async def submit(self, who: Any, command: Command, answer: type[Value]) -> Value:
         """Have a command applied once. Raises RaftosError."""
 
     async def spread(self, chunks: Sequence[Chunk], claimed: ClaimedMany) -> list[int]:
@@ -126,7 +126,7 @@ class Bundler:
                 raise
             # What cannot be said now the cluster finds out by itself within an hour.
             with suppress(RaftosError):
-                await self._way.agree(who, Abandon(upload), Abandoned)
+                await self._way.submit(who, Abandon(upload), Abandoned)
             return
         for each, outcome in zip(taken, outcomes, strict=True):
             if each.done.done():
@@ -142,13 +142,13 @@ class Bundler:
         """The version of each file, and what it sent; or its error. Raises what befalls all of them."""
         chunks = [each.chunk for each in files]
         names, sizes = tuple(each.name for each in chunks), tuple(len(each.data) for each in chunks)
-        claimed = await self._way.agree(who, ClaimMany(upload, group, names, sizes), ClaimedMany)
+        claimed = await self._way.submit(who, ClaimMany(upload, group, names, sizes), ClaimedMany)
         sent = await self._way.spread(chunks, claimed)
         items = tuple(
             Bundled(each.path, place, len(each.chunk.data), each.sha256, each.expect_version, each.headers)
             for place, each in enumerate(files)
         )
-        written = await self._way.agree(who, CommitMany(upload, items), WrittenMany)
+        written = await self._way.submit(who, CommitMany(upload, items), WrittenMany)
         return [
             error_for(made.code, made.message) if made.code else (made.version, sent_bytes)
             for made, sent_bytes in zip(written.items, sent, strict=True)

@@ -1,4 +1,4 @@
-"""Making a remote folder equal to a local one: files that differ are sent, nothing is deleted unasked."""
+"""Synchronizes a local directory to the file store."""
 
 from __future__ import annotations
 
@@ -8,17 +8,13 @@ from collections.abc import Awaitable, Callable, Container, Mapping
 from contextlib import suppress
 from hashlib import file_digest
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
+from raftos.client.transfer.remote import RemoteFiles
 from raftos.client.transfer.upload import Progress
 from raftos.errors import InvalidInput, NotFound, RaftosError, error_for
 from raftos.state.domains.files import Entry
-
-if TYPE_CHECKING:
-    from raftos.client.files import AsyncFiles
-
 
 Repair = Callable[[Mapping[str, Path]], Awaitable[tuple[int, int]]]
 
@@ -87,7 +83,7 @@ def _is_within(path: str, roots: Container[str]) -> bool:
 
 
 async def synchronize(
-    files: AsyncFiles, local: Path, remote: str, *, repair: Repair, delete: bool, progress: Progress | None
+    files: RemoteFiles, local: Path, remote: str, *, repair: Repair, delete: bool, progress: Progress | None
 ) -> Synced:
     """As `AsyncFiles.sync`. Deletes only after every file that nothing obstructs has been sent."""
     here = await asyncio.to_thread(LocalTree, local, remote.rstrip("/"))
@@ -117,7 +113,7 @@ async def synchronize(
     return Synced(len(changed) + repaired, len(same) - repaired, deleted, sent_bytes, skipped)
 
 
-async def _send(files: AsyncFiles, items: list[tuple[str, Path]], progress: Progress | None) -> int:
+async def _send(files: RemoteFiles, items: list[tuple[str, Path]], progress: Progress | None) -> int:
     """Send all files that can be sent, then raise the first error, if any; returns the bytes sent."""
     outcomes = await files.put_many(items, progress=progress)
     if failed := [outcome for outcome in outcomes if isinstance(outcome, RaftosError)]:
@@ -126,7 +122,7 @@ async def _send(files: AsyncFiles, items: list[tuple[str, Path]], progress: Prog
     return sum(each.sent_bytes for each in outcomes if not isinstance(each, RaftosError))
 
 
-async def _delete(files: AsyncFiles, entries: Mapping[str, Entry]) -> None:
+async def _delete(files: RemoteFiles, entries: Mapping[str, Entry]) -> None:
     """Delete entries one by one, so that files written since the listing survive."""
     versions = {path: entry.version for path, entry in entries.items() if entry.kind == "file"}
     await asyncio.gather(*(files.rm(path, expect_version=version) for path, version in versions.items()))
@@ -135,7 +131,7 @@ async def _delete(files: AsyncFiles, entries: Mapping[str, Entry]) -> None:
             await files.rm(path, expect_version=0)
 
 
-async def _compare(files: AsyncFiles, here: dict[str, Path], there: dict[str, Entry]) -> dict[str, bool]:
+async def _compare(files: RemoteFiles, here: dict[str, Path], there: dict[str, Entry]) -> dict[str, bool]:
     """Whether each file that is on both sides is the same."""
     readers = asyncio.Semaphore(os.cpu_count() or 1)
 

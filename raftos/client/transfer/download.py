@@ -1,4 +1,4 @@
-"""Reading files: a stream from one member, which another one goes on with where the first broke off.
+"""Streams a file from a member, and resumes at another after a failure.
 
 The version is settled by the first answer, so whoever replaces the file meanwhile does not change what comes.
 """

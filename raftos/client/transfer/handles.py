@@ -1,4 +1,4 @@
-"""Files that are open: read piece by piece, or written and committed when they are closed."""
+"""File handles: streamed reads, and writes that commit on close."""
 
 from __future__ import annotations
 

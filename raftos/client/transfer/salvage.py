@@ -7,13 +7,14 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
 from itertools import compress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 from blake3 import blake3
 
 from raftos.client.core import Core
 from raftos.client.transfer.bundler import Chunk
+from raftos.client.transfer.remote import RemoteFiles
 from raftos.client.transfer.sender import Sender
 from raftos.errors import Conflict, NotFound, Unavailable
 from raftos.rpc.chunks import LACKING, FindLacking, LostVersion
@@ -27,9 +28,6 @@ from raftos.state.domains.files import (
     Segment,
     SegmentChunks,
 )
-
-if TYPE_CHECKING:
-    from raftos.client.files import AsyncFiles
 
 FILES_AT_ONCE = 1_000
 CHUNKS_AT_ONCE = 16
@@ -101,7 +99,7 @@ def _read(file: Path, extent: _Extent) -> Chunk:
     return Chunk(extent.name, memoryview(content))
 
 
-async def drop_lost(core: Core, files: AsyncFiles) -> list[LostVersion]:
+async def drop_lost(core: Core, files: RemoteFiles) -> list[LostVersion]:
     """As `AsyncFiles.drop_lost`."""
     checked = await files.fsck()
     if checked.lost and checked.down:
@@ -120,7 +118,7 @@ async def drop_lost(core: Core, files: AsyncFiles) -> list[LostVersion]:
     return dropped
 
 
-async def _drop(core: Core, files: AsyncFiles, lost: LostVersion) -> bool:
+async def _drop(core: Core, files: RemoteFiles, lost: LostVersion) -> bool:
     try:
         history = await files.log(lost.path) if lost.state == "current" else []
         if any(not kept.deleted and kept.version != lost.version for kept in history):

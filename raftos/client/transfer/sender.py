@@ -1,4 +1,4 @@
-"""Chunks on their way to the members: only what is missing travels, and many small ones travel together.
+"""Sends the chunks that the cluster lacks, and batches small ones.
 
 All uploads of a client share one sender. While some requests are under way, the chunks of everybody else
 gather, and go with the next one.
@@ -60,7 +60,7 @@ class Sender:
         self._flights: set[asyncio.Task[None]] = set()
         self._puts = asyncio.Semaphore(FLIGHTS)
         self._known: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
-        self.bundling = Bundler(self)
+        self.bundler = Bundler(self)
         """The way of short files."""
         core.closes(self)
 
@@ -69,7 +69,7 @@ class Sender:
         self._waiting.clear()
         for flight in self._flights:
             flight.cancel()
-        await asyncio.gather(self.bundling.close(), *self._flights, return_exceptions=True)
+        await asyncio.gather(self.bundler.close(), *self._flights, return_exceptions=True)
 
     async def group_for(self, path: str) -> int:
         """The placement group for an upload to a path. Raises RaftosError."""
@@ -122,7 +122,7 @@ class Sender:
 
     # Bundles (`transfer/bundler.py`)
 
-    async def agree(self, _who: None, command: Command, answer: type[Value]) -> Value:
+    async def submit(self, _who: None, command: Command, answer: type[Value]) -> Value:
         return await self._core.command(command, lambda raw: msgspec.msgpack.decode(raw, type=answer))
 
     async def spread(self, chunks: Sequence[Chunk], claimed: ClaimedMany) -> list[int]:

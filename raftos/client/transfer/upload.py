@@ -1,4 +1,4 @@
-"""An upload: contents are cut into chunks, claimed, sent as far as they are missing, and committed.
+"""Uploads a file: split it into chunks, claim them, send the missing ones, commit.
 
 Chunks go through in windows of a few: one is read and hashed on a thread while others are under way, so an
 upload of any length needs the same memory. The file appears with the commit, whole or not at all.
@@ -167,7 +167,7 @@ async def _bundled(
     check_file(path)
     check_expected(expect_version)
     group = await sender.group_for(path)
-    version, sent_bytes = await sender.bundling.put(Short(path, chunk, sha256, expect_version), group)
+    version, sent_bytes = await sender.bundler.put(Short(path, chunk, sha256, expect_version), group)
     return Uploaded(path, version, len(chunk.data), sha256, sent_bytes)
 
 

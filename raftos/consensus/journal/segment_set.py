@@ -1,4 +1,4 @@
-"""Which segments the journal holds, which of them it has let go of, and how many bytes they have.
+"""Tracks the journal's live and released segments and their sizes.
 
 A segment is *closed* when the next write goes to a later one. Only closed segments are let go of, always
 the oldest ones, and only as far as the newest segment that is durable: what is left begins with a segment

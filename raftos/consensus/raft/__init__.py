@@ -1,0 +1,1 @@
+"""The Raft algorithm without I/O: elections, replication, reads and membership changes."""

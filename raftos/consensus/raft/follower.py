@@ -1,4 +1,4 @@
-"""A follower's side of the log: what it takes from a leader, and what it answers.
+"""The follower role: accepts appends from the leader and acknowledges them.
 
 Every append passes the guard, then PySyncObj, which answers through `FollowerRole.send`; the answer says no
 more than the message proved, carries this member's term, and waits for the disk. What the leader has
@@ -68,7 +68,7 @@ class FollowerRole:
         core.adopt()
         self._elections.heard_leader()
 
-    def hears(self, peer: str) -> None:
+    def receives(self, peer: str) -> None:
         """Bytes of something large arrive from the leader: it lives, though the message is not here yet."""
         core = self._core
         if peer == core.engine.leader and not core.is_leader:

@@ -1,4 +1,4 @@
-"""Changes of who belongs to the cluster: what the leader allows, and how they end.
+"""Raft membership changes: validation and completion on the leader.
 
     asked --(allowed, appended)--> under way --(agreed on)--> done, with the index of the configuration
     under way --(leadership lost)--> outcome unknown: asked again at the new leader, it is made once

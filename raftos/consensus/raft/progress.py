@@ -1,4 +1,4 @@
-"""How much a leader has under way to each follower, and what it told it.
+"""Replication progress and flow control for each follower.
 
 PySyncObj sends a follower everything it lacks at once, and again for every rejection. A follower
 that is far behind would be sent the whole log in one turn; worse, when its log conflicts, the

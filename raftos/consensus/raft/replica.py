@@ -239,7 +239,7 @@ class Replica:
         """Bytes arrive from `peer`, of a message too large to have arrived yet."""
         self.core.now = now
         if self.core.links.get(peer) == generation:
-            self.following.hears(peer)
+            self.following.receives(peer)
 
     def synced(self, now: float) -> bool:
         """The journal's durable part grew: promises are ready to be taken. Whether a step has more to do."""

@@ -1,4 +1,4 @@
-"""What bounds a member's log: when a snapshot is made, what may be forgotten, and what is installed.
+"""Log compaction: creates and installs snapshots, and truncates the log.
 
     log grown by enough --> copy of the state --> snapshot file, durable --> state synced --> log trimmed
     offer of the leader --> fetched (snapshots/transfer.py) --> state extracted aside --> exchanged, log begins after it
@@ -147,7 +147,7 @@ class SnapshotManager:
         version: str = "",
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
-        self.courier = SnapshotTransfer(
+        self.snapshot_transfer = SnapshotTransfer(
             snapshots, world.send, world.work, self._arrived, self._lost, piece_bytes=piece_bytes
         )
         self._world = world
@@ -169,9 +169,9 @@ class SnapshotManager:
         """The index of a snapshot that could not be installed, and why."""
         self._made_at = self._not_before = world.now()
         if snapshots.newest is not None:
-            self._tell_replica(snapshots.newest)
+            self._notify_replica(snapshots.newest)
 
-    def _tell_replica(self, stored: Stored) -> None:
+    def _notify_replica(self, stored: Stored) -> None:
         header = stored.header
         self._replica.snapshot_made(self._world.now(), header.index, header.term, stored.size_bytes)
 
@@ -179,13 +179,13 @@ class SnapshotManager:
 
     def offered(self, offers: list[Offer]) -> None:
         for offer in offers:
-            self.courier.offered(self._world.now(), offer)
+            self.snapshot_transfer.offered(self._world.now(), offer)
 
     def received(self, peer: str, generation: int, message: SnapshotWanted | SnapshotPiece) -> None:
         if isinstance(message, SnapshotPiece):
-            self.courier.piece(self._world.now(), peer, generation, message)
+            self.snapshot_transfer.piece(self._world.now(), peer, generation, message)
         else:
-            self.courier.wanted(self._world.now(), peer, generation, message)
+            self.snapshot_transfer.wanted(self._world.now(), peer, generation, message)
 
     def distrust(self, sentence: str) -> None:
         """What is applied here is wrong, for good: a snapshot that is being written is not kept."""
@@ -194,7 +194,7 @@ class SnapshotManager:
     def tick(self) -> None:
         """Make a snapshot if it is time to. Call it several times a second."""
         now = self._world.now()
-        self.courier.tick(now, self._replica.replication.matched)
+        self.snapshot_transfer.tick(now, self._replica.replication.matched)
         if self._untrimmed is not None:
             self._trim(self._untrimmed)
         if not self._making and now >= self._not_before and self._is_due(now):
@@ -291,7 +291,7 @@ class SnapshotManager:
             self._world.work(lambda: self._snapshots.discard(stored.name), lambda _: self._failed(why))
             return
         log.info("made a snapshot", index=stored.header.index, size_bytes=stored.size_bytes)
-        self._tell_replica(stored)
+        self._notify_replica(stored)
         self._made(stored)
         self._forget()
 
@@ -317,7 +317,7 @@ class SnapshotManager:
         """One is gone that others may need: another takes its place now, and not when the log has grown."""
         self._replica.snapshot_lost(self._world.now())
         if self._snapshots.newest is not None:
-            self._tell_replica(self._snapshots.newest)
+            self._notify_replica(self._snapshots.newest)
         if not self._making:
             self._make()
 
@@ -340,7 +340,7 @@ class SnapshotManager:
         self._untrimmed = durable_index if self._journal.synced_index < before_first else None
         tail_index = self._journal.index_before_bytes(self._policy.tail_bytes)
         index = min(newest.header.index, durable_index, tail_index, self._journal.synced_index)
-        needed = self.courier.needed_index()
+        needed = self.snapshot_transfer.needed_index()
         if needed is not None:
             index = min(index, needed)
         if index >= before_first:  # Just after an installation all of what came before is to go.
@@ -354,7 +354,7 @@ class SnapshotManager:
 
     def _arrived(self, stored: Stored) -> None:
         if not self._replica.wants_snapshot(stored.header.index):
-            self.courier.installed()
+            self.snapshot_transfer.installed()
             return
         self._world.work(lambda: self._extract(stored), lambda path: self._extracted(stored, path))
 
@@ -363,23 +363,23 @@ class SnapshotManager:
 
     def _extracted(self, stored: Stored, path: Path | RaftosError) -> None:
         if isinstance(path, RaftosError):
-            self._keep_for_later(stored, path)
+            self._defer(stored, path)
             return
         if self._replica.wants_snapshot(stored.header.index):
             self._world.exchange(path, stored)
-            self._tell_replica(stored)
+            self._notify_replica(stored)
             self._forget()
         else:
             self._world.work(lambda: path.unlink(missing_ok=True), lambda _: None)
-        self.courier.installed()
+        self.snapshot_transfer.installed()
 
-    def _keep_for_later(self, stored: Stored, why: RaftosError) -> None:
+    def _defer(self, stored: Stored, why: RaftosError) -> None:
         """It need not be fetched again, unless it was damaged since it came."""
         log.error("the snapshot cannot be extracted", reason=why.message)
         self._not_installed = stored.header.index, f"the leader's snapshot cannot be installed: {why.message}"
         if isinstance(why, CorruptSnapshot):
             self._world.work(lambda: self._snapshots.discard(stored.name), lambda _: None)
-        self.courier.not_installed(self._world.now() + RETRY_S)
+        self.snapshot_transfer.not_installed(self._world.now() + RETRY_S)
 
     @property
     def trouble(self) -> str | None:

@@ -1,4 +1,4 @@
-"""Carrying a snapshot from a leader to a follower, piece by piece.
+"""Resumable transfer of a snapshot from the leader to a follower.
 
 The follower pulls. It knows best what it has on its disk, so an interrupted transfer goes on where it
 stopped, and its disk sets the pace: a few pieces are under way at a time. It asks for FETCH_BYTES_PER_S at

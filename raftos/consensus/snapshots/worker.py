@@ -1,4 +1,4 @@
-"""The thread for snapshots: jobs in order, with what they gave brought back to the loop.
+"""Runs snapshot jobs in order on a thread, and returns their results to the event loop.
 
 Copying, compressing and verifying a large state takes seconds of a core; SQLite and lz4 let go of the
 interpreter while they work. The thread has no lower priority than the loop: it would now and then be put

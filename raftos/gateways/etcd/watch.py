@@ -1,4 +1,4 @@
-"""Watches: every change from a revision on, once and in order, as one answer that does not end.
+"""etcd watches: streams every change from a revision, once and in order.
 
 They read the domain's own history, so whichever member a client resumes at, nothing is missing or doubled. A
 watch sleeps until the revision grows. It ends when this member has lost its leader, as the client is better

@@ -87,7 +87,7 @@ class Call:
 
     async def do(self, command: Command, answer: type[Value]) -> Value:
         """Agree on a command, and know what became of it. Raises RaftosError."""
-        return await self.files.uploads.agree(self.who, command, answer)
+        return await self.files.uploads.submit(self.who, command, answer)
 
     async def require_bucket(self, bucket: str = "") -> None:
         """Raises S3Error where there is none. A look at this member's own state is enough if it is there."""

@@ -21,9 +21,7 @@ from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
 from raftos.errors import Conflict, Denied, Fault, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
-from raftos.gateways.s3 import get as reading
-from raftos.gateways.s3 import listing, multipart, sigv4
-from raftos.gateways.s3 import write as writing
+from raftos.gateways.s3 import get, listing, multipart, sigv4, write
 from raftos.gateways.s3.call import Call, Space, document, lines
 from raftos.gateways.s3.errors import S3Error, not_there, refusal
 from raftos.gateways.s3.xml import XML
@@ -96,16 +94,16 @@ BUCKET: Final[Mapping[tuple[str, str], Handler]] = {
     ("GET", "uploads"): multipart.uploads,
     ("GET", "location"): locate,
     ("GET", "versioning"): show_versioning,
-    ("POST", "delete"): writing.delete_many,
+    ("POST", "delete"): write.delete_many,
 }
 OBJECT: Final[Mapping[tuple[str, str], Handler]] = {
-    ("GET", ""): reading.read,
-    ("HEAD", ""): reading.read,
-    ("PUT", ""): writing.put,
-    ("PUT", "copy"): writing.copy,
-    ("DELETE", ""): writing.delete,
-    ("GET", "attributes"): reading.attributes,
-    ("GET", "tagging"): reading.tags,
+    ("GET", ""): get.read,
+    ("HEAD", ""): get.read,
+    ("PUT", ""): write.put,
+    ("PUT", "copy"): write.copy,
+    ("DELETE", ""): write.delete,
+    ("GET", "attributes"): get.attributes,
+    ("GET", "tagging"): get.tags,
     ("POST", "uploads"): multipart.create,
     ("PUT", "uploadId"): multipart.upload_part,
     ("PUT", "uploadId copy"): multipart.copy_part,

@@ -1,20 +1,17 @@
-"""Objects that are read: whole, a range, a part, or their head alone.
+"""S3 reads: whole objects, ranges, parts and headers.
 
 Contents come from anybody, and go out from the origin that the API has: so a page among them runs no script.
 """
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Mapping
 from email.utils import formatdate, parsedate_to_datetime
 from itertools import groupby
 
-import structlog
-
-from raftos.api.http.responses import Outlet, Response, StreamAnswer
-from raftos.errors import RaftosError
+from raftos.api.http.downloads import no_body, parse_range, with_body
+from raftos.api.http.responses import Response, StreamAnswer
 from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.call import KEPT, META, Call, document, etag_of, lines, names, told
 from raftos.gateways.s3.errors import S3Error, precondition
@@ -25,9 +22,6 @@ from raftos.state.domains import files
 OCTETS = "binary/octet-stream"
 FOLDER_TYPE = "application/x-directory"
 EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
-_RANGE = re.compile(r"bytes=(\d*)-(\d*)")
-
-_log = structlog.get_logger(__name__)
 
 
 async def read(call: Call) -> Response:
@@ -58,27 +52,10 @@ async def read(call: Call) -> Response:
             {**opened.headers, **(of_part or {}), **_type(opened)}
         )
     kind, shown = told(kind), lines(headers | kept)
+    response = StreamAnswer(status, b"", kind, shown, run=no_body, size_bytes=stop - start)
     if call.request.method == "HEAD":
-        return StreamAnswer(status, b"", kind, shown, run=_nothing, size_bytes=stop - start)
-    return await _sent(call, opened, start, stop, StreamAnswer(status, b"", kind, shown, run=_nothing))
-
-
-async def _sent(call: Call, opened: files.Opened, start: int, stop: int, answer: StreamAnswer) -> Response:
-    download = await call.files.downloads.begin(opened, start, stop)
-
-    async def run(outlet: Outlet) -> None:
-        try:
-            await download.run(outlet)
-        except RaftosError as error:
-            _log.warning("an object was not sent to its end", path=opened.path, reason=error.message)
-            raise ConnectionResetError("some of the object cannot be had now") from error
-
-    answer.run, answer.size_bytes, answer.close = run, stop - start, download.close
-    return answer
-
-
-async def _nothing(_outlet: Outlet) -> None:
-    """The body of an answer to HEAD."""
+        return response
+    return with_body(response, await call.files.downloads.begin(opened, start, stop), opened.path)
 
 
 async def _read_folder(call: Call) -> Response:
@@ -146,12 +123,9 @@ def _tell_range(headers: dict[str, str], start: int, stop: int, size_bytes: int)
 
 def span(wanted: str, size_bytes: int) -> tuple[int, int] | None:
     """One range of bytes; None for several and for other units. Raises S3Error where there are none."""
-    found = _RANGE.fullmatch(wanted.strip())
-    if found is None or not any(found.groups()):
+    if (found := parse_range(wanted, size_bytes)) is None:
         return None
-    first, last = found.groups()
-    start = int(first) if first else max(0, size_bytes - int(last))
-    stop = min(int(last) + 1, size_bytes) if first and last else size_bytes
+    start, stop = found
     if start >= stop:
         raise S3Error("InvalidRange", f"the object has {size_bytes} bytes; ask for some of these", 416)
     return start, stop

@@ -1,4 +1,4 @@
-"""Signature V4: whether a request was made by whoever has the secret that goes with its access key.
+"""Verification of AWS Signature Version 4.
 
     request -> canonical text -> its hash, time and scope -> HMAC by a key of that day, region and service
 

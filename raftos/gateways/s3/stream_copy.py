@@ -1,4 +1,4 @@
-"""Bytes of an object that are stored once more: as a part of another one, or on more members."""
+"""Copies an object's bytes into a new upload."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Objects that are written, copied and deleted.
+"""S3 writes: put, copy and delete.
 
 A condition is judged before the body is read, and again when the object is made: that one counts, as the
 cluster agrees on it. So of all who put a key with `If-None-Match: *` exactly one succeeds. An ETag is

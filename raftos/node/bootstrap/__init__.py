@@ -1,0 +1,1 @@
+"""Cluster bootstrap: finds or creates the cluster from a list of seeds."""

@@ -1,4 +1,4 @@
-"""The next step of a member that has no data, from the answers of its seeds.
+"""Decides from the seeds' responses whether to create a cluster, join one or wait.
 
 | answers                                                      | step                                       |
 |--------------------------------------------------------------|--------------------------------------------|

@@ -1,12 +1,12 @@
-"""From options to the configuration of a member that belongs to a cluster, however long that takes.
+"""The bootstrap loop: from start options to the configuration of a cluster member.
 
     holds a member --> today's addresses ------------------------------------------------> its daemon
     removed, same incarnation: waits until it is stopped
     removed, a new incarnation: forgets what it was --.
     empty --------------------------------------------+-> asks the seeds, again and again -> its daemon
 
-While it waits, `api/bootstrap.py` answers in place of the API. Nothing gives up: names may be unknown for half
-a minute after a machine has started, and a majority may be away for days.
+While it waits, `api/bootstrap.py` answers in place of the API. Nothing gives up: names may be unknown for
+half a minute after a machine has started, and a majority may be away for days.
 
 A member whose name the cluster knows under another id has lost its data. The old one is removed once the
 cluster has agreed that it is down; while it answers, there are two machines of one name, and this one waits.

@@ -1,4 +1,4 @@
-"""The folder of a member that finds its cluster by itself, from nothing to a member and back.
+"""A member's directory through the stages of bootstrap.
 
     FOLDER/
         seat.json     the id it will have, written before anybody is asked

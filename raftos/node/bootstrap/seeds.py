@@ -1,4 +1,4 @@
-"""Asking others how far they have come: the seeds, and whoever is behind the name that all members share."""
+"""Queries the bootstrap state of the seeds and of the hosts behind the service name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The domains: each is a folder, and its package has the words that others use (`kv.Put`).
+"""The domains of the replicated state. Each package exports its types, such as `kv.Put`.
 
     vocabulary.py   limits, commands, queries, answers, events: all that clients know, and load
     apply.py        what each command does

@@ -135,7 +135,7 @@ class Api:
         endpoint = f"http://{host}:{self.port}"
         config = self.member.config
         access = Target((endpoint,), TOKEN)
-        own = LocalAgent(config, Path(config.data_dir), access, LoadSampler(), self.member.errands.run)
+        own = LocalAgent(config, Path(config.data_dir), access, LoadSampler(), self.member.agent_caller.run)
         self.files = Files(self.member, Path(config.data_dir) / "files", access, floor_bytes=0)
         refusals = AuthThrottle()
         self.app = App(

@@ -29,7 +29,7 @@ def test_every_known_alarm_is_a_gauge_raised_or_not(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         assert await gauges(api) == dict.fromkeys(NAMES, 0.0)
         api.cluster.cut("id-n3")
-        await api.member.overview.hear()
+        await api.member.monitor.receive()
         assert await gauges(api) == {name: float(name == "NO_SPARE") for name in NAMES}
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])

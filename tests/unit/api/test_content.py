@@ -221,7 +221,7 @@ def test_a_group_that_is_to_be_looked_through_again_is(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         assert (await api.request("PUT", f"{URL}/a", SHORT)).status == 200
-        keeping = api.files.keeping
+        keeping = api.files.repair
         await keeping.stop()
         [group] = await api.files.groups.in_use()
         keeping.look_through([group])

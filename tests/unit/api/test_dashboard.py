@@ -65,7 +65,7 @@ def test_a_member_alone_remembers_that_it_led(tmp_path: Path) -> None:
     """Asked for what is later than the newest sample, it has nothing to say."""
 
     async def scenario(api: Api) -> None:
-        past = api.member.past
+        past = api.member.load_history
         await past.note()
         await past.note()
         known = (await api.get("/v1/history")).json
@@ -83,7 +83,7 @@ def test_an_answer_stays_small_with_any_number_of_nodes(tmp_path: Path, nodes: i
     """Of many nodes only every third sample is told, the newest always."""
 
     async def scenario(api: Api) -> None:
-        past = api.member.past
+        past = api.member.load_history
         sample: dict[str, tuple[int, ...]] = {
             f"n{number}": (1, 50, 30, 12_000, 9_000, 2) for number in range(nodes)
         }

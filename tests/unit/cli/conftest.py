@@ -10,9 +10,9 @@ from click.testing import CliRunner, Result
 
 from raftos.client import contexts
 from raftos_cli.main import root
-from tests.unit.client.conftest import agreement as agreement  # noqa: PLC0414 - fixtures are found by name
-from tests.unit.client.conftest import cluster as cluster  # noqa: PLC0414
-from tests.unit.client.conftest import shelves as shelves  # noqa: PLC0414
+from tests.unit.client.conftest import agreement as agreement
+from tests.unit.client.conftest import cluster as cluster
+from tests.unit.client.conftest import shelves as shelves
 
 Raftos = Callable[..., Result]
 

@@ -447,8 +447,8 @@ def test_what_is_no_message_closes_the_link_and_stops_nobody(
 ) -> None:
     async def scenario() -> None:
         async with leading(tmp_path) as (driver, _):
-            monkeypatch.setattr(driver._questions, "_send", lambda *_: True)
-            asked = asyncio.ensure_future(driver._questions.ask("m2", 1, 0, b"", 5))
+            monkeypatch.setattr(driver._peer_rpc, "_send", lambda *_: True)
+            asked = asyncio.ensure_future(driver._peer_rpc.ask("m2", 1, 0, b"", 5))
             await asyncio.sleep(0)
             with pytest.raises(messages.Malformed):
                 driver.received("m2", 1, [frame])
@@ -492,7 +492,7 @@ def test_members_that_a_snapshot_brings_are_logged_and_shown(tmp_path: Path) -> 
             await driver.start()
             try:
                 await _configurations(logs, 1)
-                driver._keeper._arrived(
+                driver._snapshot_manager._arrived(
                     stored(parts.snapshots, tmp_path / "giver", Configuration.of(["m1", "m4"]))
                 )
                 assert await _configurations(logs, 2) == [("m1", "m2", "m3"), ("m1", "m4")]

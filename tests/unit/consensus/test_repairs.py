@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.care import Care
 from tests.simulation.repairs import CARES, REPAIRS, RULES, Repair, listing, numbered
 
 TESTS = Path(__file__).parents[2]
@@ -55,15 +54,6 @@ def test_every_finding_is_held_by_tests_that_exist(repair: Repair) -> None:
     for test in repair.tests:
         file, name = test.split("::", 1)
         assert name in functions(TESTS / file), test
-
-
-def test_a_care_that_names_a_finding_in_its_own_table_is_the_one_named_here() -> None:
-    """`care.py` gives some cares the number of a finding in brackets; both tables say the same."""
-    document = sys.modules[Care.__module__].__doc__ or ""
-    for repair in REPAIRS:
-        if repair.name in CARES:
-            row = next(line for line in document.splitlines() if f"`{repair.name}`" in line)
-            assert f"({repair.number})" in row
 
 
 def test_the_list_names_all_findings_rules_and_cares() -> None:

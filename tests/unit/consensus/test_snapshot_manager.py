@@ -161,7 +161,7 @@ def test_a_disk_without_space_for_a_snapshot_costs_no_write(tmp_path: Path) -> N
             assert member.snapshots.newest is None
             assert member.parts.journal.first_index == 1
             member.snapshots.write = write  # type: ignore[method-assign]
-            member.driver._keeper._not_before = 0.0
+            member.driver._snapshot_manager._not_before = 0.0
             await member.write(1)
             await member.until(lambda: member.parts.journal.first_index > 1)
 
@@ -209,7 +209,7 @@ def test_a_snapshot_that_fails_after_its_caller_has_gone_stops_no_member(tmp_pat
             member.snapshots.write = full  # type: ignore[method-assign,assignment]
             with pytest.raises(NotReady, match="in time"):
                 await member.driver.snapshot(time.monotonic())
-            await member.until(lambda: failed and not member.driver._keeper._making)
+            await member.until(lambda: failed and not member.driver._snapshot_manager._making)
             assert not member.driver.failed.done()
             await member.write(1)
 
@@ -358,7 +358,7 @@ def test_a_snapshot_of_another_version_changes_nothing(tmp_path: Path, changes: 
         keeper._arrived(incoming.complete())
         assert (parts.machine.applied_index, parts.journal.last_index) == (0, 1)
         assert not (parts.machine.folder / "incoming.sqlite3").exists()
-        assert keeper.courier._fetch is None
+        assert keeper.snapshot_transfer._fetch is None
 
 
 def test_after_an_installation_the_whole_old_log_goes_once_the_journal_is_sure_of_it(tmp_path: Path) -> None:
@@ -411,7 +411,7 @@ def test_a_snapshot_that_cannot_be_extracted_is_told_and_tried_again_later(
         keeper._arrived(stored)
         told = keeper.trouble
         assert told == "the leader's snapshot cannot be installed: free some space"
-        assert keeper.courier._not_before == RETRY_S
+        assert keeper.snapshot_transfer._not_before == RETRY_S
         assert parts.snapshots.newest == stored
         monkeypatch.undo()
         keeper._arrived(stored)
@@ -433,7 +433,7 @@ def test_a_member_that_cannot_install_what_it_needs_says_so(tmp_path: Path) -> N
         driver = Driver(config(tmp_path, others=["m2"]), (bytes(32),), parts)
         await driver.start()
         header = Header("test", 30, 1, b"", 0, 0, b"", 1, 1, "", 0)
-        driver._keeper._keep_for_later(Stored("", header, 1), NotReady("free some space"))
+        driver._snapshot_manager._defer(Stored("", header, 1), NotReady("free some space"))
         assert driver.status().trouble == "the leader's snapshot cannot be installed: free some space"
         with pytest.raises(NotReady, match="cannot be installed"):
             await driver.read_barrier(time.monotonic() + 5)
@@ -455,13 +455,13 @@ def test_a_member_that_joined_makes_no_snapshot_before_it_knows_the_others(tmp_p
         parts.machine.apply([(1, b"")])
         await driver.start()
         await asyncio.sleep(0.2)
-        assert driver._keeper._not_before < time.monotonic(), "none was tried"
+        assert driver._snapshot_manager._not_before < time.monotonic(), "none was tried"
         with pytest.raises(NotReady, match="ask one of them"):
             await driver.snapshot(time.monotonic() + 5)
         assert not parts.snapshots.all()
         parts.journal.append(encode(Configuration.of("ab")), 2, 0)
         parts.machine.apply([(2, b"")])
-        driver._keeper._not_before = 0.0
+        driver._snapshot_manager._not_before = 0.0
         (await driver.snapshot(time.monotonic() + 5)).__exit__(None, None, None)
         newest = parts.snapshots.newest
         assert newest is not None
@@ -487,9 +487,9 @@ def test_a_damaged_snapshot_is_replaced_at_once(tmp_path: Path) -> None:
             newest = member.snapshots.newest
             assert newest is not None
             wanted = SnapshotWanted(newest.header.index, newest.header.term, 0)
-            keeper = member.driver._keeper
+            keeper = member.driver._snapshot_manager
             keeper.received("b", 1, wanted)
-            await member.until(lambda: keeper.courier._serving["b"].is_sent)
+            await member.until(lambda: keeper.snapshot_transfer._serving["b"].is_sent)
             keeper.received("b", 1, wanted)
             await member.until(lambda: member.snapshots.newest not in {None, newest})
             member.snapshots.check(file.name)

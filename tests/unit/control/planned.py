@@ -50,7 +50,7 @@ class Cluster(Feeder):
 
     def round(self) -> dict[str, list[str]]:
         """One round of placement: what each node may start now."""
-        self.board.rouse(self.now_ms)
+        self.board.release_due(self.now_ms)
         assignments = placement.plan(self.board, self.now_ms)
         if assignments:
             self.ok(tasks.Assign(1, tuple(assignments)))

@@ -9,7 +9,7 @@ import msgspec
 from raftos.control import chunk_placement
 from raftos.control.view import Liveness, View
 from raftos.levels import FILES_SINCE
-from raftos.rpc.stores import StoreReport
+from raftos.rpc.chunks import StoreReport
 from raftos.state.domains.files import GROUPS, GroupHolders, Keeper, Place, Withdraw, copies_of
 
 GIGABYTE = 10**9

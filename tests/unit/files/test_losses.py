@@ -59,7 +59,7 @@ def test_commit_of_unsent_chunks_is_rejected(tmp_path, kind):
 
         assert isinstance(await submit(files.Begin(WHOLE, "/f"), claim, commit), Conflict)
         assert isinstance(await submit(commit), Conflict)
-        await api.files.spreading.keep_small(2, [b"abc"])
+        await api.files.quorum_writer.keep_small(2, [b"abc"])
         assert isinstance(await submit(commit), bytes)
 
     run(tmp_path, scenario)
@@ -111,7 +111,7 @@ def test_drop_lost_with_a_multipart_file(tmp_path):
         await api.member.submit_own(files.Begin(WHOLE, "/d/f"), 1e9)
         for number, content in enumerate([b"one", b"two"], 1):
             await api.member.submit_own(files.Claim(UPLOAD, 0, 2, (name_of(content),), 3), 1e9)
-            await api.files.spreading.keep_small(2, [content])
+            await api.files.quorum_writer.keep_small(2, [content])
             await api.member.submit_own(files.Part(WHOLE, number, UPLOAD, 3, SHA256), 1e9)
         begun = await api.files.groups.ask(files.Begun(WHOLE))
         parts = (await api.files.groups.ask(files.Parts(begun.content))).items
@@ -143,7 +143,7 @@ def test_chunk_counts_as_lacking_while_it_is_fetched_for_its_new_group(tmp_path)
         await fs.mkdir("/five")
         await fs.set("/five", copies=5)
         await fs.put("/f", LONG[:100_000])
-        repair = api.files.keeping
+        repair = api.files.repair
         await until(lambda: not (repair.lacking or repair._due or repair._busy))
         lose(api, LONG[:100_000])
         async with AsyncExitStack() as stack:
@@ -160,7 +160,7 @@ def test_repair_backs_off_and_logs_once(tmp_path, monkeypatch):
     monkeypatch.setattr(keeping, "AGAIN_S", 0.01)
 
     async def scenario(api, fs):
-        backoffs = api.files.keeping._backoffs
+        backoffs = api.files.repair._backoffs
         await fs.put("/f", LONG[:100_000])
         with capture_logs() as logs:
             lose(api, LONG[:100_000])
@@ -168,6 +168,6 @@ def test_repair_backs_off_and_logs_once(tmp_path, monkeypatch):
             await until(lambda: any(each.delay_s >= 0.08 for each in backoffs.values()))
         assert [each["count"] for each in logs if each["log_level"] == "warning"] == [1]
         await fs.put("/f", LONG[:100_000])
-        await until(lambda: not backoffs and not api.files.keeping.lacking)
+        await until(lambda: not backoffs and not api.files.repair.lacking)
 
     run(tmp_path, scenario)

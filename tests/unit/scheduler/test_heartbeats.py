@@ -18,7 +18,7 @@ def test_many_large_results_are_agreed_on_in_parts(cluster: Cluster) -> None:
     name, result = cluster.submit(count=40), msgspec.json.encode("x" * 65_000).decode()
     cluster.round()
     ends = tuple(Ended(f"{name}.{number}", 1, 0, result=result) for number in range(1, 41))
-    commands = cluster.agents().hear([Sync(agent="id-n1", ends=ends)], "m1", 1.0)
+    commands = cluster.agents().receive([Sync(agent="id-n1", ends=ends)], "m1", 1.0)
     assert max(len(encode_request(cluster.new_id(), each)) for each in commands) < MAX_PROPOSAL_BYTES
     cluster.do(*commands)
     assert cluster.ask(tasks.Show(name)).states == {"succeeded": 40}
@@ -32,7 +32,7 @@ def test_tasks_with_much_to_say_are_told_in_parts(cluster: Cluster) -> None:
     known, sync = cluster.agents(), Sync(agent="id-n1")
     answers = []
     while len(sync.held) < 40:
-        known.hear([sync], "m1", 1.0)
+        known.receive([sync], "m1", 1.0)
         answers.append(known.answer(sync))
         held = (*sync.held, *(Attempt(each.task, each.attempt) for each in answers[-1].assigned))
         sync = Sync(agent="id-n1", held=held)
@@ -50,7 +50,7 @@ def test_what_was_given_up_is_lost_although_its_machine_is_back(cluster: Cluster
     lose = tasks.Lose(1, "n1", ((tasks.task_of(name), 1),))
     assert lose in proposed
     sync = Sync(agent="id-n1", held=(Attempt(name, 1),))
-    known.hear([sync], "m1", 6.0)
+    known.receive([sync], "m1", 6.0)
     assert known.answer(sync).stop
     assert known.tick(6.1) == [lose]
 
@@ -64,9 +64,9 @@ def test_a_machine_that_was_forgotten_may_come_back_to_its_own_tasks(cluster: Cl
     cluster.ok(agents.Forget("n1"))
     known = cluster.agents()
     about = About("n1", capacity={"cpu": 2_000})
-    assert known.hear([Sync(agent="another", about=about)], "m1", 1.0) == []
+    assert known.receive([Sync(agent="another", about=about)], "m1", 1.0) == []
     sync = Sync(agent="id-n1", about=about, held=(Attempt(name, 1),))
-    cluster.do(*known.hear([sync], "m1", 1.0))
+    cluster.do(*known.receive([sync], "m1", 1.0))
     assert (known.answer(sync).lease_ms, known.answer(sync).stop) == (0.8 * DOWN_AFTER_MS, ())
 
 
@@ -76,6 +76,6 @@ def test_a_group_ends_with_one_that_no_machine_could_start(cluster: Cluster) -> 
     name = cluster.submit(Spec(("true",), losses=0), count=2, together=2)
     cluster.round()
     ends = (Ended(f"{name}.1", 1, started=False, reason="its disk is full"),)
-    cluster.do(*cluster.agents().hear([Sync(agent="id-n1", ends=ends)], "m1", 1.0))
+    cluster.do(*cluster.agents().receive([Sync(agent="id-n1", ends=ends)], "m1", 1.0))
     cluster.end("n1", f"{name}.2", exit_code=143)
     assert cluster.ask(tasks.Show(name)).states == {"failed": 1, "cancelled": 1}

@@ -37,7 +37,7 @@ async def acting(
         api.cluster.elect(api.cluster.leader_id)
 
     async def say(sync: Sync) -> Told:
-        return await api.member.desk.sync(sync, HOLDER, time.monotonic() + 10)
+        return await api.member.agent_relay.sync(sync, HOLDER, time.monotonic() + 10)
 
     capacity = {"cpu": cores * tasks.CORE}
     actors = [

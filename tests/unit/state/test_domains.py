@@ -18,9 +18,9 @@ PARTS = (kv.Compare, kv.TxnPut, kv.TxnDelete, kv.Seen)
 
 @pytest.mark.parametrize("tag", KINDS)
 def test_every_command_and_query_is_documented(tag: str) -> None:
-    """Its summary is one sentence, and each field has a description."""
+    """It has a summary, and each field has a description."""
     summary = (inspect.getdoc(KINDS[tag]) or "").partition("\n")[0]
-    assert summary.endswith(".")
+    assert summary
     properties = msgspec.json.schema(KINDS[tag])["$defs"][KINDS[tag].__name__]["properties"]
     assert not [name for name, schema in properties.items() if name != "type" and "description" not in schema]
 

@@ -1,3 +1,3 @@
-"""The domain `access`, as others speak of it."""
+"""Users and tokens."""
 
 from raftos.state.domains.access.vocabulary import *

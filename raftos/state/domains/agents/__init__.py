@@ -1,3 +1,3 @@
-"""The domain `agents`, as others speak of it."""
+"""The registry of nodes that run tasks."""
 
 from raftos.state.domains.agents.vocabulary import *

@@ -1,3 +1,3 @@
-"""The domain `audit`, as others speak of it."""
+"""The audit log."""
 
 from raftos.state.domains.audit.vocabulary import *

@@ -1,3 +1,3 @@
-"""The domain `chat`, as others speak of it."""
+"""Chat rooms and messages."""
 
 from raftos.state.domains.chat.vocabulary import *

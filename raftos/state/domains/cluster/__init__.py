@@ -1,3 +1,3 @@
-"""The domain `cluster`, as others speak of it."""
+"""The cluster's feature level."""
 
 from raftos.state.domains.cluster.vocabulary import *

@@ -1,3 +1,3 @@
-"""The domain `etcd`, as others speak of it."""
+"""The key space behind the etcd API."""
 
 from raftos.state.domains.etcd.vocabulary import *

@@ -1,4 +1,4 @@
-"""The domain `files`, as others speak of it."""
+"""The file namespace: directories, versions and chunk references."""
 
 from raftos.state.domains.files.bundle_types import *
 from raftos.state.domains.files.chunk_types import *

@@ -1,4 +1,4 @@
-"""Many short files by two commands; `bundle_types.py` says what a bundle is.
+"""Applies the commands that claim and commit many small files at once.
 
 Statements are what a file costs here. So those that follow each other in one folder share the way there, its
 totals are written once for all of them, and rows that nobody reads before the end are written together.

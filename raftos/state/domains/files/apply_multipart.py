@@ -1,4 +1,4 @@
-"""Files that come in parts: begun, given parts in any order, joined.
+"""Applies the commands of multipart uploads.
 
 The content of the file has its number from the beginning, and its parts stand in `file_parts` under it. So
 joining ten thousand of them touches a few rows: it only lets go of those that are left out.

@@ -1,4 +1,4 @@
-"""The members that keep chunks, and which groups each of them holds: written by members and the planner."""
+"""Applies the commands that register chunk stores and assign placement groups."""
 
 from __future__ import annotations
 

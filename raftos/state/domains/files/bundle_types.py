@@ -1,4 +1,4 @@
-"""Bundles: many short files that are claimed by one command, and made by another.
+"""Types for bundles: many small files with one claim and one commit.
 
 A bundle is an upload with one chunk for each file. `files.claim_many` takes the references before anything is
 sent, as `files.claim` does; `files.commit_many` gives each file the reference of its chunk, and lets go of

@@ -1,4 +1,4 @@
-"""Chunks, their holders and who needs them: the words of uploads, of holders, and of the planner.
+"""Types for chunk claims, stores and placement groups.
 
 **An upload** goes in this order, so that nothing it needs is ever collected, and nothing is visible early:
 claim a segment, have its chunks synced by a majority of their holders, claim the next one, and so on, commit.

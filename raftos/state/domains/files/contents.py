@@ -4,8 +4,8 @@ A content has one reference for each version that has it, and none while it is u
 has a reference for each time that it occurs in a segment, from the claim on. So a copy touches one row, and
 a chunk is known for exactly as long as anybody needs it.
 
-A content may be made of **parts**, each a content itself, that stand in `file_parts` (`apply_multipart.py`). Then it
-has no segments, and each of its parts one reference.
+A content may be made of **parts**, each a content itself, that stand in `file_parts` (`apply_multipart.py`).
+Then it has no segments, and each of its parts one reference.
 
 What time ends stands in one queue, `file_leaving`, with the moment from which on it may be taken apart:
 

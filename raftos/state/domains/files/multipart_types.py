@@ -1,4 +1,4 @@
-"""Files that come in parts, in any order and from several sides at once; and the files beneath a folder.
+"""Types for multipart uploads and recursive listings.
 
     files.begin -> for each part: an upload of its own, ended by files.part -> files.join
 

@@ -1,4 +1,4 @@
-"""Deleting, and taking apart what time has ended: versions, files and whole trees.
+"""Deletion and expiry of versions, files and directory trees.
 
 Deleting touches only the topmost entry: a file or a folder leaves the tree and is remembered by the path it
 had (`file_trash`). Once its time is over, `files.expire` takes it apart in steps of a few hundred rows. What

@@ -1,6 +1,7 @@
 """Files: a tree of names, each file with its versions.
 
-The state has names, versions, and who needs which chunk (`chunk_types.py`); the bytes are on the members' disks.
+The state has names, versions, and who needs which chunk (`chunk_types.py`); the bytes are on the members'
+disks.
 
 **Versions.** Each commit, copy and restore gives a file its next version, and so does its deletion; a new
 file at the path of a deleted one goes on with that one's versions. Old versions and deleted files are kept

@@ -1,4 +1,4 @@
-"""The files beneath a folder in the order of their names from there on, as S3 lists keys.
+"""Recursive listing in S3's key order.
 
 A folder's name ends in `/` among the entries, so going down into each where it stands gives that order. A
 page begins where the one before ended, without counting what lies before it: with `after` = `b/c/x` the walk

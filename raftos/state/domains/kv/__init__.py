@@ -1,3 +1,3 @@
-"""The domain `kv`, as others speak of it."""
+"""The key-value store and locks."""
 
 from raftos.state.domains.kv.vocabulary import *

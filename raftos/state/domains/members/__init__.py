@@ -1,3 +1,3 @@
-"""The domain `members`, as others speak of it."""
+"""The names, addresses and liveness of members."""
 
 from raftos.state.domains.members.vocabulary import *

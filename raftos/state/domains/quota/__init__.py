@@ -1,3 +1,3 @@
-"""The domain `quota`, as others speak of it."""
+"""Quotas on the size of the state."""
 
 from raftos.state.domains.quota.vocabulary import *

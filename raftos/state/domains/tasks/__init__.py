@@ -1,4 +1,4 @@
-"""The domain `tasks`, as others speak of it."""
+"""Tasks and their attempts."""
 
 from raftos.state.domains.tasks.spec import *
 from raftos.state.domains.tasks.vocabulary import *

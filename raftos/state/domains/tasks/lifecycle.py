@@ -1,4 +1,4 @@
-"""How attempts and tasks end, and what follows from it.
+"""State transitions when attempts and tasks finish.
 
 What ends the last open task of a submission may concern others that wait for it, and a submission may have
 more tasks than one command may touch. Both is left to `tasks.settle`, which the leader proposes until nothing

@@ -9,7 +9,7 @@ from typing import cast
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.files.download import Downloads
 from raftos.files.pools import BUFFERS
-from raftos.files.settling import PreCommitRepair
+from raftos.files.replication import PreCommitRepair, QuorumWriter
 from raftos.files.store import Store
 from raftos.member.member import Member
 
@@ -37,7 +37,7 @@ def test_copies_do_not_wait_for_what_others_send_here(tmp_path: Path) -> None:
         store = Store(tmp_path, 0)
         coming = [await store.from_members.take() for _ in range(BUFFERS)]
         settling = PreCommitRepair(
-            cast("Member", None), store, cast("Spreading", others), cast("Downloads", others), None
+            cast("Member", None), store, cast("QuorumWriter", others), cast("Downloads", others), None
         )
         async with asyncio.timeout(5):
             await settling._copy(2, [name_of(content)])

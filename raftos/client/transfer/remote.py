@@ -1,0 +1,39 @@
+"""The part of `client.files` that sync and salvage call."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from raftos.client.transfer.upload import Progress, Uploaded
+from raftos.errors import RaftosError
+from raftos.rpc.chunks import Checked
+from raftos.state.domains.files import Entry, Kept, Removed, Status
+
+
+class Found(msgspec.Struct, frozen=True):
+    """An entry somewhere beneath a folder, with its whole path."""
+
+    path: str
+    entry: Entry
+
+
+class RemoteFiles(Protocol):
+    def tree(self, path: str) -> AsyncIterator[Found]: ...
+
+    async def status(self, path: str) -> Status: ...
+
+    async def log(self, path: str) -> list[Kept]: ...
+
+    async def mkdir(self, path: str) -> Status: ...
+
+    async def rm(self, path: str, *, expect_version: int) -> Removed: ...
+
+    async def put_many(
+        self, items: Iterable[tuple[str, Path]], *, progress: Progress | None
+    ) -> list[Uploaded | RaftosError]: ...
+
+    async def fsck(self) -> Checked: ...
