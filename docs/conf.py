@@ -14,14 +14,14 @@ ROOT = Path(__file__).parents[1]
 
 NAVIGATION = {
     "Learn": ["docs/tutorial"],
-    "Do": ["docs/operations", *sorted(f"docs/howto/{page.stem}" for page in ROOT.glob("docs/howto/*.md"))],
+    "Do": ["docs/operations", *sorted(f"docs/{p.parent.name}/{p.stem}" for p in ROOT.glob("docs/[ho]*/*.md"))],
     "Look up": ["docs/cli", "docs/sdk", "docs/api", "docs/configuration", "docs/compatibility", "CHANGELOG"],
     "Understand": [
         "docs/architecture",
         "docs/internals",
         "docs/guarantees",
         "docs/security",
-        "docs/reliability",
+        "docs/testing",
         "docs/decisions/README",
         "bench/README",
         "CONTRIBUTING",
