@@ -1,7 +1,7 @@
 """How fast tasks are placed and ended: `raftos bench tasks`.
 
     real   `true` runs so many times on the machines of the cluster
-    dry    a cluster of its own, with machines that run nothing (`fake_agents.py`): the leader alone is measured
+    dry    a cluster of its own, with simulated agents: only the leader is measured
 
 A dry run places all tasks first, and has them end after that, so that each figure is of one thing.
 """

@@ -1,14 +1,14 @@
 """Log compaction: creates and installs snapshots, and truncates the log.
 
     log grown by enough --> copy of the state --> snapshot file, durable --> state synced --> log trimmed
-    offer of the leader --> fetched (snapshots/transfer.py) --> state extracted aside --> exchanged, log begins after it
+    offer of the leader --> fetched (transfer.py) --> state extracted aside --> exchanged, log begins after it
 
 Snapshots are made beside the writes, on a thread: the copy is one consistent moment of the
 state, which goes on being written. Nothing of the log is dropped before both a snapshot and the state on
 this disk contain it durably, and a tail of it stays, so that a follower that was away for a moment need not
 fetch everything.
 
-The keeper starts no thread and awaits nothing: jobs that touch files go through `work`, in order, and what
+The manager starts no thread and awaits nothing: file operations go through `work`, in order, and what
 follows comes back on the event loop. So the simulation runs it as it is.
 """
 
