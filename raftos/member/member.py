@@ -56,7 +56,7 @@ from raftos.rpc.cluster import Alarm, Leader, StateHash, Status
 from raftos.security.keys import login_of
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
-from raftos.state.domains import access, agents, files, members
+from raftos.state.domains import access, agents, files, members, tasks
 from raftos.state.domains.access.domain import find
 from raftos.state.features import required_level
 from raftos.state.machine import Machine, Reader
@@ -160,6 +160,8 @@ class Member:
                 wanted = self._admit(who, command)
                 if isinstance(command, agents.Forget):
                     await self._revoke_agent(command.name, deadline)
+                elif isinstance(command, (tasks.Cancel, tasks.Retry)):
+                    ownership.check_id_range(command)
                 elif isinstance(command, files.Commit | files.CommitMany | files.Part):
                     uploads[place] = command
                 admitted[place] = (request_id, wanted)

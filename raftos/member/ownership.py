@@ -20,12 +20,19 @@ from raftos.errors import Denied, NotFound, RaftosError
 from raftos.member.proposer import Write
 from raftos.rpc.base import Identity
 from raftos.state.domains.agents import ISOLATED
-from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit
+from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit, task_of
 from raftos.state.domains.tasks.queries import owner_of_key, submission_of
+from raftos.state.limits import MOST_COLUMN
 
 TaskCommand = Submit | Extend | Cancel | Retry
 Refusals = dict[int, RaftosError]
 Read = Callable[[Callable[[sqlite3.Connection], Refusals]], Refusals]
+
+
+def check_id_range(command: Cancel | Retry) -> None:
+    """Raises NotFound for a well-formed id that SQLite cannot hold, which would be a fault in apply."""
+    if task_of(command.id) > MOST_COLUMN:
+        raise NotFound(f"there is no task {command.id}")
 
 
 async def refusals(

@@ -61,6 +61,8 @@ class Reader:
             return self._ask[kind](self._db, query)
         except sqlite3.Error as error:
             raise self._sentence(query, error) from error
+        except OverflowError as error:
+            raise InvalidInput("a number in the query is too large") from error
 
     @contextmanager
     def together(self) -> Iterator[None]:

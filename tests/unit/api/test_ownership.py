@@ -82,3 +82,11 @@ async def test_admin_jwt_cannot_retry_a_task_that_is_not_isolated(tmp_path):
         who = Identity("admin", "admin", by_jwt=True)
         [outcome] = await api.member.submit(who, [(None, Retry(array))], time.monotonic() + 5)
         assert isinstance(outcome, Denied)
+
+
+async def test_oversized_task_id_is_not_a_fault(tmp_path):
+    async with Api(tmp_path) as api:
+        for action in ("cancel", "retry"):
+            assert (await api.post(f"/v1/tasks/{action}", {"id": "9999999999999.1"})).code == "not_found"
+        assert (await api.get("/v1/tasks/show?id=9999999999999.1")).status in {400, 404}
+        assert api.machine.faults == 0
