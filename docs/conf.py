@@ -14,7 +14,10 @@ ROOT = Path(__file__).parents[1]
 
 NAVIGATION = {
     "Learn": ["docs/tutorial"],
-    "Do": ["docs/operations", *sorted(f"docs/{p.parent.name}/{p.stem}" for p in ROOT.glob("docs/[ho]*/*.md"))],
+    "Do": [
+        "docs/operations",
+        *sorted(f"docs/{p.parent.name}/{p.stem}" for p in ROOT.glob("docs/[ho]*/*.md")),
+    ],
     "Look up": ["docs/cli", "docs/sdk", "docs/api", "docs/configuration", "docs/compatibility", "CHANGELOG"],
     "Understand": [
         "docs/architecture",

@@ -21,6 +21,7 @@ from raftos.state.command import encode_entry, encode_request
 from raftos.state.domains import kv, quota
 from raftos.state.machine import DOMAINS, CannotApply, Machine
 
+TESTS = ("tests/unit/state", "tests/unit/control", "tests/unit/scheduler")
 MAX_ENTRIES, MAX_BYTES = 400, 1_300_000
 
 
@@ -65,7 +66,7 @@ def _collect():
         return results
 
     Machine.apply = recording
-    pytest.main(["-q", "-m", "not nightly", "--hypothesis-seed=1", "tests/unit/state", "tests/unit/control"])
+    pytest.main(["-q", "-m", "not nightly", "--hypothesis-seed=1", *filter(os.path.isdir, TESTS)])
     Machine.apply = apply
     return logs
 

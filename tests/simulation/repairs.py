@@ -128,7 +128,7 @@ REPAIRS = (
         "the members in a snapshot silently take the place of those that were configured",
         None,
         (
-            _UNIT + "test_following.py::"
+            _UNIT + "test_follower.py::"
             "test_an_installed_snapshot_survives_a_restart_with_term_vote_and_configuration",
             _UNIT + "test_startup.py::test_a_sole_voter_keeps_its_log_and_remembers_whom_it_dropped",
             _UNIT + "test_driver.py::test_members_that_a_snapshot_brings_are_logged_and_shown",
@@ -158,7 +158,7 @@ REPAIRS = (
         15,
         "each piece of a snapshot moves the commit index to the end of the follower's log",
         "whole_snapshots",
-        (_UNIT + "test_following.py::test_a_snapshot_is_durable_before_it_is_acknowledged",),
+        (_UNIT + "test_follower.py::test_a_snapshot_is_durable_before_it_is_acknowledged",),
     ),
     Repair(
         16,
@@ -177,8 +177,8 @@ REPAIRS = (
         "while a snapshot is made the leader spins and sends empty messages",
         None,
         (
-            _UNIT + "test_following.py::test_an_offer_is_repeated_while_the_leader_is_heard_all_the_time",
-            _UNIT + "test_following.py::test_no_entry_is_sent_to_who_waits_for_a_snapshot",
+            _UNIT + "test_follower.py::test_an_offer_is_repeated_while_the_leader_is_heard_all_the_time",
+            _UNIT + "test_follower.py::test_no_entry_is_sent_to_who_waits_for_a_snapshot",
         ),
     ),
     Repair(
@@ -191,19 +191,19 @@ REPAIRS = (
         20,
         "a message of somebody who is no member any more fails in every turn",
         "members_only",
-        (_UNIT + "test_changes.py::test_acknowledgements_of_a_removed_member_count_no_more",),
+        (_UNIT + "test_membership.py::test_acknowledgements_of_a_removed_member_count_no_more",),
     ),
     Repair(
         21,
         "a second change of the members is appended before the first is agreed on",
         "one_change_at_a_time",
-        (_UNIT + "test_changes.py::test_one_change_at_a_time",),
+        (_UNIT + "test_membership.py::test_one_change_at_a_time",),
     ),
     Repair(
         22,
         "after a start the first members vote, until the log has been applied",
         "derives_members",
-        (_UNIT + "test_changes.py::test_the_configuration_in_force_survives_a_restart",),
+        (_UNIT + "test_membership.py::test_the_configuration_in_force_survives_a_restart",),
     ),
     Repair(
         23,
@@ -215,7 +215,7 @@ REPAIRS = (
         24,
         "a learner counts in the majority",
         "learners_apart",
-        (_UNIT + "test_changes.py::test_a_learner_counts_in_no_majority",),
+        (_UNIT + "test_membership.py::test_a_learner_counts_in_no_majority",),
     ),
     Repair(
         25,
@@ -235,7 +235,7 @@ REPAIRS = (
         "tells_synced",
         (
             _UNIT + "test_replica.py::test_a_leader_counts_itself_only_as_far_as_its_own_disk",
-            _UNIT + "test_changes.py::test_learners_are_told_only_what_a_lone_voter_has_on_its_disk",
+            _UNIT + "test_membership.py::test_learners_are_told_only_what_a_lone_voter_has_on_its_disk",
         ),
     ),
     Repair(

@@ -156,8 +156,8 @@ async def test_tasks_of_a_keeper_that_was_killed_are_lost(tmp_path: Path) -> Non
     async with agent(tmp_path, desk) as made:
         desk.submit("1", "sh", "-c", "echo $$ >pid; sleep 60", cwd=str(tmp_path))
         await until(lambda: pid_in(tmp_path))
-        assert made.keeping.here is not None
-        os.kill(made.keeping.here.pid, signal.SIGKILL)
+        assert made.supervisor.here is not None
+        os.kill(made.supervisor.here.pid, signal.SIGKILL)
         assert (await desk.end("1")).exit_code is None
         assert not is_alive(pid_in(tmp_path))
         desk.submit("2", "true", granted=True)

@@ -12,6 +12,7 @@ import structlog
 
 from raftos.consensus.links.handshake import Dialling, Identity, first_offer
 from raftos.consensus.links.link import CLOSED_EARLY, Settings
+from raftos.levels import LEVEL
 from tests.unit.consensus.cables import Cable, cables
 from tests.unit.consensus.peers import (
     NOWHERE,
@@ -302,7 +303,7 @@ def test_both_sides_know_what_the_others_software_can_do(run: Run) -> None:
                 await a.until_told(1)
                 await b.until_told(1)
                 assert (a.transport.level("b"), a.transport.build("b")) == (9, "raftos 9.0")
-                assert (b.transport.level("a"), b.transport.build("a")) == (2, "")
+                assert (b.transport.level("a"), b.transport.build("a")) == (LEVEL, "")
             await b.until_told(2)
             assert b.transport.level("a") is None
             assert b.transport.build("a") is None

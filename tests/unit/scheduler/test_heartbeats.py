@@ -9,7 +9,7 @@ from raftos.rpc.agents import About, Attempt, Ended, Sync
 from raftos.state.command import encode_request
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks import Spec
-from tests.unit.control.planned import DOWN_AFTER_MS, Cluster
+from tests.unit.scheduler.planned import DOWN_AFTER_MS, Cluster
 
 
 def test_many_large_results_are_agreed_on_in_parts(cluster: Cluster) -> None:

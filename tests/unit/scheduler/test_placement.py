@@ -9,7 +9,7 @@ from raftos.scheduler import placement, stealing
 from raftos.scheduler.cache import FAILED_STARTS, REST_MS
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks import Ending, Spec, task_of
-from tests.unit.control.planned import Cluster
+from tests.unit.scheduler.planned import Cluster
 
 
 def test_tasks_spread_over_the_emptiest_nodes(cluster: Cluster) -> None:

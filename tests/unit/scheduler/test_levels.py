@@ -5,14 +5,14 @@ import msgspec
 from raftos.rpc.agents import About, Attempt, Sync
 from raftos.scheduler import placement
 from raftos.state.domains.tasks import Show, Spec
-from tests.unit.control.planned import DOWN_AFTER_MS, TRUE
+from tests.unit.scheduler.planned import DOWN_AFTER_MS, TRUE
 
 NEEDS_LEVEL_3 = Spec(("true",), output_limit_bytes=1 << 30)
 
 
 def sync(cluster, leader, level=msgspec.UNSET, now_s=0.0, held=()):
     message = Sync(agent="id", about=About("a", capacity={"cpu": 2000}, level=level), held=held)
-    for command in [*leader.hear([message], "m", now_s), *leader.tick(now_s)]:
+    for command in [*leader.receive([message], "m", now_s), *leader.tick(now_s)]:
         cluster.ok(command)
     return leader.answer(message)
 

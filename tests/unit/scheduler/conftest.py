@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.control.planned import Cluster
+from tests.unit.scheduler.planned import Cluster
 
 
 @pytest.fixture
