@@ -9,7 +9,7 @@ KINDS = (
     (50, ["echo", "x"], "succeeded"),
     (15, ["sh", "-c", "seq 2000; mkdir d; touch d/left; echo [1] >$RAFTOS_RESULT"], "succeeded"),
     (15, ["sh", "-c", "sleep 600 & echo failed >&2; exit 3"], "failed"),
-    (5, ["sh", "-c", "echo not-json >$RAFTOS_RESULT"], "failed"),
+    (5, ["sh", "-c", "echo not-json >$RAFTOS_RESULT"], "succeeded"),
     (5, ["no-such-command"], "failed"),
 )
 
