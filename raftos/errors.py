@@ -40,7 +40,7 @@ import msgspec
 
 
 class ErrorBody(msgspec.Struct, frozen=True, omit_defaults=False):
-    """The one JSON shape of an error, as `{"error": ErrorBody}`."""
+    """The JSON form of an error, as `{"error": ErrorBody}`."""
 
     code: str
     message: str

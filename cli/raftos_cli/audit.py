@@ -32,12 +32,12 @@ LOOK_S = 0.5
     metavar="TIME",
     help="Start at this date, or this long ago.  [default: 24h]",
 )
-@click.option("-f", "--follow", is_flag=True, help="Keep printing what is added, until Ctrl-C.")
+@click.option("-f", "--follow", is_flag=True, help="Follow new entries until Ctrl-C.")
 @pass_invocation
 def audit(run: Invocation, since: int | None, follow: bool) -> None:
-    """Print what operators and admins did, and who logged in.
+    """Print the audit log of logins and administrative actions.
 
-    Strangers who were refused are summed up once a minute.
+    Rejected unauthenticated requests are summarized once a minute.
     """
     since_ms = int((time.time() - 24 * 3600) * 1000) if since is None else since
     found: list[Entry] = []

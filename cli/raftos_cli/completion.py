@@ -12,18 +12,18 @@ from raftos_cli.common.completion import SHELLS, script
     "completion",
     cls=Command,
     examples="""
-        eval "$(raftos completion bash)"     into ~/.bashrc
-        eval "$(raftos completion zsh)"      into ~/.zshrc, after compinit
-        raftos completion fish | source      into ~/.config/fish/config.fish
+        eval "$(raftos completion bash)"     add to ~/.bashrc
+        eval "$(raftos completion zsh)"      add to ~/.zshrc, after compinit
+        raftos completion fish | source      add to ~/.config/fish/config.fish
     """,
 )
 @click.argument("shell", type=click.Choice(SHELLS))
 @pass_invocation
 def completion(run: Invocation, shell: str) -> None:
-    """Print what makes bash, zsh or fish complete raftos commands.
+    """Print the completion script for bash, zsh or fish.
 
-    Put the line below into the file that your shell reads at its start. Then Tab completes commands,
-    options and the names the cluster knows, such as keys, nodes and contexts.
+    Add the line below to your shell's startup file. Tab then completes commands, options and names such as
+    keys, nodes and contexts.
     """
     text = script(shell)
     run.output.data({"shell": shell, "script": text}, lambda: text.rstrip("\n"))

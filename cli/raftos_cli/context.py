@@ -15,7 +15,7 @@ TRY_S = 2.0
 
 context = Group(
     "context",
-    help="The clusters you know, and which one commands talk to.",
+    help="Manage saved cluster connections (contexts).",
     examples="""
         raftos context ls
         raftos context use dev
@@ -34,7 +34,7 @@ context = Group(
 )
 @pass_invocation
 def ls(run: Invocation) -> None:
-    """List the known contexts; a star marks the current one."""
+    """List the saved contexts; a star marks the current one."""
     from raftos.client import contexts
 
     known = contexts.load()
@@ -51,7 +51,7 @@ def ls(run: Invocation) -> None:
     run.output.data({"current": known.current, "contexts": values}, table)
     if not values:
         run.output.say(
-            "No context yet; `raftos dev start` makes one, `raftos context add` knows a cluster that runs."
+            "No context yet; `raftos dev start` creates one, `raftos context add` adds an existing cluster."
         )
 
 
@@ -73,10 +73,10 @@ def ls(run: Invocation) -> None:
 )
 @pass_invocation
 def add(run: Invocation, name: str, token_file: BinaryIO) -> None:
-    """Know the cluster at --endpoint as NAME.
+    """Save the cluster at --endpoint as the context NAME.
 
-    It becomes the current context only if there was none. A token that the cluster refuses is not kept.
-    Exits 4 if NAME is known already.
+    It becomes the current context only if there was none. A token that the cluster rejects is not saved.
+    Exits 4 if NAME already exists.
     """
     from raftos.client import Client, contexts
     from raftos.errors import Conflict, InvalidInput, Unavailable
@@ -86,29 +86,29 @@ def add(run: Invocation, name: str, token_file: BinaryIO) -> None:
         missing = "an address: --endpoint URL" if token else "a token: the output of `raftos token show`"
         raise InvalidInput(f"a context needs {missing}")
     if name in contexts.load().contexts:
-        raise Conflict(f"there is a context {name!r}; forget it first with `raftos context rm {name}`")
+        raise Conflict(f"context {name!r} already exists; remove it first with `raftos context rm {name}`")
     cluster = name
     try:
         with Client(run.endpoints, token=token, timeout_s=run.chosen_timeout_s or TRY_S) as client:
             cluster = client.status().cluster
     except Unavailable:
-        run.output.say("Nobody answers there at the moment, so the token could not be tried.")
+        run.output.say("The cluster is unreachable, so the token was not verified.")
     contexts.put(name, contexts.Context(run.endpoints, token, cluster), use=False)
     run.output.record(_value(name, contexts.load()), name, lambda: None)
-    run.output.say(f"{name} is known; `raftos context use {name}` makes it the current context.")
+    run.output.say(f"Added context {name}; `raftos context use {name}` makes it the current context.")
 
 
 @context.command("rm", examples="raftos context rm prod")
 @click.argument("name", type=Text(), shell_complete=context_names)
 @pass_invocation
 def rm(run: Invocation, name: str) -> None:
-    """Forget the context NAME. The cluster itself is not touched."""
+    """Remove the context NAME. The cluster is not affected."""
     from raftos.client import contexts
 
     value = _value(name, contexts.load()) if _find(name) else {}
     contexts.remove(name)
     run.output.record(value, name, lambda: None)
-    run.output.say(f"{name} is forgotten.")
+    run.output.say(f"Removed context {name}.")
 
 
 @context.command(
@@ -123,7 +123,7 @@ def rm(run: Invocation, name: str) -> None:
 def export(run: Invocation, name: str | None) -> None:
     """Print a context as environment variables.
 
-    For containers, services and cron. They hold the token: whoever reads them can do everything.
+    For containers, services and cron. The output includes the token, so keep it secret.
     """
     from raftos.client import contexts
 
@@ -141,9 +141,9 @@ def export(run: Invocation, name: str | None) -> None:
 @click.argument("name", type=Text(), shell_complete=context_names)
 @pass_invocation
 def use(run: Invocation, name: str) -> None:
-    """Make NAME the context of the commands that follow.
+    """Set the current context to NAME.
 
-    In every terminal of this user; --context changes it for one command.
+    This applies to all terminals of this user; --context overrides it for one command.
     """
     from raftos.client import contexts
 
@@ -169,7 +169,10 @@ def show(run: Invocation, name: str | None) -> None:
     known = contexts.load()
     chosen = name or run.context or known.current
     if chosen is None:
-        raise NotFound("no context is current; `raftos dev start` makes one, `raftos context add` another")
+        raise NotFound(
+            "there is no current context; `raftos dev start` creates one, `raftos context add` adds an "
+            "existing cluster"
+        )
     _find(chosen)
     value = _value(chosen, known)
     run.output.record(

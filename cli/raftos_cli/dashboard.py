@@ -43,23 +43,25 @@ _SECURE = re.compile(rb"(?im)^(set-cookie:[^\r]*); secure")
     "dashboard",
     cls=Command,
     examples="""
-        raftos dashboard               opens the browser
-        raftos dashboard --print       for a browser somewhere else
+        raftos dashboard               open the browser
+        raftos dashboard --print       for a browser on another host
     """,
 )
-@click.option("--print", "only_print", is_flag=True, help="Print the address; whoever opens it is signed in.")
+@click.option(
+    "--print", "only_print", is_flag=True, help="Print the URL instead; anyone who opens it is logged in."
+)
 @pass_invocation
 def dashboard(run: Invocation, only_print: bool) -> None:
-    """Open the cluster's page in the browser, signed in.
+    """Open the dashboard in a browser, logged in.
 
-    The address is good once, within a minute. With TLS this command stays, as the browser reaches the cluster
-    through it.
+    The URL works once and expires after a minute. With TLS this command keeps running as a local proxy for
+    the browser.
     """
     with run.client() as client:
         alive = [node.endpoint for node in client.status().nodes if node.state == "alive" and node.endpoint]
         place = f"/#enter={client.access.code()}"
     if not alive:
-        raise Unreachable("no member says where it can be reached; `raftos status` shows them")
+        raise Unreachable("no member advertises an endpoint; see `raftos status`")
     if all(endpoint.startswith("https://") for endpoint in alive):
         asyncio.run(_pass_on(run, alive, place, only_print=only_print))
     else:
@@ -91,7 +93,7 @@ async def _pass_on(run: Invocation, endpoints: list[str], place: str, *, only_pr
     server = await asyncio.start_server(relay.serve, LOOPBACK, 0, limit=MAX_HEAD_BYTES)
     port = server.sockets[0].getsockname()[1]
     _show(run, f"http://{LOOPBACK}:{port}{place}", only_print=only_print)
-    run.output.remark("The page is there as long as this command runs; Ctrl-C ends it.")
+    run.output.remark("The dashboard is available while this command runs; Ctrl-C stops it.")
     await server.serve_forever()
 
 
@@ -144,7 +146,7 @@ class Relay:
                     return await asyncio.open_connection(host, port, ssl=context, limit=MAX_HEAD_BYTES)
             self._endpoints.remove(endpoint)
             self._endpoints.append(endpoint)
-        raise Unreachable("no member answers")
+        raise Unreachable("no member is reachable")
 
 
 def _names(port: int) -> list[list[bytes]]:

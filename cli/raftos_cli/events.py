@@ -31,19 +31,27 @@ DEFAULT_SINCE = -20
     type=Revision(),
     default=DEFAULT_SINCE,
     metavar="REV",
-    help="Those after this revision; -N: the last N revisions.  [default: -20]",
+    help="Start after this revision; -N: the last N revisions.  [default: -20]",
 )
-@click.option("-f", "--follow", is_flag=True, help="Go on with what happens from now on.")
+@click.option("-f", "--follow", is_flag=True, help="Follow new events until Ctrl-C.")
 @click.option(
-    "--topic", "topics", multiple=True, type=Text(), metavar="T", help="Only these, like kv or kv.written."
+    "--topic",
+    "topics",
+    multiple=True,
+    type=Text(),
+    metavar="T",
+    help="Show only these topics, like kv or kv.written.",
 )
-@click.option("--prefix", type=Text(), default="", metavar="P", help="Only of what begins so, like a key.")
+@click.option(
+    "--prefix", type=Text(), default="", metavar="P", help="Show only events whose subject starts with P."
+)
 @pass_invocation
 def events(run: Invocation, since: int, follow: bool, topics: tuple[str, ...], prefix: str) -> None:
-    """Print what happened in the cluster, one event a line.
+    """Print cluster events, one per line.
 
-    A line has revision, time, type, subject and the rest; in JSON it is one object. Following goes on
-    until it is interrupted, at another member when one is lost: complete, in order, nothing twice.
+    Each line has the revision, time, type, subject and other fields; in JSON it is one object. With --follow
+    it runs until interrupted, and fails over to another member without losing, reordering or repeating
+    events.
     """
     from raftos.client.following import Bookmark
 

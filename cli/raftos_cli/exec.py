@@ -34,18 +34,18 @@ READ_BYTES = 64 * 1024
     """,
 )
 @click.argument("node", type=Text(), shell_complete=machines)
-@click.option("--env", type=Pair(), multiple=True, metavar="K=V", help="Set in its environment.")
-@click.option("--cwd", metavar="DIR", help="The folder it runs in.  [default: /]")
+@click.option("--env", type=Pair(), multiple=True, metavar="K=V", help="Set an environment variable.")
+@click.option("--cwd", metavar="DIR", help="Working directory.  [default: /]")
 @pass_invocation
 @click.pass_context
 def exec(
     ctx: click.Context, run: Invocation, /, node: str, env: Sequence[tuple[str, str]], cwd: str | None
 ) -> int:
-    """Run CMD on the machine NODE, as if it ran here.
+    """Run CMD on NODE.
 
-    Input, output and the exit code are passed on.
+    Stdin, stdout, stderr and the exit code are forwarded.
 
-    No terminal is passed on, so programs that draw on one do not work.
+    No terminal is allocated, so full-screen programs do not work.
     """
     words = words_of(ctx)
     if not words:

@@ -9,7 +9,7 @@ from raftos_cli.common.names import nodes
 
 leader = Group(
     "leader",
-    help="Who leads the cluster.",
+    help="Show the leader or transfer leadership.",
     examples="""
         raftos leader show
         raftos leader transfer n2
@@ -40,16 +40,16 @@ def show(run: Invocation) -> None:
 @leader.command(
     "transfer",
     examples="""
-        raftos leader transfer         to the member that is furthest along
+        raftos leader transfer         to the most up-to-date voter
         raftos leader transfer n2
     """,
 )
 @click.argument("name", type=Text(), required=False, shell_complete=nodes)
 @pass_invocation
 def transfer(run: Invocation, name: str | None) -> None:
-    """Hand leadership to the member NAME, or to the best one.
+    """Transfer leadership to NAME, or to the most up-to-date voter.
 
-    Writes wait for a moment; none is lost.
+    Writes pause briefly; none is lost.
     """
     import msgspec
 

@@ -29,7 +29,7 @@ HELD_SHARE = 5 / 6
 
 lock = Group(
     "lock",
-    help="Locks that expire, with fencing tokens.",
+    help="Manage distributed locks with leases and fencing tokens.",
     examples="""
         raftos lock acquire backup -- ./backup.sh
         raftos lock show
@@ -44,13 +44,16 @@ def lock_names(client: Client, _typed: str) -> list[str]:
 
 name_argument = click.argument("name", type=Text(), shell_complete=lock_names)
 token_option = click.option(
-    "--token", type=WholeNumber(1), metavar="T", help="What acquire printed, and `raftos lock show` shows."
+    "--token",
+    type=WholeNumber(1),
+    metavar="T",
+    help="The fencing token from `raftos lock acquire` or `raftos lock show`.",
 )
 ttl_option = click.option(
     "--ttl",
     type=Duration(),
     metavar="DURATION",
-    help="How long it lasts unless it is renewed, 1s to 31d.  [default: 15s]",
+    help="Lease duration, 1s to 31d.  [default: 15s]",
 )
 
 
@@ -59,9 +62,9 @@ ttl_option = click.option(
     cls=Wrapping,
     examples="""
         raftos lock acquire backup -- ./backup.sh
-        raftos lock acquire backup --wait 0 || echo someone else is at it
+        raftos lock acquire backup --wait 0 || echo already locked
         raftos lock acquire deploy --ttl 10m --owner ci -o json
-        raftos lock acquire nightly --once-per 24h -- ./job.sh    cron, everywhere
+        raftos lock acquire nightly --once-per 24h -- ./job.sh    from cron
     """,
 )
 @name_argument
@@ -72,13 +75,13 @@ ttl_option = click.option(
     metavar="DURATION",
     help="How long to wait for another holder; 0: try once.  [default: until it is free]",
 )
-@click.option("--owner", type=Text(), metavar="O", help="Who holds it.  [default: USER@HOST]")
+@click.option("--owner", type=Text(), metavar="O", help="Name of the holder.  [default: USER@HOST]")
 @click.option(
     "--once-per",
     "period",
     type=Duration(),
     metavar="DURATION",
-    help="Run CMD only if nobody has in this time, 2s to 37d.",
+    help="Run CMD once per period across the cluster, 2s to 37d.",
 )
 @pass_invocation
 @click.pass_context
@@ -91,22 +94,23 @@ def acquire(
     owner: str | None,
     period: float | None,
 ) -> int:
-    """Take the lock NAME. Exits 4 if somebody else has it.
+    """Acquire the lock NAME. Exits 4 if another client holds it.
 
-    Alone, it prints the token and leaves the lock to run out, to be renewed or released by that token.
-    With CMD it holds the lock while CMD runs, with RAFTOS_LOCK_NAME and RAFTOS_LOCK_TOKEN in its
-    environment, and exits as CMD did: 126 if it cannot be run, 127 if it is not found, 125 if the lock
-    could not be had or was lost; CMD is ended then.
+    Without CMD, prints the token; use it to renew or release the lock before it expires. With CMD, holds the
+    lock while CMD runs, with RAFTOS_LOCK_NAME and RAFTOS_LOCK_TOKEN in its environment, and exits with CMD's
+    exit code: 126 if it cannot be run, 127 if it is not found, 125 if the lock was not acquired or was lost.
+    Losing the lock terminates CMD.
 
-    With --once-per the same line may stand in the crontab of every machine: one runs CMD, and the others exit
-    0 without it. The lock is not given back afterwards, also if CMD fails, but runs out after five sixths of
-    the time, so that the next night's run may come a little early. `raftos lock release NAME --force` allows
-    another run before.
+    With --once-per, every host can have the same crontab line: one runs CMD, and the others exit 0. The lock
+    is not released afterwards, even if CMD fails. It expires after five sixths of the period, so the next run
+    can start slightly early. `raftos lock release NAME --force` allows an earlier run.
     """
     words = words_of(ctx)
     if period is not None:
         if not words or (ttl, wait) != (None, None):
-            raise click.UsageError("--once-per takes a CMD after --, and neither --ttl nor --wait.")
+            raise click.UsageError(
+                "--once-per needs a CMD after --, and cannot be combined with --ttl or --wait."
+            )
         from raftos_cli.lock_run import run_once
 
         return run_once(run, words, name, ttl_s=period * HELD_SHARE, owner=owner)
@@ -133,9 +137,9 @@ def acquire(
 @ttl_option
 @pass_invocation
 def renew(run: Invocation, name: str, token: int | None, ttl: float | None) -> None:
-    """Let the lock NAME last longer, from now.
+    """Renew the lease of the lock NAME.
 
-    Exits 3 if nobody holds it any more, 4 if it is held with another token.
+    Exits 3 if it is no longer held, 4 if it is held with another token.
     """
     if token is None:
         raise _without_token(name)
@@ -153,15 +157,15 @@ def renew(run: Invocation, name: str, token: int | None, ttl: float | None) -> N
 )
 @name_argument
 @token_option
-@click.option("--force", is_flag=True, help="Take it from whoever holds it.")
+@click.option("--force", is_flag=True, help="Release the lock regardless of its holder.")
 @yes_option
 @pass_invocation
 def release(run: Invocation, name: str, token: int | None, force: bool, yes: bool) -> None:
-    """Give the lock NAME back.
+    """Release the lock NAME.
 
-    Exits 3 if nobody holds it any more, 4 if it is held with another token; it stays held then. With --force
-    no token is needed: the holder is named, and you are asked. Its command may run on for a moment while
-    somebody else begins.
+    Exits 3 if it is no longer held, 4 if it is held with another token (it stays held). --force needs no
+    token: it shows the holder and asks for confirmation. The holder's command may briefly overlap with that
+    of the next holder.
     """
     if token is None and not force:
         raise _without_token(name)
@@ -169,7 +173,7 @@ def release(run: Invocation, name: str, token: int | None, force: bool, yes: boo
         if token is None:
             held = client.lock.show(name)
             run.is_served = True
-            confirm(f"{held.owner} holds {name}, with token {held.token}. Take it away?", yes=yes)
+            confirm(f"{held.owner} holds {name}, with token {held.token}. Force its release?", yes=yes)
             token = held.token
         client.lock.release(name, token)
     run.output.data({"name": name, "token": token}, lambda: f"{name}: released")
@@ -188,7 +192,7 @@ def release(run: Invocation, name: str, token: int | None, force: bool, yes: boo
 def show(run: Invocation, name: str | None) -> None:
     """Show who holds the lock NAME, or all locks that are held.
 
-    Exits 3 if nobody holds NAME.
+    Exits 3 if NAME is not held.
     """
     with run.client() as client:
         held = client.lock.list() if name is None else [client.lock.show(name)]

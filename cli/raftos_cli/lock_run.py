@@ -132,7 +132,7 @@ async def _run(held: AsyncLock, words: Sequence[str], run: Invocation) -> int:
             assert command.returncode is not None
             return _exit_code(command.returncode)
         await _end(command)
-    run.report(Conflict(f"{reason}: somebody else may have it; the command has ended"))
+    run.report(Conflict(f"{reason}: another client may hold it; the command has stopped"))
     return FAILED
 
 

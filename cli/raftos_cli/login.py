@@ -56,10 +56,10 @@ def login(
     name: str | None,
     yes: bool,
 ) -> None:
-    """Know the cluster of the member at HOST from now on.
+    """Log in to the cluster at HOST and save it as a context.
 
-    It becomes the current context. A token names the cluster it is for. Without one you are shown the pin of
-    its certificate, to compare it.
+    It becomes the current context. A token identifies its cluster. Without a token, you are asked to verify
+    the pin of the cluster's certificate.
     """
     if user is None:
         shown = given_token(token, token_file)
@@ -120,7 +120,7 @@ def _authority(endpoint: str, *, yes: bool) -> str:
     except OSError as error:
         raise Unreachable(f"{endpoint} cannot be reached: {error.strerror or error}") from error
     if not found:
-        raise Denied(f"{endpoint} does not say which cluster it belongs to; is it a member?")
+        raise Denied(f"{endpoint} did not identify its cluster; is it a member?")
     known = "".join(each.authority for each in contexts.load().contexts.values())
     for certificate in found:
         if certificate in known:
@@ -144,27 +144,27 @@ async def _token(access: Target, user: str, password: str) -> str:
 @click.command("logout", cls=Command, examples="raftos logout")
 @pass_invocation
 def logout(run: Invocation) -> None:
-    """Revoke the token of the current context, and forget the context.
+    """Revoke the current context's token and remove the context.
 
-    The administrator's own token follows from the cluster's secret, and cannot be revoked.
+    The administrator token is derived from the cluster secret and cannot be revoked.
     """
     from raftos.client import contexts
 
     name = run.context or contexts.current(contexts.load())
     if name is None:
-        raise NotFound("no context is current, so you are logged in nowhere")
+        raise NotFound("not logged in: there is no current context")
     with run.client() as client:
         me = client.access.whoami()
         client.access.logout()
     contexts.remove(name)
     run.output.data({"context": name}, lambda: None)
-    run.output.say(f"{me.name} is logged out of {me.cluster!r}, and the context {name!r} is forgotten.")
+    run.output.say(f"{me.name} is logged out of {me.cluster!r}, and the context {name!r} is removed.")
 
 
 @click.command("whoami", cls=Command, examples="raftos whoami")
 @pass_invocation
 def whoami(run: Invocation) -> None:
-    """Show whom the current token stands for, and what it may do."""
+    """Show the name and role of the current token."""
     with run.client() as client:
         me = client.access.whoami()
     run.output.data(me, lambda: f"{me.name}  {me.role}  {me.cluster}{until(me.expires_ms)}")

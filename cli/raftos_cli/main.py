@@ -144,7 +144,7 @@ def _reader_left() -> int:
 def _machine(error: OSError, *, as_json: bool) -> int:
     """This machine refuses something, such as to write to a full disk: nobody's bug."""
     where = f": {error.filename}" if error.filename else ""
-    remedy = "; free some space, or choose another place" if error.errno in FULL else ""
+    remedy = "; free some space, or choose another path" if error.errno in FULL else ""
     report_error(ErrorBody("failed", f"{error.strerror or error}{where}{remedy}"), as_json=as_json)
     return 1
 
@@ -162,12 +162,12 @@ def _bug(error: Exception, *, as_json: bool) -> int:
 root = Root(
     "raftos",
     files=FILES,
-    help="One small daemon per machine: a Raft-replicated cluster you can trust.",
+    help="A Raft-replicated cluster service: key-value store, task scheduler, file store and chat.",
     examples="""
-        raftos dev start --detach       three members on this machine
-        raftos kv put greeting hello    a write, durable on a majority
-        raftos status                   who leads, who is alive
-        raftos help COMMAND             everything about one command
+        raftos dev start --detach       start three local members
+        raftos kv put greeting hello    write a key
+        raftos status                   show the leader and member health
+        raftos help COMMAND             show help for a command
     """,
 )
 

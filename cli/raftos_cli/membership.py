@@ -39,23 +39,25 @@ LEAVE_S = 30.0
 POLL_S = 0.05
 SECRET_BYTES = 32
 
-name_option = click.option("--name", type=Text(), metavar="NAME", help="Its name.  [default: this host's]")
+name_option = click.option("--name", type=Text(), metavar="NAME", help="Node name.  [default: the host name]")
 advertise_option = click.option(
-    "--advertise", metavar="HOST", help="The name or address by which others find this machine."
+    "--advertise", metavar="HOST", help="The host name or address that other nodes connect to."
 )
 port_option = click.option(
     "--port",
     type=WholeNumber(1, 65534),
     metavar="P",
-    help="Its port for clients; the next one is for peers.  [default: 4001]",
+    help="Client port; peers use the next port.  [default: 4001]",
 )
 folder_option = click.option(
     "--data-dir",
     metavar="D",
     type=click.Path(path_type=Path),
-    help="Where it keeps everything.  [default: member/ in RAFTOS_HOME]",
+    help="Data directory.  [default: member/ in RAFTOS_HOME]",
 )
-prepare_option = click.option("--prepare", is_flag=True, help="Leave starting the daemon to you.")
+prepare_option = click.option(
+    "--prepare", is_flag=True, help="Configure the member without starting the daemon."
+)
 
 
 @click.command(
@@ -67,7 +69,7 @@ prepare_option = click.option("--prepare", is_flag=True, help="Leave starting th
         raftos init --prepare              then `raftos start`, as a service does
     """,
 )
-@click.option("--cluster", default="main", type=Text(), metavar="C", help="Its name.  [default: main]")
+@click.option("--cluster", default="main", type=Text(), metavar="C", help="Cluster name.  [default: main]")
 @name_option
 @advertise_option
 @port_option
@@ -83,14 +85,14 @@ def init(
     data_dir: Path | None,
     prepare: bool,
 ) -> None:
-    """Begin a cluster on this machine, and run its first member.
+    """Bootstrap a cluster and run its first member on this host.
 
-    Prints the line that lets another machine join, good for an hour. You become its administrator.
+    Prints a join command for other hosts, valid for one hour. You become the cluster's administrator.
     """
     home = Home(data_dir or default_folder())
     with home.exclusively():
         if home.config_file.exists():
-            raise Conflict(f"{home.folder} holds a member already; `raftos start` runs it")
+            raise Conflict(f"{home.folder} already contains a member; `raftos start` runs it")
         host = advertise or own_address()
         api_port, peer_port = ports_from(port)
         plan = home.begin(
@@ -108,7 +110,7 @@ def init(
     invitation = keys.invitation(secret, pin, int(time.time()) + INVITATION_S)
     line = f"raftos join {host}{f':{port}' if port else ''} --token {invitation}"
     tell(run, home, config, join=line)
-    run.output.say(f"\nOn each other machine, within an hour:\n\n  {line}\n")
+    run.output.say(f"\nRun this on each other host within an hour:\n\n  {line}\n")
     if not prepare:
         run_daemon(home)
 
@@ -117,16 +119,16 @@ def init(
     "join",
     cls=Command,
     examples="""
-        raftos join db1 --token T          as `raftos init` printed it
-        raftos join db1 --token-file -     from stdin, as arguments show in `ps`
-        raftos join --token T              finds a member on the local network
+        raftos join db1 --token T          as printed by `raftos init`
+        raftos join db1 --token-file -     keep the token out of `ps`
+        raftos join --token T              find a member on the local network
     """,
 )
 @click.argument("host", metavar="[HOST[:PORT]]", type=Text(), required=False)
 @token_option
 @token_file_option
 @name_option
-@click.option("--learner", is_flag=True, help="Join without a vote.")
+@click.option("--learner", is_flag=True, help="Join as a learner (non-voting member).")
 @advertise_option
 @port_option
 @folder_option
@@ -144,10 +146,11 @@ def join(
     data_dir: Path | None,
     prepare: bool,
 ) -> None:
-    """Let this machine join the cluster of the member at HOST.
+    """Join this host to the cluster at HOST.
 
-    Its own member runs in the foreground until Ctrl-C. Interrupted, the same command finishes it. From then
-    on `raftos start` runs it, and asks nobody. Members are found without HOST where `zeroconf` is installed.
+    The member runs in the foreground until Ctrl-C. Repeat an interrupted join to resume it. Afterwards, use
+    `raftos start` to run the member. If `zeroconf` is installed, omit HOST to discover members on the local
+    network.
     """
     from raftos.client import Client, lan
 
@@ -158,7 +161,9 @@ def join(
     with home.exclusively():
         if home.plan() is None:
             if (known := home.config()) is not None:
-                raise Conflict(f"{home.folder} holds the member {known.name} already; `raftos start` runs it")
+                raise Conflict(
+                    f"{home.folder} already contains the member {known.name}; `raftos start` runs it"
+                )
             take_seat(home, endpoint, name or host_name(), "learner" if learner else "voter", advertise, port)
         elif name:
             home.rename(name)
@@ -167,7 +172,7 @@ def join(
         home.settle()
     remember(home.administration(), use=False)
     tell(run, home, config)
-    run.output.say(f"{config.name} belongs to the cluster {config.cluster!r} now.")
+    run.output.say(f"{config.name} joined the cluster {config.cluster!r}.")
     if not prepare:
         run_daemon(home)
 
@@ -182,27 +187,27 @@ def join(
 )
 @yes_option
 @click.option(
-    "--force", is_flag=True, help="At once, even if another failure or lost files would be the price."
+    "--force", is_flag=True, help="Remove immediately, even if files are lost or no fault tolerance remains."
 )
 @folder_option
 @pass_invocation
 def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> None:
-    """Take this machine's member out of its cluster for good.
+    """Permanently remove this host's member from its cluster.
 
-    Its data stays in its folder, for people. Whoever was a member knows the cluster's secret.
+    Its data directory is kept. A former member still has the cluster secret.
     """
     from raftos.client import Client, contexts
 
     home = Home(data_dir or default_folder())
     config = home.config()
     if config is None:
-        raise NotFound(f"{home.folder} holds no member, so nobody leaves")
+        raise NotFound(f"{home.folder} contains no member to remove")
     told = {"name": config.name, "id": config.member_id, "cluster": config.cluster}
     if home.is_removed:
         run.output.data(told, lambda: None)
         run.output.say(f"{config.name} has left the cluster {config.cluster!r} already.")
         return
-    confirm(f"Remove {config.name} from the cluster {config.cluster!r} for good?", yes=yes)
+    confirm(f"Remove {config.name} from the cluster {config.cluster!r} permanently?", yes=yes)
     access = home.administration()
     # The first member knew no other when its configuration was written.
     known = [each for each in contexts.load().contexts.values() if each.token == access.token]
@@ -213,7 +218,7 @@ def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> Non
     while home.is_in_use() and time.monotonic() < deadline:
         time.sleep(POLL_S)
     run.output.data(told, lambda: None)
-    ended = "still runs, and will stop" if home.is_in_use() else "has stopped"
+    ended = "is still shutting down" if home.is_in_use() else "has stopped"
     run.output.say(
         f"{config.name} left the cluster {config.cluster!r} and {ended}; its data is in {home.data}."
     )

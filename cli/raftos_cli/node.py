@@ -23,8 +23,8 @@ DRAIN_PAUSE_S = 0.5
 REMOVE_S = 30.0
 """How long a removal is tried: leadership moves first, which takes a while on a busy cluster."""
 ADMIN_ONLY = (
-    "{name} runs tasks and commands of an admin only: they run as its daemon's own user, who can read the "
-    "cluster's secret."
+    "{name} runs only tasks and commands submitted by an admin: they run as the daemon's user, who can read "
+    "the cluster's secret."
 )
 COLUMNS = (
     Column("NODE", wraps=True),
@@ -38,7 +38,7 @@ COLUMNS = (
 
 node = Group(
     "node",
-    help="The members of the cluster.",
+    help="Manage the cluster's members and agents.",
     examples="""
         raftos node ls
         raftos node show n1
@@ -78,7 +78,7 @@ def ls(run: Invocation) -> None:
 @click.argument("name", type=Text(), shell_complete=nodes)
 @pass_invocation
 def show(run: Invocation, name: str) -> None:
-    """Show all that is known of one member, by its name or id."""
+    """Show the details of a member, by name or id."""
     value, error = ask_status(run)
     if error is not None:
         raise error
@@ -120,16 +120,16 @@ def _offer(run: Invocation, name: str) -> dict[str, Any]:
 @click.argument("name", type=Text(), shell_complete=nodes)
 @pass_invocation
 def promote(run: Invocation, name: str) -> None:
-    """Let the learner NAME vote.
+    """Promote the learner NAME to a voter.
 
-    A member that joined without --learner is promoted by itself, once it has caught up.
+    A member that joined without --learner is promoted automatically once it has caught up.
     """
     import msgspec
 
     with run.client() as client:
         done = client.members.promote(name)
     run.output.data(msgspec.to_builtins(done), lambda: None)
-    run.output.say(f"{done.name} votes now." if done.changed else f"{done.name} votes already.")
+    run.output.say(f"{done.name} is now a voter." if done.changed else f"{done.name} is already a voter.")
 
 
 @node.command(
@@ -142,27 +142,28 @@ def promote(run: Invocation, name: str) -> None:
 @click.argument("name", type=Text(), shell_complete=nodes)
 @yes_option
 @click.option(
-    "--force", is_flag=True, help="At once, even if another failure or lost files would be the price."
+    "--force", is_flag=True, help="Remove immediately, even if files are lost or no fault tolerance remains."
 )
 @pass_invocation
 def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
-    """Send the member NAME away for good.
+    """Permanently remove the node NAME.
 
-    First others copy its files, and a leader hands over. Its daemon stops by itself; the machine can join
-    again, under a new id and the same name. Refused if the remaining members could not form a majority.
+    A member's files are first replicated to other members, and a leader transfers leadership. Its daemon then
+    stops; the host can rejoin with a new id and the same name. Rejected if the remaining members could not
+    form a quorum.
 
-    A machine that only ran tasks is forgotten, once it is down, and its token opens nothing any more.
+    An agent can be removed once it is down; its token is revoked.
     """
     import msgspec
 
-    confirm(f"Remove {name} from the cluster for good?", yes=yes)
+    confirm(f"Remove {name} from the cluster permanently?", yes=yes)
     with run.client(run.chosen_timeout_s or REMOVE_S) as client:
         try:
             done = msgspec.to_builtins(client.members.remove(name, force=force))
         except NotFound as error:
             done = _forget(client, name, error)
     run.output.data(done, lambda: None)
-    said = "does not belong to the cluster any more" if done["changed"] else "was removed already"
+    said = "was removed from the cluster" if done["changed"] else "was already removed"
     run.output.say(f"{done['name']} {said}.")
 
 
@@ -188,29 +189,29 @@ def _forget(client: Client, name: str, error: NotFound) -> dict[str, Any]:
     """,
 )
 @click.argument("name", type=Text(), shell_complete=machines)
-@click.option("--wait", is_flag=True, help="Return once its last task has ended.")
+@click.option("--wait", is_flag=True, help="Wait until its last task has finished.")
 @pass_invocation
 def drain(run: Invocation, name: str, wait: bool) -> None:
-    """Give the machine NAME no new tasks.
+    """Stop scheduling new tasks on the node NAME.
 
-    Those that run go on to their end.
+    Running tasks continue until they finish.
     """
     with run.client() as client:
         drained = client.machines.drain(name)
         while wait and (left := sum(1 for _ in _unfinished(client, name))):
             run.output.remark(f"{left} tasks are left on {name}")
             time.sleep(DRAIN_PAUSE_S)
-    run.output.data(drained, lambda: f"{name} takes no new tasks.")
+    run.output.data(drained, lambda: f"{name} accepts no new tasks.")
 
 
 @node.command("undrain", examples="raftos node undrain n2")
 @click.argument("name", type=Text(), shell_complete=machines)
 @pass_invocation
 def undrain(run: Invocation, name: str) -> None:
-    """Let the machine NAME have tasks again."""
+    """Resume scheduling tasks on the node NAME."""
     with run.client() as client:
         changed = client.machines.undrain(name)
-    run.output.data(changed, lambda: f"{name} takes tasks again.")
+    run.output.data(changed, lambda: f"{name} accepts tasks again.")
 
 
 def _unfinished(client: Client, name: str) -> Iterator[Task]:

@@ -30,13 +30,13 @@ BAR = 20
 CLEAR, HOME, REST = "\x1b[2J", "\x1b[H", "\x1b[J"
 
 node_option = click.option(
-    "--node", type=Text(), metavar="NODE", shell_complete=machines, help="Only those of this machine."
+    "--node", type=Text(), metavar="NODE", shell_complete=machines, help="Show only processes on this node."
 )
 sort_option = click.option(
     "--sort",
     type=click.Choice(["cpu", "memory", "pid"]),
     default="cpu",
-    help="What to order them by.  [default: cpu]",
+    help="Sort order.  [default: cpu]",
 )
 
 
@@ -52,11 +52,15 @@ sort_option = click.option(
 @node_option
 @sort_option
 @click.option(
-    "--limit", type=WholeNumber(1, 10_000), default=20, metavar="N", help="The most.  [default: 20]"
+    "--limit",
+    type=WholeNumber(1, 10_000),
+    default=20,
+    metavar="N",
+    help="Maximum number of processes.  [default: 20]",
 )
 @pass_invocation
 def ps(run: Invocation, node: str | None, sort: str, limit: int) -> None:
-    """List the processes of all machines, the busiest first."""
+    """List processes on all nodes, busiest first."""
     with run.client() as client:
         found = client.machines.processes(node, sort=sort, limit=limit)
     items = in_order(found.items, sort)[:limit]
@@ -64,7 +68,7 @@ def ps(run: Invocation, node: str | None, sort: str, limit: int) -> None:
         {"items": items, "silent": found.silent}, lambda: print_table(COLUMNS, [_row(each) for each in items])
     )
     if found.silent:
-        run.output.say(f"No answer from {', '.join(found.silent)}.")
+        run.output.say(f"No response from {', '.join(found.silent)}.")
 
 
 def in_order(items: Sequence[Process], sort: str) -> list[Process]:
@@ -92,10 +96,12 @@ def _row(found: Process) -> list[Any]:
 )
 @node_option
 @sort_option
-@click.option("--every", type=Duration(), default=2.0, metavar="DURATION", help="How often.  [default: 2s]")
+@click.option(
+    "--every", type=Duration(), default=2.0, metavar="DURATION", help="Refresh interval.  [default: 2s]"
+)
 @pass_invocation
 def top(run: Invocation, node: str | None, sort: str, every: float) -> None:
-    """Show machines and their busiest processes, until Ctrl-C."""
+    """Show nodes and their busiest processes, until Ctrl-C."""
     from shutil import get_terminal_size
 
     live = sys.stdout.isatty()

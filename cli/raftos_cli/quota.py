@@ -18,7 +18,7 @@ MOST = 2**53 - 1
 
 quota = Group(
     "quota",
-    help="How much the cluster may keep.",
+    help="Show and set cluster quotas.",
     examples="""
         raftos quota ls
         raftos quota set state.bytes 512MiB
@@ -31,9 +31,9 @@ def amount_from(name: str, text: str) -> int:
     """The number that a person wrote for the quota `name`. Raises InvalidInput."""
     amount = size_from(text)
     if amount is None or amount > MOST:
-        raise InvalidInput(f"{text!r} is no amount; write a number, and a size like 512MiB or 100GB")
+        raise InvalidInput(f"{text!r} is not a valid amount; use a number, or a size like 512MiB or 100GB")
     if not (_is_size(name) or text.isdigit()):
-        raise InvalidInput(f"{name} is no size: write a whole number without a unit")
+        raise InvalidInput(f"{name} is a count: use a whole number without a unit")
     return amount
 
 
@@ -50,7 +50,7 @@ def _is_size(name: str) -> bool:
 )
 @pass_invocation
 def ls(run: Invocation) -> None:
-    """List how much there is and may be of what is counted."""
+    """List quotas and their usage."""
     import msgspec
 
     with run.client() as client:
@@ -84,10 +84,10 @@ def amount_text(name: str, amount: int) -> str:
 @click.argument("amount", metavar="AMOUNT")
 @pass_invocation
 def set_quota(run: Invocation, name: str, amount: str) -> None:
-    """Allow AMOUNT of what NAME counts; sizes may be like 512MiB.
+    """Set the quota NAME to AMOUNT, a count or a size like 512MiB.
 
-    A quota below what is stored deletes nothing; it only refuses writes that add more.
-    Exits 3 if nothing of this name is counted.
+    A quota below current usage deletes nothing; it only rejects writes that add more. Exits 3 if there is no
+    such quota.
     """
     most = amount_from(name, amount)
     with run.client() as client:
@@ -99,4 +99,4 @@ def set_quota(run: Invocation, name: str, amount: str) -> None:
 
     run.output.data(changed, told)
     if changed.value >= changed.most:
-        run.output.say("It is reached: delete something, or allow more.")
+        run.output.say("The quota is reached: delete data or raise it.")

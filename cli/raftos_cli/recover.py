@@ -25,24 +25,25 @@ from raftos_cli.common.base import Command, Invocation, pass_invocation
     required=True,
     metavar="FILE",
     type=click.Path(path_type=Path),
-    help="The member to go on with.",
+    help="Configuration file of the surviving member.",
 )
-@click.option("--yes", "answer", metavar="CLUSTER", help="The cluster's name: do not ask for it.")
+@click.option(
+    "--yes", "answer", metavar="CLUSTER", help="Confirm with the cluster's name instead of a prompt."
+)
 @pass_invocation
 def recover(run: Invocation, config: Path, answer: str | None) -> None:
-    """Go on with one member, when a majority is lost for good.
+    """Recover from permanent quorum loss using one member.
 
-    It becomes the only voter. What the lost members acknowledged and this one had not received is gone. All
-    others are removed, and have to join again under new ids. Its daemon has to be stopped, and those of all
-    others too.
+    It becomes the only voter. Acknowledged writes that it had not received are lost. All other members are
+    removed and must rejoin with new ids. Stop the daemons of all members first.
     """
     value = recovered(config, answer)
     run.output.data(value, lambda: None)
     lost = len(value["dropped"])
     run.output.say(
         f"{value['member']} is the only voter of {value['cluster']!r} now, in term {value['term']}, and "
-        f"goes on without {lost} other{'' if lost == 1 else 's'}. `python -m raftos --config {config}` "
-        "starts it; then let the others join anew."
+        f"continues without {lost} other{'' if lost == 1 else 's'}. `python -m raftos --config {config}` "
+        "starts it; then rejoin the other members."
     )
 
 
@@ -59,5 +60,6 @@ def refuse_unasked(answer: str | None) -> None:
     """Raises InvalidInput where no name was given and nobody is there to type it."""
     if answer is None and not sys.stdin.isatty():
         raise InvalidInput(
-            "this gives up what the lost members alone had; say so with --yes CLUSTER, its name"
+            "recovery discards writes that only the lost members had; confirm with --yes CLUSTER, the "
+            "cluster's name"
         )

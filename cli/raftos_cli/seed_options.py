@@ -31,16 +31,19 @@ VARIABLES = {
     "cluster": "RAFTOS_CLUSTER",
 }
 _OPTIONS = {
-    "seeds": ("HOST,...", "The first members, alike on all of them: find the cluster, or begin it."),
-    "service": ("HOST", "With --seeds: one name for all members, where there is one."),
-    "advertise": ("HOST", "With --seeds: the name others find it by.  [default: that of its seed, or host]"),
+    "seeds": ("HOST,...", "The initial members, identical on each: join their cluster or bootstrap it."),
+    "service": ("HOST", "With --seeds: a DNS name shared by all members, if any."),
+    "advertise": (
+        "HOST",
+        "With --seeds: the name that other nodes connect to.  [default: its seed name or host name]",
+    ),
     "listen": (
         "HOST",
         "With --seeds: the address to listen on.  [default: 0.0.0.0:4001, and 4002 for peers]",
     ),
     "secret_file": ("FILE", "With --seeds: the secret of the cluster, 32 bytes as hex."),
-    "incarnation": ("ID", "With --seeds: another one says that the machine is new, as a pod's uid does."),
-    "cluster": ("C", "With --seeds: the name of a cluster that begins here.  [default: main]"),
+    "incarnation": ("ID", "With --seeds: an id that changes when the host is replaced, such as a pod's uid."),
+    "cluster": ("C", "With --seeds: the name of the cluster to bootstrap.  [default: main]"),
 }
 
 
@@ -50,7 +53,7 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "--tasks/--no-tasks",
         default=None,
         envvar="RAFTOS_TASKS",
-        help="Whether this machine runs tasks.  [default: as before, at first it does]",
+        help="Whether this node runs tasks.  [default: the previous setting, initially on]",
     )(command)
     for name, (metavar, text) in reversed(_OPTIONS.items()):
         option = f"--{name.replace('_', '-')}"
@@ -64,8 +67,8 @@ def start_of(folder: Path, name: str | None, tasks: bool | None, given: Mapping[
     """The options as the daemon takes them. Raises InvalidInput."""
     if not given["secret_file"]:
         raise InvalidInput(
-            "--seeds takes --secret-file FILE as well (or RAFTOS_SECRET_FILE), the same on all members; "
-            "`openssl rand -hex 32` makes a secret"
+            "--seeds needs --secret-file FILE (or RAFTOS_SECRET_FILE), the same on all members; `openssl "
+            "rand -hex 32` generates a secret"
         )
     listen = with_port(given["listen"] or EVERY_INTERFACE, API_PORT)
     port = _checked(listen)
@@ -96,7 +99,7 @@ def _checked(host: str) -> int:
     except StartupError as error:
         raise InvalidInput(error.message) from None
     if not (re.fullmatch(r"[\w.-]+", name, re.ASCII) or _is_address(name)) or not 0 < port < 65_535:
-        raise InvalidInput(f"{host!r} is no host; write it like db1 or db1:4001")
+        raise InvalidInput(f"{host!r} is not a valid host; write it like db1 or db1:4001")
     return port
 
 

@@ -40,15 +40,15 @@ file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=
     """,
 )
 @file_argument
-@click.option("--stale", is_flag=True, help="What one member has, also without a leader.")
-@click.option("--no-verify", is_flag=True, help="Do not read the file again.")
+@click.option("--stale", is_flag=True, help="Save one member's local state; works without a leader.")
+@click.option("--no-verify", is_flag=True, help="Skip checksum verification.")
 @pass_invocation
 def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
     """Save the replicated state in FILE, without file contents.
 
-    Until it is whole and on disk it is FILE.part; then that is read again, and its checksums compared, before
-    it takes the place of FILE. If it is damaged, FILE is as it was. Only you can read it. For a backup that
-    includes file contents, use `raftos backup create`.
+    The snapshot is written to FILE.part, synced and verified before it replaces FILE. If it is damaged, FILE
+    is unchanged. Only you can read the file. For a backup that includes file contents, use `raftos backup
+    create`.
     """
     import msgspec
 
@@ -75,9 +75,9 @@ def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
 @file_argument
 @pass_invocation
 def inspect(run: Invocation, file: Path) -> None:
-    """Show what is in FILE, and whether it is as it was written.
+    """Show a snapshot's metadata and verify its checksums.
 
-    A damaged file is shown as far as its header goes; the exit code is 1.
+    For a damaged file, shows the header and exits 1.
     """
     value = _inspected(file)
     run.output.data(value, lambda: _description(value))
@@ -96,15 +96,15 @@ def inspect(run: Invocation, file: Path) -> None:
 )
 @file_argument
 @click.option(
-    "--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="How many members.  [default: 3]"
+    "--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="Number of members.  [default: 3]"
 )
-@click.option("--data-dir", metavar="D", type=click.Path(path_type=Path), help="Where it keeps everything.")
-@click.option("--detach", is_flag=True, help="Return once the cluster takes writes.")
+@click.option("--data-dir", metavar="D", type=click.Path(path_type=Path), help="Data directory.")
+@click.option("--detach", is_flag=True, help="Return once the cluster accepts writes.")
 @click.option(
     "--config",
     metavar="FILE",
     type=click.Path(path_type=Path),
-    help="Fill the data directory of this one member instead.",
+    help="Restore only the member with this configuration file.",
 )
 @pass_invocation
 def restore(
@@ -112,10 +112,9 @@ def restore(
 ) -> None:
     """Create a cluster from the state in FILE, without file contents.
 
-    By itself that is a local cluster, as `raftos dev start` makes one; --context names it, so that it can run
-    beside another. With --config it is one member of a
-    cluster of your own: do it with the same FILE for each initial member before any of them runs. Only empty
-    data directories are filled.
+    By default this creates a local cluster, as `raftos dev start` does; name it with --context to run it
+    alongside another. With --config it restores one member of your own cluster: restore the same FILE for
+    every initial member before starting any. Data directories must be empty.
     """
     from raftos_cli.common.offline import run_offline
 
@@ -123,11 +122,11 @@ def restore(
     if config is not None:
         if nodes or data_dir or detach:
             raise click.UsageError(
-                "--config fills one data directory; leave --nodes, --data-dir, --detach out"
+                "--config restores one data directory; omit --nodes, --data-dir and --detach"
             )
         value = run_offline("snapshot", "restore", file, "--config", config)
         run.output.data(value, lambda: None)
-        run.output.say(f"{value['member']} begins with the state at index {value['index']}.")
+        run.output.say(f"{value['member']} will start from the state at index {value['index']}.")
         return
     from raftos_cli.dev.restore import restore_cluster
 
@@ -147,9 +146,13 @@ def _verified_for(file: Path) -> Callable[[Path], None]:
         try:
             value = _inspected(part)
         except RaftosError as error:
-            raise type(error)(f"what came cannot be verified: {error.message}; {file} is as it was") from None
+            raise type(error)(
+                f"the downloaded snapshot cannot be verified: {error.message}; {file} is unchanged"
+            ) from None
         if not value["ok"]:
-            raise RaftosError(f"what came is damaged: {value['trouble']}; {file} is as it was, try again")
+            raise RaftosError(
+                f"the downloaded snapshot is damaged: {value['trouble']}; {file} is unchanged, try again"
+            )
 
     return verify
 

@@ -37,10 +37,10 @@ if TYPE_CHECKING:
     cls=Command,
     examples="""
         raftos start --join http://127.0.0.1:4001
-        raftos start                       again, with its data
+        raftos start                       restart with existing data
         raftos start --join http://127.0.0.1:4001 --learner --data-dir D
         raftos start --join http://127.0.0.1:4001 --agent
-        raftos start --rejoin              its data is damaged: join anew
+        raftos start --rejoin              rejoin after data damage
         raftos start --seeds db1,db2,db3 --secret-file /etc/raftos/secret
     """,
 )
@@ -49,26 +49,28 @@ if TYPE_CHECKING:
     "--join", "through", multiple=True, metavar="URL", help="Any member of the cluster; repeatable."
 )
 @click.option(
-    "--name", type=Text(), metavar="NAME", envvar="RAFTOS_NAME", help="Its name.  [default: this host's]"
+    "--name", type=Text(), metavar="NAME", envvar="RAFTOS_NAME", help="Node name.  [default: the host name]"
 )
-@click.option("--learner", is_flag=True, help="Join without a vote.")
-@click.option("--agent", is_flag=True, help="Run tasks only: no member, no data, no open port.")
+@click.option("--learner", is_flag=True, help="Join as a learner (non-voting member).")
+@click.option(
+    "--agent", is_flag=True, help="Run as an agent: tasks only, with no replicated data or open port."
+)
 @click.option(
     "--port",
     type=WholeNumber(1, 65535),
     metavar="P",
-    help="Its API port.  [default: as before, or a free one]",
+    help="API port.  [default: the previous port, or a free one]",
 )
 @click.option(
     "--data-dir",
     metavar="D",
     envvar="RAFTOS_DATA_DIR",
     type=click.Path(path_type=Path),
-    help="Where it keeps everything.  [default: member/ in RAFTOS_HOME]",
+    help="Data directory.  [default: member/ in RAFTOS_HOME]",
 )
-@click.option("--rejoin", is_flag=True, help="Leave the old data behind and join under a new id.")
+@click.option("--rejoin", is_flag=True, help="Move the old data aside and join with a new id.")
 @click.option("--purge", is_flag=True, help="With --rejoin: delete the old data.")
-@click.option("--prepare", is_flag=True, help="Join, but leave starting the daemon to you.")
+@click.option("--prepare", is_flag=True, help="Join without starting the daemon.")
 @pass_invocation
 def start(
     run: Invocation,
@@ -85,16 +87,16 @@ def start(
     tasks: bool | None,
     **place: str | None,
 ) -> None:
-    """Run a member here, which joins the cluster the first time.
+    """Run a node on this host, joining the cluster if needed.
 
-    It stays in the foreground until Ctrl-C. Interrupted while it joins, the same command finishes it.
-    `raftos init` and `raftos join` make members of several machines; this starts them again.
-    With --seeds the same command, on all machines alike, begins the cluster as well.
+    Runs in the foreground until Ctrl-C. Repeat an interrupted join to resume it. Also restarts members
+    created by `raftos init` or `raftos join`. With --seeds, running the same command on every host bootstraps
+    the cluster.
     """
     home = Home(data_dir or default_folder())
     if place["seeds"] and not (through or agent):
         if learner or port or rejoin or prepare:
-            raise InvalidInput("--learner, --port, --rejoin and --prepare do not go with --seeds")
+            raise InvalidInput("--learner, --port, --rejoin and --prepare cannot be combined with --seeds")
         run_process("--start", start_of(home.folder, name, tasks, place))
     if agent or home.agent() is not None:
         _begin_agent(run, home, through, name)
@@ -102,7 +104,7 @@ def start(
             run_daemon(home)
         return
     if purge and not rejoin:
-        raise InvalidInput("--purge deletes what --rejoin leaves behind; add --rejoin")
+        raise InvalidInput("--purge needs --rejoin, whose old data it deletes")
     if not (through or home.folder.exists()):
         raise _without_member(home)
     with home.exclusively():
@@ -140,7 +142,7 @@ def _begin_agent(run: Invocation, home: Home, through: tuple[str, ...], name: st
     with home.exclusively():
         known = home.agent()
         if known is None and home.config_file.exists():
-            raise InvalidInput(f"{home.folder} holds a member; name another folder with --data-dir")
+            raise InvalidInput(f"{home.folder} contains a member; choose another directory with --data-dir")
         if known is None or through or _is_called_elsewhere(known, contexts.environment_token()):
             require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
             access = contexts.resolve(list(through or run.endpoints) or None, run.context)
@@ -152,7 +154,7 @@ def _begin_agent(run: Invocation, home: Home, through: tuple[str, ...], name: st
             "cluster": known.cluster,
             "config": str(home.config_file),
         },
-        lambda: f"{known.name} runs tasks of {known.cluster}; its folder is {home.folder}",
+        lambda: f"{known.name} runs tasks for {known.cluster}; its data directory is {home.folder}",
     )
 
 
@@ -169,7 +171,8 @@ def _is_called_elsewhere(known: AgentConfig, token: str) -> bool:
 
 def _without_member(home: Home) -> InvalidInput:
     return InvalidInput(
-        f"{home.folder} holds no member; `raftos init` begins a cluster here, `raftos join HOST` joins one"
+        f"{home.folder} contains no member; `raftos init` bootstraps a cluster here, `raftos join HOST` "
+        "joins one"
     )
 
 
@@ -186,7 +189,7 @@ def host_name() -> str:
 def _refuse_other_name(home: Home, name: str | None) -> None:
     known = home.plan() or home.config()
     if known is not None and name not in {None, known.name}:
-        raise InvalidInput(f"{home.folder} holds the member {known.name}, not {name}; leave --name out")
+        raise InvalidInput(f"{home.folder} contains the member {known.name}, not {name}; omit --name")
 
 
 def _begin_anew(
@@ -197,7 +200,7 @@ def _begin_anew(
         return
     config = home.config()
     if config is None:
-        raise InvalidInput(f"{home.folder} holds no member that could join anew")
+        raise InvalidInput(f"{home.folder} contains no member to rejoin")
     home.refuse_in_use()
     with _client(run, through) as client:
         give_up(client, config.member_id)
@@ -217,7 +220,7 @@ def _client(run: Invocation, through: tuple[str, ...]) -> Client:
     endpoints = list(through or run.endpoints) or None
     if not contexts.resolve(endpoints, run.context).token:
         raise InvalidInput(
-            "no credential is known for that cluster; set RAFTOS_TOKEN, or name a context with --context"
+            "no token is configured for that cluster; set RAFTOS_TOKEN, or name a context with --context"
         )
     require_joinable(endpoints, run.context, run.timeout_s)
     return Client(endpoints, context=run.context, timeout_s=run.timeout_s)
@@ -227,7 +230,7 @@ def _finish(run: Invocation, home: Home, through: tuple[str, ...]) -> Config:
     with _client(run, through) as client:
         config = home.finish(client)
     home.settle()
-    run.output.say(f"{config.name} belongs to the cluster {config.cluster!r} now.")
+    run.output.say(f"{config.name} joined the cluster {config.cluster!r}.")
     return config
 
 

@@ -74,17 +74,15 @@ COLUMNS = (
     is_flag=False,
     flag_value=1.0,
     metavar="[DURATION]",
-    help="Show it again every second, or this often, until Ctrl-C.",
+    help="Refresh every second, or at this interval, until Ctrl-C.",
 )
-@click.option(
-    "--check", is_flag=True, help="Exit 0 if all is well, 1 if something is wrong, 5 without a quorum."
-)
+@click.option("--check", is_flag=True, help="Exit 0 if healthy, 1 if degraded, 5 without a quorum.")
 @pass_invocation
 def status(run: Invocation, interval_s: float | None, check: bool) -> int:
     """Show the leader, and every member's role, state and load.
 
-    Watching goes on when members die, also when all do, until it is interrupted, with code 130: in
-    place on a terminal, else one status after the other, in JSON one object a line.
+    --watch continues even if all members fail, until interrupted (exit code 130). It refreshes in place on a
+    terminal and otherwise prints each status in turn; in JSON, one object per line.
     """
     if interval_s is not None:
         _watch(run, interval_s)
@@ -163,7 +161,7 @@ def remarks(value: Value) -> list[str]:
     said += skew(value)
     said += [sentence for node in value["nodes"] if (sentence := _half_way(node))]
     if value["leader"] is None:
-        said.append("Nobody leads: a majority of the members has to run and see each other.")
+        said.append("No leader: a majority of the members must be running and connected.")
     return said
 
 
@@ -173,7 +171,7 @@ def _half_way(node: Value) -> str | None:
     if role == "none" and node["state"] == "joining":
         return f"{name} has not joined yet: start it again there, or `raftos node remove {name}`."
     if role not in {None, "none"} and name == node["id"] and not node["endpoint"]:
-        return f"{name} has a place in the cluster, but never said its name: start it, or remove it."
+        return f"{name} is a member but has never registered: start it, or remove it."
     return None
 
 
@@ -258,7 +256,7 @@ def _in_place(interval_s: float) -> Iterator[Draw]:
 
     def draw(value: Value, error: RaftosError | None) -> None:
         last[:] = _lines(value, error)
-        title = f"Every {interval_s:g} s, at {time.strftime('%H:%M:%S')}; Ctrl-C ends"
+        title = f"Every {interval_s:g} s, at {time.strftime('%H:%M:%S')}; Ctrl-C exits"
         height = shutil.get_terminal_size().lines
         shown = [title, "", *last][:height]
         click.echo(HOME + "\n".join(line + CLEAR_LINE for line in shown) + CLEAR_BELOW, nl=False)

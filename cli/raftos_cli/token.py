@@ -22,7 +22,7 @@ ROLES = ("viewer", "user", "operator", "admin", "member", "agent")
 
 token = Group(
     "token",
-    help="Who may do what: credentials for people, programs and machines.",
+    help="Manage access tokens for users, programs and nodes.",
     examples="""
         raftos token create --role viewer --name dashboard
         raftos token create --role member --uses 1
@@ -70,22 +70,25 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
         raftos token create --role member --ttl 10m --uses 2
     """,
 )
-@click.option("--role", type=click.Choice(ROLES), required=True, help="What it may do.")
-@click.option("--name", type=Text(), metavar="NAME", help="Whom it is for.  [default: the role]")
-@click.option("--ttl", type=Duration(), metavar="TIME", help="How long it lasts.  [default: until revoked]")
-@click.option("--uses", type=WholeNumber(1, 100), metavar="N", help="How many machines may join with it.")
-@click.option("--s3", is_flag=True, help="Print a pair of keys for S3 instead.")
+@click.option("--role", type=click.Choice(ROLES), required=True, help="The token's role.")
+@click.option("--name", type=Text(), metavar="NAME", help="Name of the token's owner.  [default: the role]")
+@click.option("--ttl", type=Duration(), metavar="TIME", help="Token lifetime.  [default: until revoked]")
+@click.option(
+    "--uses", type=WholeNumber(1, 100), metavar="N", help="Maximum number of nodes that can join with it."
+)
+@click.option("--s3", is_flag=True, help="Print an S3 access key pair instead.")
 @pass_invocation
 def create(
     run: Invocation, role: str, name: str | None, ttl: float | None, uses: int | None, *, s3: bool
 ) -> None:
-    """Make a token and print it: nobody can show it again.
+    """Create a token and print it; it cannot be shown again.
 
-    A `viewer` reads, a `user` writes data too, an `operator` runs the cluster, an `admin` says who may. With
-    `member` and `agent` machines join, for an hour unless --ttl says otherwise.
+    A `viewer` reads, a `user` also writes data, an `operator` manages the cluster, and an `admin` manages
+    access. The roles `member` and `agent` are for joining nodes; these tokens expire after an hour unless
+    --ttl is given.
     """
     if s3 and role in {"member", "agent"}:
-        raise click.UsageError(f"A token with the role {role} lets machines join, and opens no files.")
+        raise click.UsageError(f"A token with the role {role} is for joining nodes and cannot access files.")
     if ttl is None and role in {"member", "agent"}:
         ttl = JOINING_S
     with run.client() as client:
@@ -96,7 +99,9 @@ def create(
         endpoints = contexts.resolve(run.endpoints, run.context).endpoints
         with Client(endpoints, token=made.token, timeout_s=run.timeout_s) as own:
             print_s3_keys(run, own)
-        run.output.remark(f"They belong to the token {made.id}, and end with it{until(made.expires_ms)}.")
+        run.output.remark(
+            f"These keys belong to the token {made.id} and expire with it{until(made.expires_ms)}."
+        )
         return
     run.output.data(made, lambda: made.token)
     run.output.remark(f"It has the role {made.role}{until(made.expires_ms)}; it is not shown again.")
@@ -136,11 +141,11 @@ def ls(run: Invocation) -> None:
 @click.argument("id", type=Text())
 @pass_invocation
 def revoke(run: Invocation, id: str) -> None:
-    """Let the token ID in no more; `raftos token ls` shows the ids."""
+    """Revoke the token ID; `raftos token ls` shows the ids."""
     with run.client() as client:
         revoked = client.access.revoke_token(id)
     run.output.data(revoked, lambda: None)
-    run.output.say(f"The token {revoked.id} of {revoked.name} opens nothing any more.")
+    run.output.say(f"The token {revoked.id} of {revoked.name} is revoked.")
 
 
 @token.command(
@@ -150,15 +155,13 @@ def revoke(run: Invocation, id: str) -> None:
         curl -H "Authorization: Bearer $(raftos token jwt)" URL
     """,
 )
-@click.option(
-    "--ttl", type=Duration(), default="10m", metavar="TIME", help="How long it lasts.  [default: 10m]"
-)
+@click.option("--ttl", type=Duration(), default="10m", metavar="TIME", help="Token lifetime.  [default: 10m]")
 @pass_invocation
 def jwt(run: Invocation, ttl: float) -> None:
-    """Print a signed JWT that says who you are.
+    """Print a signed JWT for your identity.
 
-    For programs that check it themselves, with the keys at `/.well-known/jwks.json` of any member. Here it
-    opens what your login does, until that is revoked.
+    Other programs can verify it with the keys at `/.well-known/jwks.json` on any member. In raftos it has the
+    permissions of your login until that is revoked.
     """
     with run.client() as client:
         made = client.access.jwt(ttl_s=ttl)
@@ -173,10 +176,10 @@ def jwt(run: Invocation, ttl: float) -> None:
         eval "$(raftos token show --s3)"
     """,
 )
-@click.option("--s3", is_flag=True, help="Print the keys for S3 that belong to it instead.")
+@click.option("--s3", is_flag=True, help="Print the token's S3 access key pair instead.")
 @pass_invocation
 def show(run: Invocation, *, s3: bool) -> None:
-    """Print the token of the current context. Whoever has it can do what you can."""
+    """Print the token of the current context. It grants your permissions, so keep it secret."""
     if s3:
         with run.client() as client:
             print_s3_keys(run, client)
@@ -186,7 +189,7 @@ def show(run: Invocation, *, s3: bool) -> None:
 
     secret = contexts.resolve(run.endpoints, run.context).token
     if not secret:
-        raise NotFound("no context is current, so there is no token; `raftos dev start` makes one")
+        raise NotFound("there is no current context, so there is no token; `raftos dev start` creates one")
     run.output.data({"token": secret}, lambda: secret)
 
 
@@ -199,14 +202,14 @@ def show(run: Invocation, *, s3: bool) -> None:
 )
 @pass_invocation
 def ca(run: Invocation) -> None:
-    """Print the certificate that the cluster is known by.
+    """Print the cluster's CA certificate.
 
-    For curl, boto3, Patroni and the like. It is no secret.
+    For clients such as curl, boto3 and Patroni. The certificate is public.
     """
     from raftos.errors import NotFound
 
     with run.client() as client:
         authority = client.access.authority()
     if not authority:
-        raise NotFound("this cluster has no certificate, as it speaks without TLS")
+        raise NotFound("this cluster has no certificate because TLS is disabled")
     run.output.data({"authority": authority}, authority.rstrip)

@@ -18,7 +18,7 @@ ROLES = ("viewer", "user", "operator", "admin")
 
 user = Group(
     "user",
-    help="People who log in with a password.",
+    help="Manage users who log in with a password.",
     examples="""
         raftos user put ann --role operator
         raftos user ls
@@ -35,19 +35,22 @@ user = Group(
     """,
 )
 @click.argument("name", type=Text())
-@click.option("--role", type=click.Choice(ROLES), required=True, help="What the user may do.")
-@click.option("--keep", is_flag=True, help="Leave the password as it is.")
+@click.option("--role", type=click.Choice(ROLES), required=True, help="The user's role.")
+@click.option("--keep", is_flag=True, help="Keep the current password.")
 @pass_invocation
 def put(run: Invocation, name: str, role: str, keep: bool) -> None:
-    """Add the user NAME, or give NAME another role and password.
+    """Create the user NAME, or change its role and password.
 
-    The password is read from the terminal, or from the first line of stdin. The cluster gets its hash alone.
+    The password is read from the terminal, or from the first line of stdin. Only its hash is sent to the
+    cluster.
     """
     password = None if keep else _password()
     with run.client() as client:
         done = client.access.put_user(name, cast("UserRole", role), password=password)
     run.output.data(done, lambda: None)
-    run.output.say(f"{done.name} has the role {done.role}; `raftos login HOST --user {done.name}` lets in.")
+    run.output.say(
+        f"{done.name} has the role {done.role}; log in with `raftos login HOST --user {done.name}`."
+    )
 
 
 def _password() -> str:
@@ -74,7 +77,7 @@ def ls(run: Invocation) -> None:
 @click.argument("name", type=Text())
 @pass_invocation
 def rm(run: Invocation, name: str) -> None:
-    """Remove the user NAME; every login of that name ends with it."""
+    """Remove the user NAME and revoke all its logins."""
     with run.client() as client:
         gone = client.access.remove_user(name)
     run.output.data(gone, lambda: None)

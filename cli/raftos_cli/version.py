@@ -21,9 +21,9 @@ from raftos_cli.common.base import Command, Invocation, pass_invocation
 )
 @pass_invocation
 def version(run: Invocation) -> None:
-    """Print the version and the feature level of this raftos.
+    """Print the version and feature level of this installation.
 
-    Which versions the members run is in `raftos status` and `raftos node ls`.
+    `raftos status` and `raftos node ls` show the members' versions.
     """
     value = {
         "version": importlib.metadata.version("raftos-cluster"),

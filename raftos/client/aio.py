@@ -28,10 +28,9 @@ class AsyncClient(AsyncNouns):
     """A client of one cluster.
 
     `endpoints` are base URLs of members, the preferred first; `token` is the cluster's credential; `context`
-    names a stored cluster, which has both. What is not given comes from the environment
-    (`RAFTOS_ENDPOINTS`, `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`), then from the current context. A call is
-    tried for `timeout_s` seconds in all (at least 0.1), and for `attempt_timeout_s` at each member.
-    Raises InvalidInput.
+    names a saved context, which provides both. Omitted values come from the environment (`RAFTOS_ENDPOINTS`,
+    `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`), then from the current context. A call is retried for `timeout_s`
+    seconds in total (at least 0.1), with `attempt_timeout_s` per attempt. Raises InvalidInput.
     """
 
     def __init__(
@@ -47,7 +46,7 @@ class AsyncClient(AsyncNouns):
         self._core = Core(target, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s)
 
     async def status(self) -> Status:
-        """The cluster as one live member sees it, every member listed."""
+        """Return the status of all members, as seen by one reachable member."""
         return await self._core.ask(STATUS, ShowStatus())
 
     def events(
@@ -60,17 +59,17 @@ class AsyncClient(AsyncNouns):
         stale: bool = False,
         give_up_s: float | None = None,
     ) -> AsyncFollowing[Event]:
-        """Follow what happens in the cluster: an async iterator of events, and a context manager.
+        """Follow cluster events. Returns an async iterator that is also a context manager.
 
-        `topics` are domains (`kv`) or types of events (`kv.written`), all if empty. An event's subject, such
-        as a key, has to start with `prefix` and to be `subject`, where given. `since` is the revision after
-        which to begin, -20 stands for the last 20. Without it: from now on, which the first bookmark
-        settles, so that a disconnect before it begins anew. A member that lost touch with the others is
-        left for another one, unless `stale`.
+        `topics` are domains (`kv`) or event types (`kv.written`); empty means all. `prefix` and `subject`
+        filter on an event's subject, such as a key. `since` is the revision to start after; -20 means the
+        last 20. By default the stream starts at its first bookmark, so a disconnect before that moves the
+        start. The client leaves a member that is partitioned from the cluster, unless `stale` is set.
 
-        It resumes by itself on another member, for ever, or until none could be reached for `give_up_s`
-        seconds: complete, in order, nothing twice. Raises Compacted (what follows `since` is no longer
-        kept), InvalidInput, LimitReached, Unauthorized, and with `give_up_s` NoQuorum and Unreachable.
+        The stream fails over without losing, reordering or repeating events. It retries indefinitely, or
+        until no member has been reachable for `give_up_s` seconds. Raises Compacted (events after `since` are
+        no longer retained), InvalidInput, LimitReached, Unauthorized, and with `give_up_s` NoQuorum and
+        Unreachable.
         """
         wanted = Wanted(
             topics=topics, prefix=prefix, subject=subject, since=since, stale=stale, give_up_s=give_up_s
@@ -78,10 +77,10 @@ class AsyncClient(AsyncNouns):
         return AsyncFollowing(self._core, EventSource(self._core, wanted, lambda event: event))
 
     async def batch(self, requests: Sequence[Command | Query], *, stale: bool = False) -> list[Any]:
-        """Send many commands and queries at once: independent, not atomic, in whatever order they arrive.
+        """Send commands and queries concurrently. They are not atomic and may run in any order.
 
-        Returns one outcome for each, in their order: the domain's answer to it, or the RaftosError it met.
-        Where one has to come after another, wait for the first.
+        Returns a response or a RaftosError for each, in input order. To order two requests, wait for the
+        first before sending the second.
         """
         outcomes = await asyncio.gather(
             *(self._send(request, stale=stale) for request in requests), return_exceptions=True
@@ -98,9 +97,9 @@ class AsyncClient(AsyncNouns):
         return await self._core.command(request, decode)
 
     async def close(self) -> None:
-        """Close the connections. Calls still open end with an error; later ones are refused.
+        """Close the connections. Calls in flight fail, and later calls are rejected.
 
-        Locks still held are not renewed any more, and run out.
+        Held locks are no longer renewed, and expire.
         """
         if "lock" in vars(self):  # It is loaded only where it is used.
             await self.lock.aclose()

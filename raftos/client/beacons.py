@@ -1,7 +1,7 @@
-"""Soft state that clients announce for a moment: who is present, who is typing.
+"""Short-lived client state, such as presence and typing indicators.
 
-A beacon is shown under its name for its time to live, at most a minute, and is never in the log: announce
-again before that to stay visible. Every member knows what was announced at any other a moment later.
+A beacon is visible until its TTL (at most a minute) expires; announce it again to keep it visible. Beacons
+propagate to all members asynchronously and are not written to the log.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ class AsyncBeacons:
         self._core = core
 
     async def announce(self, topic: str, name: str, state: str = "", *, ttl_s: float = 10.0) -> None:
-        """Show a state under a name for `ttl_s` seconds (0.001 to 60), instead of what the name had.
+        """Set the state of a named beacon for `ttl_s` seconds (0.001 to 60).
 
         Raises InvalidInput, TooLarge (a text is longer than 256 bytes), LimitReached.
         """
         await self._core.ask(ANNOUNCE, Announce(topic, name, state, round(ttl_s * 1000)))
 
     async def list(self, topic: str) -> Sequence[Beacon]:
-        """The beacons of a topic now, by name, as the member asked knows it. Raises InvalidInput."""
+        """List a topic's beacons by name, from one member's local view. Raises InvalidInput."""
         return (await self._core.ask(LIST, ListTopic(topic))).items
 
 

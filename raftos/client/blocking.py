@@ -80,7 +80,7 @@ class _Worker:
 
     def start(self, work: Work[Value]) -> Future[Value]:
         if threading.current_thread() is self._thread:
-            raise InvalidInput("this client would wait for itself; use AsyncClient on an event loop")
+            raise InvalidInput("this blocking call would deadlock; use AsyncClient on an event loop")
         with self._gate:
             if not self._open:
                 raise InvalidInput("this client is closed; open a new one")

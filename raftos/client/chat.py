@@ -1,11 +1,10 @@
-"""Rooms full of messages, numbered from 1 in each room, without gaps.
+"""Chat rooms. Messages in each room are numbered from 1, without gaps.
 
-Every post is one command with its own request id: however often it has to be sent, it is said once. Whoever
-does not say who speaks or reads is `RAFTOS_USER`, or else the login name.
+Each post has a request id, so retries do not duplicate it. The user name defaults to `RAFTOS_USER`, then the
+login name.
 
-**Following** a room is reading its history, again and again, from the last sequence that was handed out.
-Events only tell when it is worth it. So a follower needs nothing but that sequence to go on anywhere: what
-is handed out is complete, in order and there once, because the history is.
+**Following** a room reads its history from the last delivered sequence; events only trigger the reads. That
+sequence is enough to resume on any member without losing, reordering or repeating messages.
 
 | a follower             | when                                  | does                                     |
 |------------------------|---------------------------------------|------------------------------------------|
@@ -92,20 +91,23 @@ class AsyncChat:
     async def create(
         self, room: str, *, keep_messages: int | None = None, keep_s: float | None = None
     ) -> RoomChanged:
-        """Open a room. It keeps all its messages, or the newest `keep_messages`, or none older than `keep_s`.
+        """Create a room. It retains all messages unless limited by `keep_messages` or `keep_s`.
 
-        Raises Conflict (there is one of this name), LimitReached and, as every call here, InvalidInput,
-        TooLarge, Unauthorized and the kinds of Unavailable.
+        Raises Conflict (the room exists), LimitReached and, like every chat call, InvalidInput, TooLarge,
+        Unauthorized and subclasses of Unavailable.
         """
         keep_ms = None if keep_s is None else _milliseconds(keep_s)
         return await self._core.command(Create(room, keep_messages, keep_ms), _decode_room)
 
     async def archive(self, room: str) -> RoomChanged:
-        """Close a room for good; its history stays readable. Raises NotFound, Conflict (it is archived)."""
+        """Archive a room permanently; its history stays readable.
+
+        Raises NotFound, Conflict (it is archived).
+        """
         return await self._core.command(Archive(room), _decode_room)
 
     async def rooms(self, *, stale: bool = False) -> list[RoomInfo]:
-        """All rooms by name, archived ones too."""
+        """List rooms by name, including archived rooms."""
         rooms: list[RoomInfo] = []
         cursor = None
         while True:
@@ -118,22 +120,22 @@ class AsyncChat:
     async def send(
         self, room: str, text: str, *, sender: str | None = None, reply_to: int | None = None
     ) -> Posted:
-        """Say something, once, and return its sequence. `reply_to` is the sequence of what it answers.
+        """Post a message once and return its sequence. `reply_to` is the sequence of its parent.
 
-        Raises NotFound (no such room, or no such message to answer), Conflict (the room is archived),
+        Raises NotFound (no such room, or no such message to reply to), Conflict (the room is archived),
         NoSpace.
         """
         return await self._core.command(Post(room, user(sender), text, reply_to), _decode_posted)
 
     async def edit(self, room: str, sequence: int, text: str, *, sender: str | None = None) -> Posted:
-        """Give one's own message a new text.
+        """Replace the text of your own message.
 
-        Raises NotFound, Denied (somebody else sent it), Conflict (redacted, or the room archived), NoSpace.
+        Raises NotFound, Denied (another user sent it), Conflict (redacted, or the room archived), NoSpace.
         """
         return await self._core.command(Edit(room, sequence, text, user(sender)), _decode_posted)
 
     async def redact(self, room: str, sequence: int, *, sender: str | None = None) -> Posted:
-        """Take the text of one's own message away for good. Raises NotFound, Denied."""
+        """Permanently delete the text of your own message. Raises NotFound, Denied."""
         return await self._core.command(Redact(room, sequence, user(sender)), _decode_posted)
 
     async def history(
@@ -147,11 +149,11 @@ class AsyncChat:
         limit: int | None = None,
         stale: bool = False,
     ) -> AsyncIterator[Message]:
-        """The messages of a room in their order, at most `limit`, fetched a page at a time.
+        """Iterate over up to `limit` messages of a room in order, fetching pages as needed.
 
-        Those with a sequence greater than `since` and smaller than `before`, sent at `since_ms`
-        (milliseconds since 1970) or later; with `last` the newest of them, so many. `stale` takes what the
-        member asked has, perhaps old. Raises NotFound.
+        Selects sequences greater than `since` and less than `before`, sent at or after `since_ms` (Unix time
+        in milliseconds). `last` keeps only the newest N. `stale` reads one member's local state, which may be
+        out of date. Raises NotFound.
         """
         pages = self.pages(
             room, since=since, before=before, since_ms=since_ms, last=last, limit=limit, stale=stale
@@ -171,7 +173,7 @@ class AsyncChat:
         limit: int | None = None,
         stale: bool = False,
     ) -> AsyncIterator[Sequence[Message]]:
-        """The same, a page at a time."""
+        """Iterate over a room's history in pages."""
         after = since or 0
         if last is not None:
             after = await self._before_the_last(room, last, after, before, stale=stale)
@@ -192,7 +194,7 @@ class AsyncChat:
     ) -> int:
         """The sequence after which the newest so many begin: there are no gaps, so it can be counted."""
         if last < 1:
-            raise InvalidInput(f"last is {last}; it has to be at least 1")
+            raise InvalidInput(f"last is {last}; it must be at least 1")
         newest = await self.page(room, last=1, stale=stale)
         end = newest.last if before is None else min(newest.last, before - 1)
         return max(since, end - last)
@@ -208,25 +210,25 @@ class AsyncChat:
         limit: int = MAX_ROWS,
         stale: bool = False,
     ) -> Messages:
-        """One page of the history, with what the room holds and whether there is more. Raises NotFound."""
+        """Return one page of history, with the room's range and whether more follows. Raises NotFound."""
         query = History(room, since, before, since_ms, last, limit)
         return await self._core.query(query, _decode_messages, stale=stale)
 
     async def search(
         self, text: str, *, room: str | None = None, limit: int = MAX_FOUND, stale: bool = False
     ) -> FoundPage:
-        """The newest messages with these words, at most 100: `words "a phrase" pre* -not`.
+        """Return up to 100 of the newest messages that match a query: `words "a phrase" pre* -not`.
 
-        Raises InvalidInput (the search cannot be understood), NotFound (no such room).
+        Raises InvalidInput (invalid query), NotFound (no such room).
         """
         return await self._core.query(Search(text, room, limit), _decode_found, stale=stale)
 
     async def mark_read(self, room: str, sequence: int, *, reader: str | None = None) -> Marked:
-        """Note how far one has read; only forward, 0 forgets the reader. Raises NotFound, LimitReached."""
+        """Advance the read marker; 0 removes it. Raises NotFound, LimitReached."""
         return await self._core.command(Mark(room, user(reader), sequence), _decode_marked)
 
     async def readers(self, room: str) -> Readers:
-        """Who has read how far, and how much each has not. Raises NotFound."""
+        """List each reader's marker and unread count. Raises NotFound."""
         return await self._core.query(Markers(room), _decode_readers)
 
     def follow(
@@ -239,11 +241,10 @@ class AsyncChat:
     ) -> AsyncFollowing[Message]:
         """Follow a room: an async iterator of its messages, and a context manager.
 
-        First those with a sequence greater than `since`, then those that are posted; without it, only
-        what is posted from now on. With `changes`, messages that are edited or redacted come again, as they
-        are then. It goes on by itself on another member, for ever, or until none could be reached for
-        `give_up_s` seconds: complete, in order, each once. Raises NotFound and, with `give_up_s`, NoQuorum
-        and Unreachable.
+        Starts after the sequence `since`, or by default with the next new message. With `changes`, edited and
+        redacted messages are delivered again in their current form. Fails over without losing, reordering or
+        repeating messages, and retries indefinitely or until no member has been reachable for `give_up_s`
+        seconds. Raises NotFound and, with `give_up_s`, NoQuorum and Unreachable.
         """
         source = RoomSource(self._core, self, room, since, changes=changes, give_up_s=give_up_s)
         return AsyncFollowing(self._core, source)
@@ -416,10 +417,10 @@ def user(name: str | None = None) -> str:
     try:
         return os.environ.get("RAFTOS_USER") or getpass.getuser()
     except (KeyError, OSError) as error:
-        raise InvalidInput("nobody knows who you are; set RAFTOS_USER to the name to use") from error
+        raise InvalidInput("cannot determine the user name; set RAFTOS_USER") from error
 
 
 def _milliseconds(duration_s: float) -> int:
     if not 0 < duration_s < 1e12:
-        raise InvalidInput(f"keep_s is {duration_s:g}; it has to be above 0 and below 1e12 seconds")
+        raise InvalidInput(f"keep_s is {duration_s:g}; it must be above 0 and below 1e12 seconds")
     return max(1, round(duration_s * 1000))

@@ -44,7 +44,7 @@ from raftos.textinput import MAX_SECRET_BYTES, read_text
 MAX_CONTEXTS_BYTES = 64 << 20
 _TOKEN = re.compile("[A-Za-z0-9._-]+")
 _SCHEMES = {"http", "https"}
-NO_CLUSTER = "no cluster is known here; start one with `raftos dev start`, or name a member with --endpoint"
+NO_CLUSTER = "no cluster is configured; start one with `raftos dev start`, or name a member with --endpoint"
 
 
 class Context(msgspec.Struct, frozen=True):
@@ -201,7 +201,7 @@ def _find(known: Contexts, name: str | None) -> Context | None:
     if name not in known.contexts:
         names = ", ".join(sorted(known.contexts)) or "none"
         raise InvalidInput(
-            f"no context is named {name!r}; `raftos context ls` lists those there are: {names}"
+            f"no context is named {name!r}; `raftos context ls` lists the saved contexts: {names}"
         )
     return known.contexts[name]
 
@@ -250,7 +250,7 @@ def _check_token(token: str) -> None:
     # It becomes part of a header: a line break in it would become a header of its own.
     if token and not _TOKEN.fullmatch(token):
         raise InvalidInput(
-            "a token has letters, digits and underscores only; take the output of `raftos token show`, whole"
+            "a token has letters, digits and underscores only; use the complete output of `raftos token show`"
         )
 
 

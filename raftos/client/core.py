@@ -229,4 +229,4 @@ def _decoded(encoded: Encoded, decode: Callable[[Encoded], Value], attempts: Att
         return decode(encoded)
     except msgspec.MsgspecError as error:
         done = "the write was applied, but " if attempts.may_write else ""
-        raise Broken(f"{done}the answer makes no sense to this version of the client: {error}") from error
+        raise Broken(f"{done}this client version cannot decode the response: {error}") from error

@@ -43,9 +43,9 @@ LONGEST_PAUSE_S = 0.5
 
 
 class Event(msgspec.Struct, frozen=True):
-    """What happened, such as `kv.written`; the rest of what is said about it is in `fields`.
+    """A cluster event, such as `kv.written`, with type-specific data in `fields`.
 
-    `revision` is of the command that did it (several events may share it), `time_ms` is when.
+    `revision` and `time_ms` are those of the command that caused it. Several events may share a revision.
     """
 
     type: str
@@ -124,7 +124,7 @@ class EventDecoder:
             for message in self._parser.feed(piece):
                 self._read(message, told)
         except (ValueError, KeyError, TypeError) as error:  # msgspec's errors are ValueErrors.
-            raise Broken(f"{self._url} tells events that make no sense to this client: {error}") from error
+            raise Broken(f"{self._url} sent events that this client cannot decode: {error}") from error
         return told
 
     def _read(self, message: Message, told: list[Event | Bookmark]) -> None:
@@ -141,7 +141,7 @@ class EventDecoder:
     def _finished(self, revision: int) -> list[Event]:
         events, self._unfinished = self._unfinished, []
         if any(event.revision != revision for event in events):
-            raise ValueError(f"other revisions under the id {revision}")
+            raise ValueError(f"revisions do not match the event id {revision}")
         return events
 
 
@@ -222,7 +222,7 @@ class EventSource(Generic[Value]):
             raise self._telling.end
         piece = await stream.read(min(SILENCE_S, self._remaining_s()))
         if not piece:
-            raise Broken("the member ended the stream without a reason")
+            raise Broken("the member closed the stream unexpectedly")
         self._heard_at = time.monotonic()
         return self._telling.feed(piece)
 

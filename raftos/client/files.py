@@ -1,7 +1,7 @@
-"""Files: replicated, with their history, at the same path for every member.
+"""Replicated, versioned files in one namespace shared by all members.
 
-Paths begin with `/`. A file appears at once and whole, and each write is another version. What is deleted or
-replaced is kept for a while. `expect_version` makes a write conditional; 0 means that there is no such file.
+Paths start with `/`. Each write is atomic and creates a new version. Deleted and replaced versions are kept
+for the retention period. `expect_version` makes a write conditional; 0 means that the file must not exist.
 """
 
 from __future__ import annotations
@@ -70,9 +70,9 @@ Transferred = TypeVar("Transferred", Uploaded, Downloaded)
 
 
 class FileStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A file or folder. `copies` is how many are wanted, `replicas` are the members that have all of it now.
+    """A file or folder. `copies` is the replication factor; `replicas` are the members with a full copy.
 
-    `files`, `keep_ms` and `quota_bytes` are of folders; null where the folder above decides.
+    `files`, `keep_ms` and `quota_bytes` apply to folders; inherited settings are null.
     """
 
     path: str
@@ -90,7 +90,7 @@ class FileStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """The files beneath a path, and their bytes."""
+    """The number and total size of files under a path."""
 
     path: str
     files: int
@@ -122,10 +122,11 @@ class AsyncFiles:
         expect_version: int | None = None,
         progress: Progress | None = None,
     ) -> Uploaded:
-        """Store a file; only what the cluster does not have travels.
+        """Upload a file, skipping data that the cluster already has.
 
-        Raises InvalidInput, Conflict (the file is not at `expect_version`, or a folder is in the way),
-        LimitReached (a quota), NoSpace, OSError, and as every call Unauthorized and the kinds of Unavailable.
+        Raises InvalidInput, Conflict (the file is not at `expect_version`, or the path is a folder),
+        LimitReached (a quota), NoSpace, OSError, and like every call Unauthorized and subclasses of
+        Unavailable.
         """
         if isinstance(content, Path):
             with content.open("rb", buffering=0) as file:
@@ -145,10 +146,10 @@ class AsyncFiles:
     async def put_many(
         self, items: Iterable[tuple[str, Content]], *, progress: Progress | None = None
     ) -> list[Uploaded | RaftosError]:
-        """Store many files, small ones together: for each the answer, or the error that it met.
+        """Upload many files, batching small ones. Returns a result or an error for each.
 
-        That may be one of this machine's disk: one file that cannot be read keeps no other one from being
-        stored. `progress` is told the bytes of the files that are done.
+        An unreadable local file does not stop the other uploads. `progress` is called with the bytes of
+        completed files.
         """
         gates = [(most_bytes, asyncio.Semaphore(count)) for most_bytes, count in AT_ONCE]
 
@@ -167,9 +168,9 @@ class AsyncFiles:
         version: int | None = None,
         progress: Progress | None = None,
     ) -> Downloaded:
-        """Write a file to a path on this machine, which is replaced once all of it is there, or to a file.
+        """Download a file to a local path, which is replaced atomically, or to a file object.
 
-        Raises NotFound, Conflict (a folder), OSError, and the kinds of Unavailable.
+        Raises NotFound, Conflict (a folder), OSError, and subclasses of Unavailable.
         """
         if isinstance(to, str | Path):
             with placed(Path(to)) as file:
@@ -183,9 +184,9 @@ class AsyncFiles:
         version: int | None = None,
         progress: Progress | None = None,
     ) -> list[Downloaded | RaftosError]:
-        """Write many files to paths on this machine: for each the answer, or the error that it met.
+        """Download many files to local paths. Returns a result or an error for each.
 
-        Folders are made where they are missing. `progress` is told the bytes of the files that are done.
+        Missing directories are created. `progress` is called with the bytes of completed files.
         """
         gate = asyncio.Semaphore(READ_AT_ONCE)
 
@@ -197,7 +198,7 @@ class AsyncFiles:
         return await _each(items, get, progress)
 
     async def cat(self, path: str, *, version: int | None = None) -> bytes:
-        """The contents of a file, in memory. Raises NotFound, Conflict (a folder)."""
+        """Read a whole file into memory. Raises NotFound, Conflict (a folder)."""
         content = bytearray()
         await Download(self._core, path, version, content.extend).run()
         return bytes(content)
@@ -209,9 +210,9 @@ class AsyncFiles:
     def open(
         self, path: str, mode: Literal["rb", "wb"] = "rb", *, expect_version: int | None = None
     ) -> AsyncReading | AsyncWriting:
-        """Read a file piece by piece, or write one: `async with client.files.open("/a", "wb") as file:`.
+        """Open a file for streaming: `async with client.files.open("/a", "wb") as file:`.
 
-        What is written appears when the block ends, and not at all if it raises.
+        Writes are committed when the block exits, and discarded if it raises.
         """
         if mode == "rb":
             return AsyncReading(self._core, path)
@@ -220,13 +221,13 @@ class AsyncFiles:
     # The tree
 
     async def ls(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Entry]:
-        """The entries of a folder, by name. Raises NotFound, Conflict (a file)."""
+        """List a folder's entries by name. Raises NotFound, Conflict (a file)."""
         async for page in self.pages(path, stale=stale):
             for entry in page:
                 yield entry
 
     async def pages(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Sequence[Entry]]:
-        """The same, a page at a time."""
+        """List a folder's entries in pages."""
         after: str | None = ""
         while after is not None:
             page = await self._core.query(List(path, after), _decode_entries, stale=stale)
@@ -234,13 +235,13 @@ class AsyncFiles:
             after = page.next
 
     async def tree(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Found]:
-        """Everything beneath a folder, each folder before what is in it."""
+        """List a folder recursively, each folder before its contents."""
         async for page in self.tree_pages(path, stale=stale):
             for found in page:
                 yield found
 
     async def tree_pages(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Sequence[Found]]:
-        """The same, a page at a time."""
+        """List a folder recursively, in pages."""
         async for page in self.pages(path, stale=stale):
             for entry in page:
                 inner = f"{path.rstrip('/')}/{entry.name}"
@@ -251,19 +252,19 @@ class AsyncFiles:
                             yield deeper
 
     async def mkdir(self, path: str) -> Status:
-        """Make a folder, and those above it. Raises Conflict if a file is in the way."""
+        """Create a folder and missing parents. Raises Conflict if one of them is a file."""
         return await self._core.command(Mkdir(path), _decode_status)
 
     async def mv(self, path: str, to: str, *, replace: bool = False) -> Moved:
-        """Give a file, or a whole folder, another path, at once. Raises NotFound, Conflict, LimitReached."""
+        """Move or rename a file or folder atomically. Raises NotFound, Conflict, LimitReached."""
         return await self._core.command(Move(path, to, replace), _decode_moved)
 
     async def cp(self, path: str, to: str, *, expect_version: int | None = None) -> Written:
-        """Copy a file without moving its bytes. Raises NotFound, Conflict, LimitReached."""
+        """Copy a file without transferring data. Raises NotFound, Conflict, LimitReached."""
         return await self._core.command(Copy(path, to, None, expect_version), _decode_written)
 
     async def cp_tree(self, path: str, to: str) -> int:
-        """Copy a folder, file by file; how many files. Raises NotFound, Conflict, LimitReached."""
+        """Copy a folder file by file and return the file count. Raises NotFound, Conflict, LimitReached."""
         if f"{to}/".startswith(f"{path.rstrip('/')}/"):
             raise Conflict(f"{path} cannot be copied into itself")
         await self.mkdir(to)
@@ -275,20 +276,20 @@ class AsyncFiles:
         return len(copied)
 
     async def rm(self, path: str, *, recursive: bool = False, expect_version: int | None = None) -> Removed:
-        """Delete a file or an empty folder, with `recursive` all that is in it.
+        """Delete a file or an empty folder; with `recursive`, a folder and its contents.
 
-        It is kept for a while: `restore` brings it back. Raises NotFound, Conflict.
+        `restore` can undo this during the retention period. Raises NotFound, Conflict.
         """
         return await self._core.command(Remove(path, recursive, expect_version), _decode_removed)
 
     async def restore(self, path: str, *, version: int | None = None, to: str | None = None) -> Status:
-        """Bring back what was deleted, or an old version of a file. Raises NotFound, Conflict."""
+        """Restore a deleted path or an old version of a file. Raises NotFound, Conflict."""
         return await self._core.command(Restore(path, version, to), _decode_status)
 
     # Looking at it
 
     async def stat(self, path: str, *, stale: bool = False) -> FileStatus:
-        """A file or folder, with the members that have all of it. Raises NotFound."""
+        """Return the metadata and replicas of a file or folder. Raises NotFound."""
         known = await self.status(path, stale=stale)
         replicas = [] if known.kind == "folder" else await self._replicas(path)
         return FileStatus(**msgspec.structs.asdict(known), replicas=replicas)
@@ -297,18 +298,18 @@ class AsyncFiles:
         return (await self._core.ask(REPLICAS, FindReplicas(path))).replicas
 
     async def version(self, path: str) -> int:
-        """The version a file has now, for `expect_version`; 0 if there is none."""
+        """Return a file's current version, for `expect_version`; 0 if it does not exist."""
         try:
             return (await self.status(path)).version
         except NotFound:
             return 0
 
     async def status(self, path: str, *, stale: bool = False) -> Status:
-        """The same as `stat`, without asking members for their copies. Raises NotFound."""
+        """Like `stat`, without querying members for replicas. Raises NotFound."""
         return await self._core.query(Stat(path), _decode_status, stale=stale)
 
     async def log(self, path: str) -> list[Kept]:
-        """The versions of a file that are kept, the newest first; also of a deleted one. Raises NotFound."""
+        """List the retained versions of a file, even a deleted one, newest first. Raises NotFound."""
         found: list[Kept] = []
         before: int | None = None
         while page := (await self._core.query(Log(path, before), _decode_versions)).items:
@@ -319,12 +320,12 @@ class AsyncFiles:
         return found
 
     async def du(self, path: str = "/") -> Usage:
-        """The files beneath a path, and their bytes. Raises NotFound."""
+        """Return the number and total size of files under a path. Raises NotFound."""
         known = await self.status(path)
         return Usage(path, known.files, known.size_bytes)
 
     async def fsck(self) -> Checked:
-        """Have every member compare its disk with what it is to hold, and fetch what it lacks."""
+        """Check the stored chunks on every member and repair missing replicas."""
         return await self._core.ask(CHECK, CheckFiles())
 
     async def drop_lost(self) -> list[LostVersion]:
@@ -343,7 +344,7 @@ class AsyncFiles:
         keep_s: float | None = None,
         quota_bytes: int | None = None,
     ) -> Status:
-        """Set the policy of a folder for what is written from now on; -1 leaves it to the folder above.
+        """Set a folder's policy for future writes; -1 inherits a setting from the parent.
 
         `keep_s` is how long old versions and deleted files are kept. Raises NotFound, Conflict (a file).
         """
@@ -354,7 +355,7 @@ class AsyncFiles:
     async def sync(
         self, local: str | Path, remote: str, *, delete: bool = False, progress: Progress | None = None
     ) -> Synced:
-        """Make a remote folder have the files of a local one; `delete` also what is not there.
+        """Sync a local directory to a remote folder; `delete` removes entries that are only remote.
 
         Files of the same size are compared by their SHA-256, and contents that the cluster has lost are sent
         again. Entries that cannot be stored are listed in `skipped`. Raises OSError, Conflict, LimitReached.
@@ -436,7 +437,7 @@ def _source_of(content: bytes | bytearray | memoryview | BinaryIO) -> Source:
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes_source(content)
     if not hasattr(content, "readinto"):
-        raise TypeError("a content is bytes, a pathlib.Path or a binary file; encode text")
+        raise TypeError("content must be bytes, a pathlib.Path or a binary file; encode text first")
     return file_source(content)
 
 

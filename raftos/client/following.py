@@ -32,7 +32,7 @@ Value = TypeVar("Value")
 
 
 class Bookmark(msgspec.Struct, frozen=True):
-    """Everything up to `position` was handed out. `member` knew itself up to date `age_ms` before."""
+    """All items up to `position` were delivered. `member` was last known to be current `age_ms` earlier."""
 
     position: int = msgspec.field(name="revision")  # As members say it of events.
     member: str
@@ -45,7 +45,7 @@ class Bookmark(msgspec.Struct, frozen=True):
 
 
 class Interruption(msgspec.Struct, frozen=True):
-    """The member was lost, and another one is looked for. `member` is None if none had been reached."""
+    """The connection was lost and the client is reconnecting. `member` is None if it never connected."""
 
     member: str | None
     error: RaftosError
@@ -145,7 +145,7 @@ class Followed(Generic[Value]):
     def _begin(self) -> None:
         """Stay with this process from now on. Raises InvalidInput in a child that was forked since."""
         if self._stayed_behind:
-            raise InvalidInput("this follower stayed in the parent process; open one after the fork")
+            raise InvalidInput("this follower belongs to the parent process; open one after the fork")
         if not self._has_begun:
             self._has_begun = True
             at_fork.tell(self, Followed._forked)
@@ -155,36 +155,35 @@ class Followed(Generic[Value]):
 
     @property
     def position(self) -> int | None:
-        """Complete up to here: what to give as `since` to go on later; None before that is known."""
+        """The position delivered so far; pass it as `since` to resume. None until it is known."""
         return self._arrivals.position
 
     @property
     def revision(self) -> int | None:
-        """The first release's name for `position`."""
+        """An alias of `position`."""
         return self.position
 
     @property
     def connected(self) -> bool:
-        """Whether a member tells now."""
+        """Whether the stream is connected to a member."""
         return self.source.connected
 
     @property
     def member(self) -> str | None:
-        """The name of the member that tells; None while there is none, or it has not said its name."""
+        """The name of the connected member; None if disconnected or not yet known."""
         return self.source.member
 
     @property
     def age_ms(self) -> int | None:
-        """How long ago this was certainly up to date, in milliseconds; None where that is unknown."""
+        """Milliseconds since the stream was last known to be current; None if unknown."""
         return self.source.age_ms
 
 
 class AsyncFollowing(Followed[Value]):
-    """A follower: an async iterator without an end, unless it is closed, and a context manager.
+    """A stream: an async iterator that runs until closed, and a context manager.
 
-    As a context manager it is connected when the block begins (within the client's timeout, else it raises
-    NoQuorum or Unreachable): what happens from then on is seen. It serves one task at a time; cancelling a
-    wait loses nothing.
+    Entering the block connects, so no later change is missed; it raises NoQuorum or Unreachable after the
+    client's timeout. Only one task may read at a time. Cancelling a read loses nothing.
     """
 
     def __init__(self, core: Core, source: Source[Value]) -> None:
@@ -204,9 +203,9 @@ class AsyncFollowing(Followed[Value]):
         return item
 
     async def news(self) -> list[News[Value]]:
-        """All that is here, waiting for something to be: items, bookmarks, interruptions, in order.
+        """Return all buffered items, bookmarks and interruptions in order, waiting for at least one.
 
-        Empty only when the follower was closed. Raises as the iteration does.
+        Empty only after the stream is closed. Raises the same errors as iteration.
         """
         if taken := self._arrivals.take_all():
             return taken
@@ -214,7 +213,7 @@ class AsyncFollowing(Followed[Value]):
         return self._arrivals.take_all()
 
     async def aclose(self) -> None:
-        """Leave the member. Whoever waits for an item is told that there are no more."""
+        """Close the stream and end any pending iteration."""
         was_closed, self._closed = self._closed, True
         if self._wait is not None and not was_closed:
             self._wait.reschedule(0)
@@ -237,7 +236,7 @@ class AsyncFollowing(Followed[Value]):
         """What arrives next, at least one item; empty only when closed. Raises what will not pass."""
         self._begin()
         if self._wait is not None:
-            raise InvalidInput("somebody else waits for this; open a follower for each task")
+            raise InvalidInput("another task is reading this follower; open a follower for each task")
         self._core.closes(self)
         try:
             async with asyncio.timeout(None) as self._wait:
@@ -277,9 +276,9 @@ class Following(Followed[Value]):
         return item
 
     def news(self) -> list[News[Value]]:
-        """All that is here, waiting for something to be: items, bookmarks, interruptions, in order.
+        """Return all buffered items, bookmarks and interruptions in order, waiting for at least one.
 
-        Empty only when the follower was closed. Raises as the iteration does.
+        Empty only after the stream is closed. Raises the same errors as iteration.
         """
         self._begin()
         with self._turn:

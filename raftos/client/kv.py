@@ -85,8 +85,8 @@ class AsyncKv:
     ) -> Written:
         """Write a value; text is stored as UTF-8. The key is deleted `ttl_s` seconds later, if given.
 
-        Raises InvalidInput, TooLarge, Conflict (the key is not at `expect_version`) and, as every call,
-        Unauthorized and the kinds of Unavailable. Raises TypeError for a value of another type.
+        Raises InvalidInput, TooLarge, Conflict (the key is not at `expect_version`) and, like every call,
+        Unauthorized and subclasses of Unavailable. Raises TypeError for a value of another type.
         """
         command = Put(key, _bytes(value), expect_version, None if ttl_s is None else _milliseconds(ttl_s))
         return await self._core.command(command, _decode_written)
@@ -96,7 +96,7 @@ class AsyncKv:
     ) -> Written:
         """Write a value as JSON: dictionaries, lists, text, numbers, also dataclasses and times.
 
-        As `put`. Raises TypeError for what JSON does not know.
+        Otherwise like `put`. Raises TypeError if the value is not JSON-serializable.
         """
         return await self.put(key, msgspec.json.encode(value), expect_version=expect_version, ttl_s=ttl_s)
 
@@ -105,10 +105,10 @@ class AsyncKv:
     @overload
     async def get(self, key: str, *, default: Default, stale: bool = False) -> Item | Default: ...
     async def get(self, key: str, *, default: Any = _RAISE, stale: bool = False) -> Any:
-        """The present value, with its version.
+        """Return the current value and its version.
 
-        Returns `default` for a key that does not exist, or raises NotFound if none is given. `stale` takes
-        what the member asked has, perhaps old.
+        Returns `default` for a key that does not exist, or raises NotFound if none is given. `stale` reads
+        one member's local state, which may be out of date.
         """
         try:
             return await self._core.query(Get(key), _decode_item, stale=stale)
@@ -118,7 +118,7 @@ class AsyncKv:
             return default
 
     async def get_json(self, key: str, *, default: Any = _RAISE, stale: bool = False) -> Any:
-        """The present value, read as JSON; the rest as `get`. Raises InvalidInput if it is no JSON."""
+        """Like `get`, but decode the value as JSON. Raises InvalidInput if it is not valid JSON."""
         item = await self.get(key, default=None, stale=stale)
         if item is not None:
             return _from_json(item)
@@ -133,17 +133,17 @@ class AsyncKv:
         return await self._core.command(Delete(key, expect_version, expect_revision), _decode_deleted)
 
     async def touch(self, key: str, *, ttl_s: float, expect_revision: int | None = None) -> Touched:
-        """Have the key deleted `ttl_s` seconds from now, and change nothing else of it.
+        """Set the key to expire `ttl_s` seconds from now.
 
-        Neither its value nor its version nor its revision changes, and nobody who watches is told.
-        Raises NotFound, Conflict (the key is not of `expect_revision`).
+        Its value, version and revision do not change, and watchers are not notified. Raises NotFound,
+        Conflict (the key is not at `expect_revision`).
         """
         return await self._core.command(Touch(key, _milliseconds(ttl_s), expect_revision), _decode_touched)
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Delete every key that starts with `prefix`; returns how many there were.
+        """Delete every key that starts with `prefix` and return the count.
 
-        In steps of at most 1 000 keys, each atomic by itself.
+        Deletes in batches of at most 1,000 keys; each batch is atomic.
         """
         deleted = 0
         more = True
@@ -154,9 +154,9 @@ class AsyncKv:
         return deleted
 
     async def txn(self, *, compare: Sequence[Compare] = (), writes: Sequence[TxnPut | TxnDelete]) -> TxnDone:
-        """Compare the versions or revisions of several keys, then write several: all of it or nothing.
+        """Compare and write several keys in one atomic transaction.
 
-        Raises Conflict where a key is not at the version or the revision it was compared with.
+        Raises Conflict if a comparison fails.
         """
         return await self._core.command(Txn(tuple(writes), tuple(compare)), _decode_done)
 
@@ -169,11 +169,10 @@ class AsyncKv:
         values: bool = False,
         give_up_s: float | None = None,
     ) -> AsyncFollowing[KeyChange]:
-        """Follow the changes of one key, or with `prefix` of all that start with `key`.
+        """Watch one key or, with `prefix`, all keys that start with `key`.
 
-        With `values`, they come with what was written (`KeyChange`).
-        The iterator, `since`, `give_up_s` and the errors are those of `client.events`. Raises InvalidInput
-        for what can be no key, as nothing would ever come.
+        With `values`, each `KeyChange` includes the written value. Iteration, `since`, `give_up_s` and errors
+        are as for `client.events`. Raises InvalidInput for an invalid key.
         """
         check(List(key) if prefix else Get(key))
         wanted = Wanted(
@@ -187,21 +186,21 @@ class AsyncKv:
         return AsyncFollowing(self._core, EventSource(self._core, wanted, _change))
 
     def mirror(self, prefix: str, *, on_change: OnChange | None = None) -> AsyncMirror:
-        """Keep a dictionary of the keys that start with `prefix`: `config = await kv.mirror("config/")`.
+        """Mirror the keys under `prefix` in a local dictionary: `config = await kv.mirror("config/")`.
 
-        It shows a change some milliseconds after it was written, and costs the cluster no read for it.
-        `on_change(key, value)` is called for each later change, on the event loop, with None for a key that
-        was deleted; of several changes of a key in a row it may see the last one only.
+        Changes arrive within milliseconds, and reads are local. `on_change(key, value)` is called on the
+        event loop for each later change, with None for a deleted key. Consecutive changes to a key may be
+        coalesced.
         """
         return AsyncMirror(Copy(self._core, self, prefix, on_change))
 
     async def list(
         self, prefix: str = "", *, limit: int | None = None, keys_only: bool = False, stale: bool = False
     ) -> AsyncIterator[Item]:
-        """The keys that start with `prefix`, in order, at most `limit` of them.
+        """Iterate in order over up to `limit` keys that start with `prefix`.
 
-        Fetched page by page as they are consumed: each page is one consistent state, the whole need
-        not be. With `keys_only` the values are empty.
+        Pages are fetched as needed. Each page is consistent, but pages may be from different revisions. With
+        `keys_only` the values are empty.
         """
         async for page in self.pages(prefix, limit=limit, keys_only=keys_only, stale=stale):
             for item in page:
@@ -216,16 +215,16 @@ class AsyncKv:
         keys_only: bool = False,
         stale: bool = False,
     ) -> KeyPage:
-        """One page of the same, after that which had the `cursor`.
+        """Return one page of keys, continuing from `cursor`.
 
-        Its `revision` is where to begin to follow what changes: `watch(prefix, prefix=True, since=revision)`.
+        Use its `revision` to watch for later changes: `watch(prefix, prefix=True, since=revision)`.
         """
         return await self._core.query(List(prefix, limit, cursor, keys_only), _decode_page, stale=stale)
 
     async def pages(
         self, prefix: str = "", *, limit: int | None = None, keys_only: bool = False, stale: bool = False
     ) -> AsyncIterator[Sequence[Item]]:
-        """The same, a page at a time."""
+        """Iterate in pages over the keys that start with `prefix`."""
         left = limit
         cursor = None
         while left is None or left > 0:
@@ -255,9 +254,9 @@ class BlockingKv(Blocking):
     page = blocking(AsyncKv.page)
 
     def mirror(self, prefix: str, *, on_change: OnChange | None = None) -> Mirror:
-        """Keep a dictionary of the keys that start with `prefix`: `config = kv.mirror("config/")`.
+        """Mirror the keys under `prefix` in a local dictionary: `config = kv.mirror("config/")`.
 
-        As `AsyncKv.mirror`, but `on_change` is called on a thread of its own.
+        Like `AsyncKv.mirror`, but `on_change` is called on a dedicated thread.
         """
         aside = None if on_change is None else CallbackThread(on_change)
         return Mirror(self._background, self._verbs.mirror(prefix, on_change=aside))
@@ -293,17 +292,19 @@ def _bytes(value: bytes | bytearray | memoryview | str) -> bytes:
         return value
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
-    raise TypeError(f"a value is bytes or str, not {type(value).__name__}; `put_json` takes what JSON knows")
+    raise TypeError(
+        f"a value must be bytes or str, not {type(value).__name__}; use `put_json` for other types"
+    )
 
 
 def _from_json(item: Item) -> Any:
     try:
         return msgspec.json.decode(item.value)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise InvalidInput(f"the value of key {item.key!r} is no JSON: {error}") from error
+        raise InvalidInput(f"the value of key {item.key!r} is not valid JSON: {error}") from error
 
 
 def _milliseconds(duration_s: float) -> int:
     if not 0 < duration_s < 1e12:
-        raise InvalidInput(f"ttl_s is {duration_s:g}; it has to be above 0 and below 1e12 seconds")
+        raise InvalidInput(f"ttl_s is {duration_s:g}; it must be above 0 and below 1e12 seconds")
     return max(1, round(duration_s * 1000))

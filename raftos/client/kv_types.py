@@ -8,7 +8,7 @@ import msgspec
 
 
 class Item(msgspec.Struct, frozen=True):
-    """A key and what is kept of it; the value is empty where only keys were asked for."""
+    """A key with its value and metadata. The value is empty in a keys-only listing."""
 
     key: str
     version: int
@@ -18,10 +18,10 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class KeyChange(msgspec.Struct, frozen=True):
-    """What happened to a key. Only a put has a `version`.
+    """A change to a key. Only a put has a `version`.
 
-    Watched with `values=True`, a put has its `value` too, unless the key has changed again: then that change,
-    which comes later, has the new one.
+    With `values=True`, a put includes its `value` unless the key has changed again; the later change then
+    carries the new value.
     """
 
     kind: Literal["put", "delete", "expire"]
@@ -33,7 +33,7 @@ class KeyChange(msgspec.Struct, frozen=True):
 
 
 class KeyPage(msgspec.Struct, frozen=True):
-    """Some keys, the `cursor` that leads to the next ones, and the cluster's revision they were read at."""
+    """A page of keys, the `cursor` of the next page, and the revision at which it was read."""
 
     items: list[Item]
     cursor: str | None

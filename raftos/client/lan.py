@@ -56,7 +56,7 @@ async def find(pin: str, within_s: float = LOOK_S) -> str:
     """The endpoint of the first member that says it belongs to a cluster. Raises InvalidInput, NotFound."""
     if not is_installed():
         raise InvalidInput(
-            'name a member, as in `raftos join HOST --token T`; finding one takes `pip install "zeroconf<1"`'
+            'specify a member, as in `raftos join HOST --token T`; discovery needs `pip install "zeroconf<1"`'
         )
     from zeroconf import IPVersion
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncZeroconf
@@ -77,8 +77,8 @@ async def find(pin: str, within_s: float = LOOK_S) -> str:
                     return endpoint
     except TimeoutError:
         raise NotFound(
-            "no member of the cluster that this token is for answers on the local network; name one: "
-            "`raftos join HOST --token T`"
+            "no member of this token's cluster was found on the local network; specify one: `raftos join "
+            "HOST --token T`"
         ) from None
     finally:
         await browser.async_cancel()

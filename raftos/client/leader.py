@@ -1,4 +1,4 @@
-"""The leader, and handing leadership over."""
+"""Show the leader or transfer leadership."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ class AsyncLeader:
         self._core = core
 
     async def show(self) -> Leader:
-        """The present leader. Raises NoQuorum where there is none."""
+        """Return the current leader. Raises NoQuorum if there is none."""
         return await self._core.ask(LEADER, ShowLeader())
 
     async def transfer(self, target: str | None = None) -> Transferred:
-        """Hand leadership to the member of this name or id, or to the one furthest along.
+        """Transfer leadership to a member, by name or id, or to the most up-to-date voter.
 
-        Raises NotFound (no such member), InvalidInput (it does not vote), Conflict (it did not catch up in
-        time), NoQuorum.
+        Raises NotFound (no such member), InvalidInput (not a voter), Conflict (it did not catch up in time),
+        NoQuorum.
         """
         return await self._core.ask(TRANSFER, Transfer(target))
 

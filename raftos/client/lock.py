@@ -1,4 +1,4 @@
-"""Locks: at most one holder at a time, as far as a lease can promise that.
+"""Distributed locks with leases and fencing tokens.
 
 A lock lasts for a time-to-live, which ends the tenure of a holder that died or cannot be heard. While it is
 held, that is renewed in the background, every third of it. Others see it as the key `lock/NAME`.
@@ -70,7 +70,7 @@ Stop = Callable[[str], Coroutine[Any, Any, object]]
 
 
 class Holding(msgspec.Struct, frozen=True):
-    """A lock and who has it. `expires_in_s` is None for a key under `lock/` that never expires."""
+    """A lock and its holder. `expires_in_s` is None for a key under `lock/` that never expires."""
 
     name: str
     token: int
@@ -81,7 +81,7 @@ class Holding(msgspec.Struct, frozen=True):
 
 
 class Renewed(msgspec.Struct, frozen=True):
-    """A lock that is held for another while, in seconds."""
+    """A lock's lease, with its remaining time in seconds."""
 
     name: str
     token: int
@@ -89,10 +89,10 @@ class Renewed(msgspec.Struct, frozen=True):
 
 
 class AsyncLock:
-    """A lock to hold: `async with client.lock("name") as held:` takes it, renews it and gives it back.
+    """A lock: `async with client.lock("name") as held:` acquires, renews and releases it.
 
-    `token` is the fencing token, 0 before the first acquisition. An object holds the lock once at a time,
-    and can take it again after it was released.
+    `token` is the fencing token, 0 before the first acquisition. The object is not reentrant, but can be
+    reused after release.
     """
 
     def __init__(
@@ -116,7 +116,9 @@ class AsyncLock:
     def _forked(self) -> None:
         """Lose the lock in a forked child: the parent goes on holding it."""
         if self._busy:
-            self._lost_because = f"lock {self.name!r} is held by the parent process; take it after the fork"
+            self._lost_because = (
+                f"lock {self.name!r} is held by the parent process; acquire it after the fork"
+            )
         self._keeper, self._busy = None, False
         self._holder = msgspec.structs.replace(self._holder, pid=os.getpid())
         self._over = asyncio.Event()
@@ -128,26 +130,27 @@ class AsyncLock:
 
     @property
     def lost(self) -> bool:
-        """Whether the lock has to be taken for somebody else's.
+        """Whether the lock must be considered lost.
 
-        Decided by this machine's clock at the moment of the question, so that it is true also where the
-        event loop had no time to notice.
+        Checked against the local clock on each access, so it is correct even if the event loop was blocked.
         """
         return self._lost_because is not None or (self._keeper is not None and now_s() >= self._ends_s)
 
     async def until_lost(self) -> str | None:
-        """Wait until the lock is lost and say why; None once it was given back instead, or is not held."""
+        """Wait until the lock is lost and return the reason; None if it is released or not held."""
         await self._over.wait()
         return self._lost_because
 
     async def acquire(self) -> Self:
-        """Take the lock, and hold it until `release` or until it is lost.
+        """Acquire the lock, and hold it until `release` or until it is lost.
 
         Raises Conflict, which names the holder, when it was not free within `wait_s`; Unavailable when the
-        cluster could not be asked; InvalidInput when this object holds it already.
+        cluster could not be reached; InvalidInput when this object holds it already.
         """
         if self._busy:
-            raise InvalidInput(f"this object has or awaits lock {self.name!r} already; make one for each use")
+            raise InvalidInput(
+                f"this object already holds or is acquiring lock {self.name!r}; create one for each use"
+            )
         self._busy = True
         try:
             lease = await self._tenures.win(self.name, self._holder, ttl_s=self._ttl_s, wait_s=self._wait_s)
@@ -160,10 +163,9 @@ class AsyncLock:
         return self
 
     async def release(self) -> bool:
-        """Give the lock back; whether it was still ours. One that is not any more is left alone.
+        """Release the lock if this object still holds it, and return whether it did.
 
-        Raises Unavailable when the cluster could not be told; the lock is not renewed any more then, and
-        runs out.
+        Raises Unavailable if the cluster cannot be reached; renewal then stops and the lock expires.
         """
         if not await self._stop():
             return False
@@ -214,7 +216,7 @@ class AsyncLock:
                 return lease_end_s(sent_s, self._ttl_s)
 
     def _too_late(self) -> str:
-        return f"lock {self.name!r} was not renewed before its lease was over"
+        return f"lock {self.name!r} was not renewed before its lease expired"
 
     def _end(self, reason: str | None) -> None:
         self._lost_because = self._lost_because or reason
@@ -261,7 +263,7 @@ class Tenures:
         return keeper
 
     async def aclose(self) -> None:
-        """Renew no lock any more, and let claims in doubt be withdrawn."""
+        """Stop renewing locks, and withdraw acquisitions whose outcome is unknown."""
         await asyncio.gather(*(stop("the client was closed") for stop in self._held.values()))
         if self._withdrawals:
             _, late = await asyncio.wait(self._withdrawals, timeout=FAREWELL_S)
@@ -280,22 +282,23 @@ class AsyncLocks:
     def __call__(
         self, name: str, *, ttl_s: float = TTL_S, wait_s: float | None = None, owner: str | None = None
     ) -> AsyncLock:
-        """The lock of this name, to take with `async with` and to hold while the block runs.
+        """Return the named lock, for use with `async with`.
 
-        `name` is 1 to 500 bytes without control characters. The lease is renewed in the background, and lasts
-        `ttl_s` seconds (1 to 31 days) without that: how long others wait for a holder that died, and how long
-        a holder gets on without the cluster, so better longer than an election takes. Entering waits `wait_s`
-        seconds for another holder, 0 tries once, None waits for ever. `owner` tells people who holds it,
-        USER@HOST if not given. Raises InvalidInput; entering raises as `AsyncLock.acquire` does.
+        `name` is 1 to 500 bytes without control characters. The lease lasts `ttl_s` seconds (1 second to 31
+        days) and is renewed in the background. It bounds both the wait for a crashed holder and the outage
+        that a holder survives, so make it longer than an election. Entering waits up to `wait_s` seconds: 0
+        tries once, None waits indefinitely. `owner` names the holder and defaults to USER@HOST. Raises
+        InvalidInput; entering raises as `AsyncLock.acquire` does.
         """
         return AsyncLock(self._tenures, name, ttl_s=ttl_s, wait_s=wait_s, owner=owner)
 
     async def acquire(
         self, name: str, *, ttl_s: float = TTL_S, wait_s: float | None = None, owner: str | None = None
     ) -> Holding:
-        """Take a lock for `ttl_s` seconds, without holding on to it: `renew` and `release` take its token.
+        """Acquire a lock for `ttl_s` seconds without automatic renewal.
 
-        Raises Conflict, which names the holder, when it was not free within `wait_s`, and InvalidInput.
+        Pass its token to `renew` and `release`. Raises Conflict, which names the holder, when it was not free
+        within `wait_s`, and InvalidInput.
         """
         check(name, ttl_s, wait_s)
         holder = _holder(owner, None)
@@ -303,9 +306,9 @@ class AsyncLocks:
         return Holding(name, lease.token, holder.owner, holder.host, holder.pid, _left_s(lease.ends_s))
 
     async def renew(self, name: str, token: int, *, ttl_s: float = TTL_S) -> Renewed:
-        """Let a lock run out `ttl_s` seconds from now.
+        """Set a lock to expire `ttl_s` seconds from now.
 
-        Raises NotFound when nobody holds it, Conflict when it is held with another token.
+        Raises NotFound if it is not held, Conflict if it is held with another token.
         """
         check(name, ttl_s, None)
         sent_s = now_s()
@@ -316,9 +319,9 @@ class AsyncLocks:
         return Renewed(name, token, _left_s(lease_end_s(sent_s, ttl_s)))
 
     async def release(self, name: str, token: int) -> None:
-        """Give a lock back.
+        """Release a lock.
 
-        Raises NotFound when nobody holds it, Conflict when it is held with another token; it stays so.
+        Raises NotFound if it is not held, Conflict if it is held with another token (it stays held).
         """
         check(name, TTL_S, None)
         try:
@@ -327,19 +330,19 @@ class AsyncLocks:
             raise await self._refusal(name, token, refusal) from refusal
 
     async def show(self, name: str) -> Holding:
-        """Who holds a lock. Raises NotFound when nobody does."""
+        """Return a lock's holder. Raises NotFound if it is not held."""
         check(name, TTL_S, None)
         item = await self._leases.find(name)
         if item is None:
-            raise NotFound(f"nobody holds lock {name!r}")
+            raise NotFound(f"lock {name!r} is not held")
         return self._holding(item)
 
     async def list(self) -> list[Holding]:
-        """Every lock that somebody holds, by name."""
+        """List held locks by name."""
         return [self._holding(item) async for item in self._leases.held()]
 
     async def aclose(self) -> None:
-        """Renew no lock any more, and let claims in doubt be withdrawn."""
+        """Stop renewing locks, and withdraw acquisitions whose outcome is unknown."""
         await self._tenures.aclose()
 
     def _holding(self, item: Item) -> Holding:
@@ -352,7 +355,7 @@ class AsyncLocks:
     async def _refusal(self, name: str, token: int, refusal: RaftosError) -> RaftosError:
         """The same in the words of locks."""
         if isinstance(refusal, NotFound):
-            return NotFound(f"nobody holds lock {name!r}; it ran out, or was released")
+            return NotFound(f"lock {name!r} is not held; it expired or was released")
         with suppress(RaftosError):
             now = await self.show(name)
             return Conflict(f"lock {name!r} is held by {now.owner!r} with token {now.token}, not {token}")
@@ -389,7 +392,7 @@ class BlockingLock(Blocking):
     until_lost = blocking(AsyncLock.until_lost)
 
     def acquire(self) -> Self:
-        """Take the lock, and hold it until `release` or until it is lost. Raises as `AsyncLock.acquire`."""
+        """Acquire the lock and hold it until it is released or lost. Raises as `AsyncLock.acquire`."""
         try:
             self._background.run(self._verbs.acquire())
         except RaftosError:
@@ -439,7 +442,7 @@ def check(name: str, ttl_s: float, wait_s: float | None) -> None:
             f"ttl_s is {ttl_s:g}; a lock lasts {SHORTEST_TTL_S:g} s to {LONGEST_TTL_S / 86_400:g} days"
         )
     if wait_s is not None and not wait_s >= 0:
-        raise InvalidInput(f"wait_s is {wait_s:g}; it has to be 0 seconds or more")
+        raise InvalidInput(f"wait_s is {wait_s:g}; it must be 0 seconds or more")
 
 
 def _holder(owner: str | None, pid: int | None) -> Holder:

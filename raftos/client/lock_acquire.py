@@ -203,8 +203,8 @@ class Claim:
         if not self.in_doubt:
             return trouble
         return OutcomeUnknown(
-            f"nobody confirmed that lock {self._name!r} was taken; if it was, it is given back as soon as "
-            f"possible, and runs out {self._ttl_s:g} s later at most"
+            f"acquiring lock {self._name!r} was not confirmed; if it was acquired, it is released as soon "
+            f"as possible and expires within {self._ttl_s:g} s"
         )
 
 

@@ -1,4 +1,4 @@
-"""The machines that run tasks: what they have, what runs there, and commands for one of them by its name."""
+"""Nodes that run tasks: resources, processes and remote commands."""
 
 from __future__ import annotations
 
@@ -40,30 +40,30 @@ class AsyncMachines:
         self._core = core
 
     async def list(self, *, stale: bool = False) -> Sequence[Agent]:
-        """Every machine that runs tasks, by name."""
+        """List the nodes that run tasks, by name."""
         items: list[Agent] = []
         while page := (await self._core.query(_after(items), _decode_agents, stale=stale)).items:
             items += page
         return items
 
     async def show(self, name: str, *, stale: bool = False) -> Agent:
-        """Show one machine. Raises NotFound."""
+        """Show one node. Raises NotFound."""
         return await self._core.query(Get(name), _decode_agent, stale=stale)
 
     async def drain(self, name: str) -> Agent:
-        """Give a machine no new tasks; what runs there goes on to its end. Raises NotFound."""
+        """Stop scheduling new tasks on a node; running tasks continue. Raises NotFound."""
         return await self._core.command(Drain(name), _decode_agent)
 
     async def undrain(self, name: str) -> Agent:
-        """Let a machine have tasks again. Raises NotFound."""
+        """Resume scheduling tasks on a node. Raises NotFound."""
         return await self._core.command(Undrain(name), _decode_agent)
 
     async def forget(self, name: str) -> AgentName:
-        """Forget a machine that is gone for good. Raises NotFound, Conflict while it is alive."""
+        """Remove a node that is permanently offline. Raises NotFound, Conflict while it is alive."""
         return await self._core.command(Forget(name), _decode_name)
 
     async def processes(self, node: str | None = None, *, sort: str = "cpu", limit: int = 1_000) -> Processes:
-        """List processes of one machine, or of all, `limit` of each, by `cpu`, `memory` or `pid`."""
+        """List up to `limit` processes per node, on one node or all, sorted by `cpu`, `memory` or `pid`."""
         return await self._core.ask(
             PROCESSES, msgspec.convert({"node": node, "sort": sort, "limit": limit}, ListProcesses)
         )
@@ -77,10 +77,10 @@ class AsyncMachines:
         cwd: str | None = None,
         input: AsyncIterable[bytes] | None = None,  # noqa: A002 - as `subprocess` calls it
     ) -> AsyncGenerator[Execution, None]:
-        """Run a command on one machine; yields its output in pages, of which the last has `exit_code`.
+        """Run a command on one node and yield its output in pages; the last has `exit_code`.
 
-        It ends when the iterator is left. A relative `cwd` is resolved at the client.
-        Raises NotFound, LimitReached, Unavailable.
+        Closing the iterator stops the command. A relative `cwd` is resolved at the client. Raises NotFound,
+        LimitReached, Unavailable.
         """
         wanted = Execute(
             node=node,
@@ -128,7 +128,7 @@ class AsyncMachines:
         cwd: str | None = None,
         input: bytes = b"",  # noqa: A002 - as `subprocess` calls it
     ) -> Ran:
-        """Run a command on one machine and return what it printed, and how it ended."""
+        """Run a command on one node and return its output and exit code."""
 
         async def source() -> AsyncIterator[bytes]:
             yield input
@@ -145,7 +145,7 @@ class AsyncMachines:
 
 
 class Ran(msgspec.Struct, frozen=True):
-    """A command that has ended. `exit_code` is 128 + N after signal N, and None if it was lost."""
+    """A finished command. `exit_code` is 128 + N after signal N, and None if it was lost."""
 
     exit_code: int | None
     stdout: bytes

@@ -1,6 +1,6 @@
-"""The members: what the cluster has agreed about them, and changing who belongs to it.
+"""List and change the cluster's membership.
 
-Whether each answers now is `client.status()`.
+For member health, use `client.status()`.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ class AsyncMembers:
         self._core = core
 
     async def list(self, *, stale: bool = False) -> Sequence[Member]:
-        """Every member that has a name, by name."""
+        """List registered members by name."""
         return (await self._core.query(List(), _decode_members, stale=stale)).items
 
     async def show(self) -> Membership:
-        """The members of the cluster, with their votes and addresses."""
+        """List the members with their voting status and addresses."""
         return await self._core.ask(MEMBERS, ShowMembers())
 
     async def add(
@@ -57,23 +57,22 @@ class AsyncMembers:
         endpoint: str,
         role: Literal["voter", "learner"] = "voter",
     ) -> Joined:
-        """Let a member in, under an id that was never used; it votes once it runs and has caught up.
+        """Add a member with an unused id; it becomes a voter once it has caught up.
 
-        The answer tells it where the others are. `raftos start --join` does all of this. Raises InvalidInput,
-        Conflict (the name is taken, or the id was removed), LimitReached, NoQuorum.
+        The response lists the other members' addresses. `raftos start --join` does all of this. Raises
+        InvalidInput, Conflict (the name is taken, or the id was removed), LimitReached, NoQuorum.
         """
         return await self._core.ask(JOIN, Join(id, name, peer_address, endpoint, role))
 
     async def promote(self, target: str) -> Changed:
-        """Let the learner of this name or id vote. Raises NotFound, Conflict, NoQuorum."""
+        """Promote a learner, by name or id, to a voter. Raises NotFound, Conflict, NoQuorum."""
         return await self._core.ask(PROMOTE, Promote(target))
 
     async def remove(self, target: str, *, force: bool = False) -> Changed:
-        """Send the member of this name or id away for good; a leader hands over first.
+        """Permanently remove a member, by name or id. A leader transfers leadership first.
 
-        Waits for as long as others still copy its files. `force`: at once, also where one member is out of
-        reach and no other could fail then. Raises NotFound, Conflict (it would leave no majority that can be
-        reached), NoQuorum.
+        Waits until its files are replicated to other members. `force` removes it immediately, even if no
+        fault tolerance remains. Raises NotFound, Conflict (no reachable quorum would remain), NoQuorum.
         """
         # The one that is asked may be the one that goes, and answer no more.
         others = [each.endpoint for each in (await self.show()).items if each.endpoint]

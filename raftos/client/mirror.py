@@ -210,17 +210,17 @@ class Mirrored(Mapping[str, bytes]):
         if self.source.values is None:
             raise InvalidInput("this mirror is not loaded yet; await it, or enter it with `async with`")
         if self.source.was_forked:
-            raise InvalidInput("this mirror stayed in the parent process; open one after the fork")
+            raise InvalidInput("this mirror belongs to the parent process; open one after the fork")
         return self.source.values
 
     @property
     def revision(self) -> int:
-        """The cluster's revision up to which it is complete."""
+        """The cluster revision that the mirror has reached."""
         return self.source.revision
 
     @property
     def age_ms(self) -> int:
-        """How long ago it was certainly up to date, in milliseconds."""
+        """Milliseconds since the mirror was last known to be current."""
         return self.source.age_ms
 
     def copy(self) -> dict[str, bytes]:
@@ -256,13 +256,12 @@ class Mirrored(Mapping[str, bytes]):
 class AsyncMirror(Mirrored):
     """A dictionary of the keys under a prefix that stays current.
 
-    `await` it, or enter it with `async with`: then it is loaded. It goes on by itself whatever becomes of the
-    members, until it is closed; `age_ms` grows while none can be reached. `copy()` gives everything as of one
-    revision, in a dictionary that does not change.
+    Load it with `await` or `async with`. It reconnects automatically until closed; `age_ms` grows while no
+    member is reachable. `copy()` returns a snapshot at one revision.
     """
 
     async def aclose(self) -> None:
-        """Stay as it is now."""
+        """Stop updating and keep the current contents."""
         await self.source.aclose()
 
     async def _opened(self) -> Self:
@@ -281,9 +280,9 @@ class AsyncMirror(Mirrored):
 
 
 class Mirror(Mirrored):
-    """A dictionary of the keys under a prefix that stays current, for ordinary code.
+    """A dictionary of the keys under a prefix that stays current, for synchronous code.
 
-    As `AsyncMirror`, for any number of threads, and already loaded. In a forked child it goes on by itself.
+    Like `AsyncMirror`, but thread-safe and already loaded. In a forked child it resumes automatically.
     """
 
     def __init__(self, background: Background, mirror: AsyncMirror) -> None:
@@ -301,7 +300,7 @@ class Mirror(Mirrored):
         return super()._values()
 
     def close(self) -> None:
-        """Stay as it is now."""
+        """Stop updating and keep the current contents."""
         with suppress(InvalidInput):  # The client was closed, and this with it.
             self._background.run(self.source.aclose())
 

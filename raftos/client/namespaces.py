@@ -35,14 +35,14 @@ class AsyncNouns:
 
     @cached_property
     def kv(self) -> AsyncKv:
-        """Small values under keys."""
+        """The key-value store."""
         from raftos.client.kv import AsyncKv
 
         return AsyncKv(self._core)
 
     @cached_property
     def chat(self) -> AsyncChat:
-        """Rooms full of messages."""
+        """Chat rooms and messages."""
         from raftos.client.chat import AsyncChat
 
         return AsyncChat(self._core)
@@ -98,7 +98,7 @@ class AsyncNouns:
 
     @cached_property
     def tasks(self) -> AsyncTasks:
-        """Commands that run on the machines of the cluster."""
+        """Tasks scheduled on the cluster's nodes."""
         from raftos.client.tasks import AsyncTasks
 
         return AsyncTasks(self._core)
@@ -132,14 +132,14 @@ class BlockingNouns(Blocking):
 
     @cached_property
     def kv(self) -> BlockingKv:
-        """Small values under keys."""
+        """The key-value store."""
         from raftos.client.kv import BlockingKv
 
         return BlockingKv(self._background, self._verbs.kv)
 
     @cached_property
     def chat(self) -> BlockingChat:
-        """Rooms full of messages."""
+        """Chat rooms and messages."""
         from raftos.client.chat import BlockingChat
 
         return BlockingChat(self._background, self._verbs.chat)
@@ -195,7 +195,7 @@ class BlockingNouns(Blocking):
 
     @cached_property
     def tasks(self) -> BlockingTasks:
-        """Commands that run on the machines of the cluster."""
+        """Tasks scheduled on the cluster's nodes."""
         from raftos.client.tasks import BlockingTasks
 
         return BlockingTasks(self._background, self._verbs.tasks)

@@ -1,4 +1,4 @@
-"""How much there may be of what the cluster counts: bytes of state, keys, and so on."""
+"""Cluster quotas, such as the state size and the number of keys."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ class AsyncQuota:
         self._core = core
 
     async def set(self, name: str, most: int) -> Quota:
-        """Allow so much. Below what there is, growing writes are refused until enough was deleted.
+        """Set a quota. While usage exceeds it, writes that increase usage are rejected.
 
-        Raises NotFound (nothing of this name is counted), InvalidInput (`state.bytes` below 1 MiB).
+        Raises NotFound (no such quota), InvalidInput (`state.bytes` below 1 MiB).
         """
         return await self._core.command(Set(name, most), _decode_quota)
 
     async def list(self, *, stale: bool = False) -> Sequence[Quota]:
-        """Every quota, by name, with how much there is."""
+        """List quotas by name, with their usage."""
         return (await self._core.query(List(), _decode_quotas, stale=stale)).items
 
 

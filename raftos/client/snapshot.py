@@ -1,4 +1,4 @@
-"""Snapshots: the whole state of the cluster as one file, to be kept and restored."""
+"""Snapshots of the replicated state, without file contents."""
 
 from __future__ import annotations
 
@@ -50,16 +50,16 @@ class AsyncSnapshot:
     ) -> Saved:
         """Save the replicated state as of the call. File contents are not included: see `client.backup`.
 
-        A path is replaced in one step: until the whole file is on disk it is called FILE.part. `check` is
-        called with that before it takes the place of FILE; if it raises, FILE is as it was. A symbolic link
-        is followed. A file object has to be seekable, as another member is asked from the beginning when one
-        breaks off, and is not checked. `stale`: what one member has, also without a leader. Raises
-        InvalidInput where FILE is no regular file, Conflict while another saves to it, NoQuorum, NotReady,
-        LimitReached, Unreachable, OSError, and what `check` raises.
+        A path is written as FILE.part and renamed atomically. `check` is called with the temporary file
+        first; if it raises, FILE is unchanged. Symbolic links are followed. A file object is not checked, and
+        must be seekable because a failed download restarts on another member. `stale` saves one member's
+        local state and works without a leader. Raises InvalidInput (FILE is not a regular file), Conflict
+        (another save to it is in progress), NoQuorum, NotReady, LimitReached, Unreachable, OSError, and any
+        error from `check`.
         """
         if not isinstance(file, str | Path):
             if check is not None:
-                raise InvalidInput("only a path is checked before it is replaced; check the file yourself")
+                raise InvalidInput("`check` needs a path, not a file object; check the file yourself")
             return await self._save(file, stale=stale, progress=progress)
         target = place_of(Path(file))
         with begun(target) as opened:

@@ -1,13 +1,13 @@
-"""Commands that run on the machines of the cluster: `client.tasks`.
+"""Tasks scheduled on the cluster's nodes: `client.tasks`.
 
     task = client.tasks.submit(["python", "job.py"], needs={"gpu": 1})
     done = client.tasks.wait(task.id)
     for each in client.tasks.map(["convert", "{}"], names):
         print(each.item, each.state, each.result)
 
-A task has an id such as `812`; the tasks of an array are `812.1`, `812.2` and so on. It runs wherever there
-is room, again on another machine when its own is lost, and exactly one of its attempts is accepted. The JSON
-that it writes to the file `$RAFTOS_RESULT` is its `result`.
+A task has an id such as `812`; the tasks of an array are `812.1`, `812.2` and so on. It runs on a node with
+free capacity and is rescheduled if that node is lost. Exactly one of its attempts is accepted. The JSON that
+it writes to the file `$RAFTOS_RESULT` is its `result`.
 """
 
 from __future__ import annotations
@@ -91,11 +91,11 @@ class AsyncTasks:
         output_limit_bytes: int | None = None,
         large_output: bool = False,
     ) -> Submitted:
-        """Have a command run, once, `count` times, or once for each of `items` (`{}` in `argv` is the item).
+        """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
-        `needs` is what has to be free by name: `cpu` in thousandths of a core, `memory` in bytes, others in
-        pieces; `where` the labels of the machine (`node` is its name). With a `key` that is taken the answer
-        is the submission that has it. A relative `cwd` is resolved at the client.
+        `needs` gives the resources to reserve: `cpu` in thousandths of a core, `memory` in bytes, others as
+        counts. `where` selects node labels (`node` is its name). Reusing a `key` returns the existing
+        submission. A relative `cwd` is resolved at the client.
 
         A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
         the cluster (else NotEnabled) and the node. `large_output` raises it to 1 GiB only where supported.
@@ -234,7 +234,7 @@ class AsyncTasks:
                 yield task
 
     async def wait(self, task: str) -> TaskDetail:
-        """Return a task, or a whole submission, once it has ended. Raises NotFound."""
+        """Wait for a task or a whole submission to finish, and return it. Raises NotFound."""
         shown = await self.show(task)
         if shown.state in ENDED:
             return shown
@@ -244,7 +244,7 @@ class AsyncTasks:
             shown = await self.show(task)
             if shown.state in ENDED:
                 return shown
-        raise Conflict(f"the client was closed while it waited for {task}; ask with `show`")
+        raise Conflict(f"the client was closed while it waited for {task}; check it with `show`")
 
     async def map(
         self,
@@ -258,9 +258,9 @@ class AsyncTasks:
         retries: int = 0,
         quote: Quote = "auto",
     ) -> AsyncIterator[TaskDetail]:
-        """Run a command for each item, and yield the tasks as they end, in the order of the items.
+        """Run a command for each item, and yield the tasks as they finish, in the order of the items.
 
-        `{}` in `argv` stands for the item. A task that failed is yielded too: look at its `state`.
+        `{}` in `argv` stands for the item. A task that failed is yielded too: check its `state`.
         """
         async for page in self.map_pages(
             argv, items, parallel=parallel, needs=needs, where=where, env=env, retries=retries, quote=quote
@@ -280,7 +280,7 @@ class AsyncTasks:
         retries: int = 0,
         quote: Quote = "auto",
     ) -> AsyncIterator[Sequence[TaskDetail]]:
-        """The same, as many at once as have ended."""
+        """Like `map`, but yield finished tasks in batches."""
         if not items:
             return
         submitted = await self.submit(
@@ -326,11 +326,11 @@ class AsyncTasks:
                         yield None
 
     async def cancel(self, task: str) -> Cancelled:
-        """End a task, or all that is left of a submission. Raises NotFound, Conflict when it has ended."""
+        """Cancel a task or the rest of a submission. Raises NotFound, Conflict (already finished)."""
         return await self._core.command(Cancel(task), _decode_cancelled)
 
     async def retry(self, task: str) -> Retried:
-        """Run again what failed or was cancelled. Raises NotFound, Conflict when nothing was."""
+        """Retry failed or cancelled tasks. Raises NotFound, Conflict (there are none)."""
         done = await self._core.command(Retry(task), _decode_retried)
         count = done.count
         with suppress(Conflict):  # That was the last part: it had as many as a part may have.
@@ -342,10 +342,10 @@ class AsyncTasks:
     async def output(
         self, task: str, *, attempt: int | None = None, tail: int | None = None, follow: bool = False
     ) -> AsyncIterator[Sequence[Piece]]:
-        """Read what a task printed, in pieces as it came; with `follow` until the attempt ends.
+        """Read a task's output in batches of pieces; with `follow`, until the attempt finishes.
 
-        Kept on the machine where it ran: up to the attempt's output limit. `tail` begins with the
-        last so many lines. Raises NotFound, Unavailable while that machine cannot be reached.
+        Output is stored on the node that ran the attempt, up to its output limit. `tail` starts with the last
+        N lines. Raises NotFound, Unavailable (the node is unreachable).
         """
         after, ended = 0, False
         while not ended:
@@ -361,15 +361,15 @@ class AsyncTasks:
     async def logs(
         self, task: str, *, attempt: int | None = None, tail: int | None = None, follow: bool = False
     ) -> AsyncIterator[Piece]:
-        """The same as `output`, a piece at a time."""
+        """Like `output`, but yield one piece at a time."""
         async for page in self.output(task, attempt=attempt, tail=tail, follow=follow):
             for piece in page:
                 yield piece
 
     async def attend(self, task: str) -> AsyncIterator[Sequence[Piece | TaskDetail]]:
-        """Follow one task over all its attempts: its output, and the task itself whenever it has moved on.
+        """Follow a task across all attempts, yielding its output and its state changes.
 
-        Ends with the task in its last state. Output that is out of reach is left out. Raises NotFound.
+        The last item is the task in its final state. Unreachable output is omitted. Raises NotFound.
         """
         async for events in OutputReader(self._core, self.show).follow(task):
             if kept := [event for event in events if not isinstance(event, MissingOutput)]:
@@ -410,10 +410,10 @@ _Part = tuple[int | None, tuple[str, ...]]
 
 def _check_array(count: int | None, items: Sequence[str] | None, together: int | None) -> None:
     if items is not None and not items:
-        raise InvalidInput("there is no item, so there would be no task")
+        raise InvalidInput("there are no items, so no task was submitted")
     total = count if items is None else len(items)
     if together and (total or 1) % together:
-        raise InvalidInput(f"{together} are placed together, so the count has to be a multiple of that")
+        raise InvalidInput(f"the count must be a multiple of the placement group size, {together}")
     if (total or 1) > MAX_ARRAY:
         raise LimitReached(f"an array has at most {MAX_ARRAY} tasks; submit several arrays")
     for number, item in enumerate(items or (), 1):

@@ -8,9 +8,9 @@ from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocati
 
 bench = Group(
     "bench",
-    help="Measure how fast the cluster is.",
+    help="Benchmark the cluster.",
     examples="""
-        raftos bench tasks                              `true`, a thousand times
+        raftos bench tasks                              run `true` 1000 times
         raftos bench tasks --dry --tasks 10000 --nodes 1000
     """,
 )
@@ -27,15 +27,19 @@ bench = Group(
     "--tasks", "count", type=WholeNumber(1, 100_000), default=1_000, show_default=True, help="So many."
 )
 @click.option(
-    "--nodes", type=WholeNumber(1, 5_000), default=100, show_default=True, help="Machines of a dry run."
+    "--nodes",
+    type=WholeNumber(1, 5_000),
+    default=100,
+    show_default=True,
+    help="Number of simulated nodes for --dry.",
 )
-@click.option("--dry", is_flag=True, help="Simulate the machines, on a cluster of its own.")
+@click.option("--dry", is_flag=True, help="Use simulated nodes and a temporary cluster.")
 @pass_invocation
 def measure_tasks(run: Invocation, count: int, nodes: int, dry: bool) -> None:
-    """Run tasks, and say how many a second are placed and ended.
+    """Measure how many tasks are scheduled and completed per second.
 
-    Without --dry, `true` runs on the machines of the cluster. With it three members are started for the
-    purpose, and --nodes machines that run nothing speak with them, so that the leader alone is measured.
+    Without --dry, runs `true` on the cluster's nodes. With --dry, starts a temporary three-member cluster and
+    --nodes simulated nodes that execute nothing, so only the leader is measured.
     """
     import msgspec
 

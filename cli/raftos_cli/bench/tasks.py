@@ -71,7 +71,7 @@ def _raftos(environment: dict[str, str], *arguments: str) -> None:
     command = [str(Path(sys.executable).with_name("raftos")), *arguments]
     done = subprocess.run(command, check=False, capture_output=True, text=True, env=environment)
     if done.returncode:
-        raise StartupError(f"no cluster to measure: {done.stderr.strip()}")
+        raise StartupError(f"cannot start the benchmark cluster: {done.stderr.strip()}")
 
 
 async def _dry(target: Target, count: int, nodes: int) -> Figures:

@@ -41,7 +41,7 @@ INDENT = "    "
 
 chat = Group(
     "chat",
-    help="Rooms full of messages, numbered without gaps.",
+    help="Send and read messages in chat rooms.",
     examples="""
         raftos chat create general
         raftos chat send general "hello, all"
@@ -61,7 +61,7 @@ def room_names(client: Client, _typed: str) -> list[str]:
 room_argument = click.argument("room", type=Text(), shell_complete=room_names)
 sequence_argument = click.argument("sequence", type=WholeNumber(1))
 as_option = click.option(
-    "--as", "name", type=Text(), metavar="NAME", help="Who you are.  [default: RAFTOS_USER, or your login]"
+    "--as", "name", type=Text(), metavar="NAME", help="User name.  [default: RAFTOS_USER, or your login]"
 )
 
 
@@ -78,7 +78,7 @@ as_option = click.option(
 @stale_option
 @pass_invocation
 def rooms(run: Invocation, stale: bool) -> None:
-    """List the rooms there are."""
+    """List chat rooms."""
     with run.client() as client:
         listed = client.chat.rooms(stale=stale)
 
@@ -111,15 +111,19 @@ def _kept(room: RoomInfo) -> str:
     """,
 )
 @click.argument("room", type=Text())
-@click.option("--keep-messages", type=WholeNumber(1), metavar="N", help="Keep only so many, the newest.")
+@click.option("--keep-messages", type=WholeNumber(1), metavar="N", help="Retain only the newest N messages.")
 @click.option(
-    "--keep", "keep_s", type=Duration(), metavar="DURATION", help="Keep none that is older, like 24h or 30d."
+    "--keep",
+    "keep_s",
+    type=Duration(),
+    metavar="DURATION",
+    help="Delete messages older than this, like 24h or 30d.",
 )
 @pass_invocation
 def create(run: Invocation, room: str, keep_messages: int | None, keep_s: float | None) -> None:
-    """Open ROOM, which keeps all its messages unless told otherwise.
+    """Create ROOM. By default it retains all messages.
 
-    Exits 4 if there is one of this name.
+    Exits 4 if the room already exists.
     """
     with run.client() as client:
         created = client.chat.create(room, keep_messages=keep_messages, keep_s=keep_s)
@@ -135,9 +139,9 @@ def create(run: Invocation, room: str, keep_messages: int | None, keep_s: float 
 @room_argument
 @pass_invocation
 def archive(run: Invocation, room: str) -> None:
-    """Close ROOM for good: its history can still be read.
+    """Archive ROOM permanently; its history stays readable.
 
-    Exits 3 if there is no such room, 4 if it is archived already.
+    Exits 3 if there is no such room, 4 if it is already archived.
     """
     with run.client() as client:
         archived = client.chat.archive(room)
@@ -158,10 +162,10 @@ def archive(run: Invocation, room: str) -> None:
 @room_argument
 @click.argument("text", metavar="TEXT")
 @as_option
-@click.option("--reply-to", type=WholeNumber(1), metavar="N", help="The number of the message it answers.")
+@click.option("--reply-to", type=WholeNumber(1), metavar="N", help="Reply to message number N.")
 @pass_invocation
 def send(run: Invocation, room: str, text: str, name: str | None, reply_to: int | None) -> None:
-    """Say TEXT in ROOM; - reads it from stdin.
+    """Send TEXT to ROOM; - reads it from stdin.
 
     Exits 3 if there is no such room or no message N in it, 4 if the room is archived.
     """
@@ -184,10 +188,10 @@ def send(run: Invocation, room: str, text: str, name: str | None, reply_to: int 
 @as_option
 @pass_invocation
 def edit(run: Invocation, room: str, sequence: int, text: str, name: str | None) -> None:
-    """Give your message number SEQUENCE a new TEXT.
+    """Replace the text of your message number SEQUENCE.
 
-    As TEXT, - stands for stdin. Exits 3 if the message is not there, 4 if it is redacted or the room
-    archived, 6 if somebody else sent it.
+    A TEXT of - reads stdin. Exits 3 if the message does not exist, 4 if it is redacted or the room archived,
+    6 if another user sent it.
     """
     content = _content(text)
     with run.client() as client:
@@ -207,9 +211,9 @@ def edit(run: Invocation, room: str, sequence: int, text: str, name: str | None)
 @as_option
 @pass_invocation
 def redact(run: Invocation, room: str, sequence: int, name: str | None) -> None:
-    """Take the text of your message number SEQUENCE away for good.
+    """Permanently delete the text of your message number SEQUENCE.
 
-    Exits 3 if it is not there, 6 if somebody else sent it.
+    Exits 3 if the message does not exist, 6 if another user sent it.
     """
     with run.client() as client:
         redacted = client.chat.redact(room, sequence, sender=name)
@@ -247,8 +251,8 @@ def _content(text: str) -> str:
 @click.option(
     "--from", "since_ms", type=Moment(), metavar="TIME", help="Start at this date, or this long ago."
 )
-@click.option("--last", type=WholeNumber(1), metavar="N", help="Only the newest, so many.")
-@click.option("--limit", type=WholeNumber(1), metavar="N", help="At most so many.  [default: all]")
+@click.option("--last", type=WholeNumber(1), metavar="N", help="Show only the newest N messages.")
+@click.option("--limit", type=WholeNumber(1), metavar="N", help="Maximum number of results.  [default: all]")
 @stale_option
 @pass_invocation
 def history(
@@ -260,7 +264,7 @@ def history(
     limit: int | None,
     stale: bool,
 ) -> None:
-    """Print the messages of ROOM in their order; in JSON, as a list.
+    """Print the messages of ROOM in order; in JSON, as a list.
 
     Exits 3 if there is no such room.
     """
@@ -282,15 +286,15 @@ def history(
 )
 @room_argument
 @click.option(
-    "--since", type=WholeNumber(0), metavar="N", help="First those after message number N.  [default: now]"
+    "--since", type=WholeNumber(0), metavar="N", help="Start after message number N.  [default: now]"
 )
 @click.option("--changes", is_flag=True, help="Print messages again when they are edited or redacted.")
 @pass_invocation
 def follow(run: Invocation, room: str, since: int | None, changes: bool) -> None:
     """Print the messages of ROOM as they are sent.
 
-    It goes on until it is interrupted, at another member when one is lost: complete, in order, each
-    once. In JSON each message is one line. Exits 3 if there is no such room.
+    Runs until interrupted, and fails over to another member without losing, reordering or repeating messages.
+    In JSON each message is one line. Exits 3 if there is no such room.
     """
     from raftos.client.following import Bookmark
 
@@ -312,22 +316,26 @@ def follow(run: Invocation, room: str, since: int | None, changes: bool) -> None
 @click.argument("text", type=Text())
 @click.option("--room", type=Text(), shell_complete=room_names, metavar="ROOM", help="Only in this room.")
 @click.option(
-    "--limit", type=WholeNumber(1, 100), default=20, metavar="N", help="At most so many.  [default: 20]"
+    "--limit",
+    type=WholeNumber(1, 100),
+    default=20,
+    metavar="N",
+    help="Maximum number of results.  [default: 20]",
 )
 @stale_option
 @pass_invocation
 def search(run: Invocation, text: str, room: str | None, limit: int, stale: bool) -> None:
-    """Print the newest messages with certain words.
+    """Search messages, newest first.
 
-    TEXT is words that all have to occur, "phrases", begin* for words that begin so, and -word for
-    those that must not occur. Case and accents do not matter. Chinese, Japanese and Thai text is not
-    split into words: only the start of an unspaced run can be found, with begin*.
+    TEXT consists of required words, "phrases", begin* for a prefix, and -word to exclude a word. Case and
+    accents are ignored. Chinese, Japanese and Thai text is not split into words: only the start of an
+    unspaced run can be found, with begin*.
     """
     with run.client() as client:
         page = client.chat.search(text, room=room, limit=limit, stale=stale)
     run.output.data(page, lambda: _print(page.items, lambda message: f"{one_line(message.room)} "))
     if page.more:
-        run.output.say("There are older ones; see more of them with --limit.")
+        run.output.say("There are older matches; raise --limit to see them.")
 
 
 @chat.command(
@@ -338,14 +346,16 @@ def search(run: Invocation, text: str, room: str | None, limit: int, stale: bool
     """,
 )
 @room_argument
-@click.option("--up-to", type=WholeNumber(0), metavar="N", help="Only up to this one.  [default: the newest]")
+@click.option(
+    "--up-to", type=WholeNumber(0), metavar="N", help="Mark as read up to message N.  [default: the newest]"
+)
 @as_option
 @pass_invocation
 def read(run: Invocation, room: str, up_to: int | None, name: str | None) -> None:
-    """Note that you have read ROOM.
+    """Mark ROOM as read.
 
-    What comes after counts as unread. It only moves forward; 0 takes your name off the list. Exits 3 if
-    there is no such room or message.
+    Later messages count as unread. The read marker only moves forward; 0 removes it. Exits 3 if there is no
+    such room or message.
     """
     with run.client() as client:
         newest = client.chat.page(room, last=1).last if up_to is None else up_to
@@ -363,7 +373,7 @@ def read(run: Invocation, room: str, up_to: int | None, name: str | None) -> Non
 @room_argument
 @pass_invocation
 def readers(run: Invocation, room: str) -> None:
-    """List who has read how far in ROOM. Exits 3 if there is no such room."""
+    """List the read markers of ROOM. Exits 3 if there is no such room."""
     with run.client() as client:
         known = client.chat.readers(room)
 

@@ -32,14 +32,15 @@ EXTRA = 'pip install "textual<9"'
 @as_option
 @pass_invocation
 def tui(run: Invocation, room: str | None, name: str | None) -> int:
-    """Chat in the terminal, beginning in ROOM.
+    """Open the terminal chat, starting in ROOM.
 
-    It stays open whatever becomes of a member: the last line says whom it follows. F1 shows the keys.
+    It reconnects automatically if a member fails; the last line shows the connected member. F1 lists the
+    keyboard shortcuts.
     """
     if importlib.util.find_spec("textual") is None:
         raise RaftosError(f"the terminal chat needs textual, which is not installed: {EXTRA}")
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise InvalidInput("the terminal chat needs a terminal; for scripts there is `raftos chat follow`")
+        raise InvalidInput("the terminal chat needs a terminal; in scripts, use `raftos chat follow`")
     return asyncio.run(_chat(run, room, name))
 
 

@@ -92,7 +92,9 @@ class Invocation:
 
 
 pass_invocation = click.make_pass_decorator(Invocation, ensure=True)
-stale_option = click.option("--stale", is_flag=True, help="Read one member's own state: quick, perhaps old.")
+stale_option = click.option(
+    "--stale", is_flag=True, help="Read one member's local state: faster, but possibly out of date."
+)
 
 
 UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0}
@@ -253,7 +255,7 @@ def common_options() -> list[click.Option]:
             metavar="URL",
             expose_value=False,
             callback=_remember("endpoints"),
-            help="Members to ask, as A,B or repeated (or RAFTOS_ENDPOINTS).",
+            help="Member URLs, as A,B or repeated (or RAFTOS_ENDPOINTS).",
         ),
         click.Option(
             ["--context"],
@@ -261,7 +263,7 @@ def common_options() -> list[click.Option]:
             expose_value=False,
             callback=_remember("context"),
             shell_complete=context_names,
-            help="A known cluster, instead of the current one.",
+            help="Use this context instead of the current one.",
         ),
         click.Option(
             ["--timeout"],
@@ -269,7 +271,7 @@ def common_options() -> list[click.Option]:
             metavar="DURATION",
             expose_value=False,
             callback=_remember("timeout_s"),
-            help="How long to try, like 30s or 5m.  [default: 10s]",
+            help="Request timeout, like 30s or 5m.  [default: 10s]",
         ),
         click.Option(
             ["-o", "--output"],
@@ -277,7 +279,7 @@ def common_options() -> list[click.Option]:
             expose_value=False,
             is_eager=True,
             callback=_remember("format"),
-            help="How to print data: table, json, or of each item one json line or its name.",
+            help="Output format: table, json, jsonl (one object per line) or name.",
         ),
     ]
 

@@ -16,14 +16,14 @@ from raftos_cli.common.sanitizer import sanitize
 
 YES, NO = {"y", "yes"}, {"n", "no"}
 
-yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
+yes_option = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 
 
 def confirm(question: str, *, yes: bool) -> None:
     """Go on only if that was agreed to. Raises RaftosError for a no, InvalidInput if nobody answers."""
     if yes or _answer(question) in YES:
         return
-    raise RaftosError("nothing was changed, as you said no")
+    raise RaftosError("cancelled; nothing was changed")
 
 
 def _answer(question: str) -> str:
@@ -39,8 +39,8 @@ def _answer(question: str) -> str:
             continue
         click.echo(err=True)
         if answer not in YES | NO:
-            said = f"{answer!r} is neither yes nor no" if line is not None else "nobody is there to answer"
-            raise InvalidInput(f"{said}, so nothing was changed; say --yes to go on without a question")
+            said = f"{answer!r} is neither yes nor no" if line is not None else "no confirmation was received"
+            raise InvalidInput(f"{said}, so nothing was changed; use --yes to skip the prompt")
         return answer
 
 

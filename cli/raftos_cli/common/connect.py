@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from raftos.client.contexts import Context
     from raftos_cli.common.member_dir import Home, Role
 
-token_option = click.option("--token", metavar="T", help="The token to show.")
+token_option = click.option("--token", metavar="T", help="The token to authenticate with.")
 token_file_option = click.option(
-    "--token-file", type=click.File("rb"), metavar="FILE", help="The file that has the token; - is stdin."
+    "--token-file", type=click.File("rb"), metavar="FILE", help="Read the token from this file; - is stdin."
 )
 _ELSEWHERE = "192.0.2.1"
 """An address that nobody has (RFC 5737): asking for the way there sends nothing."""
@@ -38,7 +38,7 @@ def given_token(token: str | None, file: BinaryIO | None) -> keys.Credential:
         token = click.prompt("Token", hide_input=True, err=True)
     found = keys.read((token or (read_text(file, MAX_SECRET_BYTES) if file else "")).strip())
     if found is None:
-        raise Unauthorized("this is no token of raftos; one looks like raftos_PIN_ID_SECRET, in one line")
+        raise Unauthorized("invalid token; expected raftos_PIN_ID_SECRET on one line")
     return found
 
 
@@ -58,7 +58,7 @@ def own_address(towards: str = _ELSEWHERE) -> str:
             probe.connect(address)
             return str(probe.getsockname()[0])
     except socket.gaierror as error:
-        raise Unreachable(f"{towards} cannot be looked up: {error.strerror}") from error
+        raise Unreachable(f"cannot resolve {towards}: {error.strerror}") from error
     except OSError:
         return _first_address()
 
@@ -122,8 +122,8 @@ def remember(context: Context, *, name: str | None = None, use: bool = True) -> 
     known = contexts.load().contexts.get(chosen)
     if known is not None and not keys.overlap(known.authority, context.authority):
         raise Conflict(
-            f"there is a context {chosen!r} of another cluster, or from before its secret changed; choose "
-            f"another name with --as NAME, or forget that one with `raftos context rm {chosen}`"
+            f"context {chosen!r} belongs to another cluster, or predates a secret rotation; choose another "
+            f"name with --as NAME, or remove it with `raftos context rm {chosen}`"
         )
     contexts.put(chosen, context, use=use)
     return chosen

@@ -53,7 +53,9 @@ def told(run: Invocation, events: Follower[Value_co]) -> Iterator[list[Value_co 
         for item in news:
             if isinstance(item, Interruption):
                 lost = True
-                run.output.remark(f"{item.member or 'the member'} is gone ({item.error.message})")
+                run.output.remark(
+                    f"lost the connection to {item.member or 'the member'} ({item.error.message})"
+                )
             elif isinstance(item, Bookmark):
                 check_reader()
                 if lost:

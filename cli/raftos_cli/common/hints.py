@@ -21,61 +21,64 @@ STALE_READERS = (
 # Error code -> a command, a group, or `raftos` for all -> hint. {command} is the whole command.
 HINTS: dict[str, dict[str, str]] = {
     "not_found": {
-        "raftos kv": "`raftos kv ls` lists the keys there are",
+        "raftos kv": "`raftos kv ls` lists the keys",
         "raftos lock": "`raftos lock show` lists the locks that are held",
-        "raftos chat": "`raftos chat create ROOM` opens a room, `raftos chat rooms` lists those there are",
-        "raftos quota": "`raftos quota ls` lists what is counted",
+        "raftos chat": "`raftos chat create ROOM` creates a room, `raftos chat rooms` lists the rooms",
+        "raftos quota": "`raftos quota ls` lists the quotas",
         "raftos node": "`raftos node ls` lists the members",
         "raftos leader": "`raftos node ls` lists the members",
-        "raftos context": "`raftos context ls` lists the contexts you know",
+        "raftos context": "`raftos context ls` lists the saved contexts",
     },
     "conflict": {
-        "raftos kv": "`raftos kv get KEY -o json` shows what it is now",
-        "raftos lock": "`raftos lock show` tells who holds it",
-        "raftos chat": "`raftos chat rooms` shows which rooms there are and which are archived",
-        "raftos dev": "`raftos dev status` shows what runs",
-        "raftos node": "`raftos status` shows how the members are",
+        "raftos kv": "`raftos kv get KEY -o json` shows the current value and version",
+        "raftos lock": "`raftos lock show` shows the holder",
+        "raftos chat": "`raftos chat rooms` shows the rooms and whether they are archived",
+        "raftos dev": "`raftos dev status` shows which members are running",
+        "raftos node": "`raftos status` shows member health",
         "raftos start": "`raftos node ls` lists the members",
-        "raftos join": "`{command} HOST --name NAME ...` gives this machine's member another name",
+        "raftos join": "`{command} HOST --name NAME ...` sets a different member name",
     },
-    "busy": {"raftos": "`raftos status` shows who is joining; try again in a moment"},
-    "invalid": {"raftos": "`{command} --help` shows what it takes"},
+    "busy": {"raftos": "`raftos status` shows which member is joining; try again in a moment"},
+    "invalid": {"raftos": "`{command} --help` shows the usage"},
     "unauthorized": {
-        "raftos": "`raftos context ls` shows which clusters you have a token for; `raftos login HOST` "
-        "gets you into another",
-        "raftos join": "`raftos token create --role member --uses 1` prints one, on a machine of the cluster",
-        "raftos login": "admins make tokens with `raftos token create`, passwords with `raftos user put`",
-        "raftos context add": "`raftos token show` prints it where the cluster was started",
+        "raftos": (
+            "`raftos context ls` shows which clusters you have a token for; `raftos login HOST` logs in to "
+            "another"
+        ),
+        "raftos join": "`raftos token create --role member --uses 1` creates a join token; run it on an existing member",
+        "raftos login": "admins create tokens with `raftos token create`, passwords with `raftos user put`",
+        "raftos context add": "`raftos token show` prints the token on the host where the cluster was started",
     },
     "denied": {
         "raftos backup": "`{command} --help` shows how to give a passphrase, `raftos whoami` your role",
         "raftos": "`raftos context ls` shows whose token is sent; choose another with --context NAME",
-        "raftos chat": "a message is changed by its sender alone; `{command} --as NAME` says who you are",
+        "raftos chat": "only the sender can change a message; `{command} --as NAME` sets the user name",
     },
     "no_quorum": {
         "raftos": "`raftos status` shows which members are missing",
         **dict.fromkeys(
             STALE_READERS,
-            "`{command} --stale` reads what one member has; `raftos status` shows which members are missing",
+            "`{command} --stale` reads one member's local state; `raftos status` shows which members are "
+            "missing",
         ),
     },
-    "unavailable": {"raftos": "`raftos status` shows how the members are"},
+    "unavailable": {"raftos": "`raftos status` shows member health"},
     "unreachable": {
         "raftos": "`raftos context show` shows where it looked, `raftos dev status` if a dev cluster runs"
     },
     "outcome_unknown": {
-        "raftos": "`raftos status` shows how the members are",
-        "raftos kv": "`raftos kv get KEY` shows whether it was written; `raftos status` how the members are",
-        "raftos lock": "`raftos lock show` tells who holds it; `raftos status` how the members are",
+        "raftos": "`raftos status` shows member health",
+        "raftos kv": "`raftos kv get KEY` shows whether it was written; `raftos status` shows member health",
+        "raftos lock": "`raftos lock show` shows the holder; `raftos status` shows member health",
         "raftos chat": "`raftos chat history ROOM --last 5` shows whether it was sent",
     },
-    "no_space": {"raftos": "delete with `raftos kv del`, or allow more with `raftos quota set`"},
+    "no_space": {"raftos": "delete with `raftos kv del`, or raise the quota with `raftos quota set`"},
     "limit_reached": {
-        "raftos kv": "`raftos quota ls` shows how much there may be",
-        "raftos chat create": "`raftos quota ls` shows how many rooms there may be",
+        "raftos kv": "`raftos quota ls` shows usage and limits",
+        "raftos chat create": "`raftos quota ls` shows the room limit",
     },
-    "compacted": {"raftos": "`raftos events` shows the newest events that are kept"},
-    "startup": {"raftos dev": "`raftos dev logs N` shows what member N said"},
+    "compacted": {"raftos": "`raftos events` shows the newest retained events"},
+    "startup": {"raftos dev": "`raftos dev logs N` shows the log of member N"},
 }
 
 
@@ -130,7 +133,7 @@ TAKE_FREE_TEXT = {"raftos kv put", "raftos chat send", "raftos chat edit", "raft
 OPTIONS = {
     ("raftos kv get", "--prefix"): "`raftos kv ls PREFIX` shows keys with their values",
     ("raftos kv ls", "--prefix"): "`raftos kv ls PREFIX` takes it as an argument",
-    ("raftos status", "--health"): "`raftos status --check` tells by its exit code",
+    ("raftos status", "--health"): "`raftos status --check` reports health in its exit code",
 }
 
 

@@ -163,7 +163,7 @@ class Home:
                 fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise Conflict(
-                    f"another `raftos start` is at work in {self.folder}; try again once it is done"
+                    f"another `raftos start` is running in {self.folder}; try again once it is done"
                 ) from None
             yield
         finally:
@@ -221,7 +221,7 @@ class Home:
 
         config = self.config()
         if config is None:
-            raise InvalidInput(f"{self.folder} holds no member")
+            raise InvalidInput(f"{self.folder} contains no member")
         secret = bytes.fromhex(read_text(self.secret_file, MAX_SECRET_BYTES).split()[0])
         authority = ""
         if config.tls:
@@ -292,7 +292,7 @@ class Home:
         except FileNotFoundError:
             return None
         except (OSError, msgspec.MsgspecError) as error:
-            raise InvalidInput(f"cannot read {file}: {error}; remove it to begin anew") from error
+            raise InvalidInput(f"cannot read {file}: {error}; remove it to start from scratch") from error
 
     def begin(
         self,
@@ -309,7 +309,9 @@ class Home:
         """Mint an id and choose ports, durably, before anybody is asked. Raises InvalidInput."""
         make_private_folder(self.folder)
         if replaces is None and self.data.exists() and any(self.data.iterdir()):
-            raise InvalidInput(f"{self.data} holds data, but there is no {CONFIG}; name another folder")
+            raise InvalidInput(
+                f"{self.data} contains data, but there is no {CONFIG}; choose another directory"
+            )
         plan = Plan(
             id=secrets.token_hex(8),
             name=name,
@@ -475,8 +477,8 @@ class Home:
 
     def _incomplete(self, lost: Path) -> InvalidInput:
         return InvalidInput(
-            f"{self.folder} seems to have been moved: its {CONFIG} names {lost}, which does not exist; "
-            "move the folder back, or correct that path"
+            f"{self.folder} seems to have been moved: its {CONFIG} names {lost}, which does not exist; move "
+            "the directory back, or correct that path"
         )
 
     def _refuse_copy(self, config: Config, places: set[Path]) -> None:
@@ -487,11 +489,11 @@ class Home:
                 original = there.config() if there.folder != self.folder else None
                 if original is not None and original.member_id == config.member_id:
                     raise Conflict(
-                        f"{self.folder} is a copy of {place}, and a member has one place: "
-                        f"`raftos start --data-dir {place}` starts it there"
+                        f"{self.folder} is a copy of {place}, and a member cannot run from a copy; `raftos "
+                        f"start --data-dir {place}` starts the original"
                     )
 
-    def refuse_in_use(self, before: str = "this member joins anew") -> None:
+    def refuse_in_use(self, before: str = "this member rejoins") -> None:
         if self.is_in_use():
             raise Conflict(f"a daemon uses {self.data}; stop it before {before}")
 
@@ -530,4 +532,4 @@ def make_private_folder(folder: Path) -> None:
         if not folder.is_dir():
             make_folder(folder)
     except OSError as error:
-        raise InvalidInput(f"cannot make the directory {folder}: {error.strerror}") from error
+        raise InvalidInput(f"cannot create the directory {folder}: {error.strerror}") from error

@@ -43,4 +43,4 @@ def _failure(code: int, said: str) -> RaftosError:
     lines = said.splitlines()
     if lines and lines[-1].startswith("raftos: "):
         return _FOR_CODE.get(code, StartupError)(lines[-1].removeprefix("raftos: "))
-    return Fault(f"python -m raftos ended with {code}: {lines[-1] if lines else 'it said nothing'}")
+    return Fault(f"python -m raftos exited with {code}: {lines[-1] if lines else 'it said nothing'}")

@@ -53,7 +53,7 @@ class Size(click.ParamType[int]):
         text = str(value)
         size_bytes = size_from(f"{text}i" if text.lower().endswith(tuple("kmgt")) else text)
         if size_bytes is None:
-            self.fail(f"{str(value)!r} is no size; write it like 512MiB or 100GB", param, ctx)
+            self.fail(f"{str(value)!r} is not a valid size; write it like 512MiB or 100GB", param, ctx)
         return size_bytes
 
 

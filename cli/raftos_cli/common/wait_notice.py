@@ -74,19 +74,19 @@ def _look(run: Invocation, left_s: float) -> None:
     if all(map(_refuses, endpoints)):
         if run.chosen_timeout_s is None:
             raise Unreachable(
-                f"nobody listens at {' '.join(endpoints)}; is the cluster running? "
-                "With --timeout a command waits for it"
+                f"no member is listening at {' '.join(endpoints)}; is the cluster running? Use --timeout to "
+                "wait for it"
             )
-        why = "No member runs"
+        why = "No member is running"
     else:
         try:
             with Client(run.endpoints, context=run.context, timeout_s=LOOK_S) as client:
                 if client.status().leader is not None:
                     return  # The work takes a while, and that is all.
-            why = "Nobody leads the cluster"
+            why = "The cluster has no leader"
         except RaftosError:
-            why = "No member answers"
-    run.output.say(f"{why} yet; trying for {left_s:.0f} s more. Ctrl-C ends it.")
+            why = "No member has responded"
+    run.output.say(f"{why} yet; retrying for {left_s:.0f} s more. Ctrl-C cancels.")
 
 
 def _refuses(endpoint: str) -> bool:

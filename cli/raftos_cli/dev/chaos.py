@@ -98,24 +98,27 @@ class Writer(threading.Thread):
     type=Duration(),
     default=60.0,
     metavar="DURATION",
-    help="How long to strike.  [default: 60s]",
+    help="How long to inject faults.  [default: 60s]",
 )
 @click.option(
-    "--seed", type=WholeNumber(0), metavar="N", help="Choose the same faults again.  [default: new ones]"
+    "--seed",
+    type=WholeNumber(0),
+    metavar="N",
+    help="Random seed, to repeat the same faults.  [default: random]",
 )
 @pass_invocation
 def chaos(run: Invocation, duration: float, seed: int | None) -> int:
-    """Strike members under writes, and check what was acknowledged.
+    """Inject faults under load and verify acknowledged writes.
 
-    They are killed, paused, restarted and made to hand over. Exits 1 if a message is missing, doubled
-    or out of order at any member.
+    Kills, pauses and restarts members, and transfers leadership. Exits 1 if a message is missing, duplicated
+    or out of order on any member.
     """
     seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311 - faults are no secret
     with changing(run) as cluster:
         refuse_stopped(cluster)
         if len(cluster.active) < FEWEST_MEMBERS or len(cluster.living()) < len(cluster.machines):
             raise Conflict(
-                f"it takes {FEWEST_MEMBERS} members or more, all of them running; see `raftos dev status`"
+                f"this needs at least {FEWEST_MEMBERS} members, all running; see `raftos dev status`"
             )
         room = f"chaos-{seed}-{int(time.time())}"
         run.output.remark(f"Seed {seed}; the messages are in the room {room}.")

@@ -109,7 +109,9 @@ class DevCluster:
         """A new cluster of `size` members in an unused or missing directory. Raises InvalidInput."""
         make_private_folder(directory)
         if not is_unused(directory):
-            raise InvalidInput(f"{directory} is not empty and holds no dev cluster; name another directory")
+            raise InvalidInput(
+                f"{directory} is not empty and contains no dev cluster; choose another directory"
+            )
         members = [Member(secrets.token_hex(8), f"n{number}", 0, 0) for number in range(1, size + 1)]
         cluster = cls(directory, Record(name, str(uuid.uuid4()), members, restoring=restoring))
         try:
@@ -134,15 +136,15 @@ class DevCluster:
         except FileNotFoundError:
             raise NotFound(f"there is no dev cluster in {directory}") from None
         except (OSError, msgspec.MsgspecError) as error:
-            raise InvalidInput(f"cannot read the record of the dev cluster, {file}: {error}") from error
+            raise InvalidInput(f"cannot read the metadata of the dev cluster, {file}: {error}") from error
         if record.format != FORMAT:
             raise InvalidInput(
                 f"{file} was written by another version of raftos; use that version, or --fresh"
             )
         if record.restoring and not half_made:
             raise Conflict(
-                f"restoring a snapshot into {directory} was interrupted; "
-                f"`raftos snapshot restore FILE --data-dir {directory}` begins it again"
+                f"restoring a snapshot into {directory} was interrupted; `raftos snapshot restore FILE "
+                f"--data-dir {directory}` restarts the restore"
             )
         return cls(directory, record)
 
@@ -222,8 +224,8 @@ class DevCluster:
     def loss(self, member: Member) -> str:
         """What to say of a member that has lost its data."""
         return (
-            f"{member.name} has lost its data, {self.home(member).data}; begun anew, "
-            "it could break what it promised"
+            f"{member.name} has lost its data, {self.home(member).data}; starting it empty could lose "
+            "committed writes"
         )
 
     def note_begun(self) -> None:
@@ -242,8 +244,8 @@ class DevCluster:
         """Raises Conflict for a member that would not start, with what brings it back."""
         if self.is_removed(member):
             raise Conflict(
-                f"{member.name} was removed from the cluster; `raftos dev rejoin {member.number}` lets it "
-                "join anew, under a new id"
+                f"{member.name} was removed from the cluster; `raftos dev rejoin {member.number}` rejoins "
+                "it with a new id"
             )
         home = self.home(member)
         if home.is_joining:
@@ -251,12 +253,12 @@ class DevCluster:
             raise Conflict(f"{member.name} has not joined yet; `raftos dev {how}` finishes it")
         if self.has_lost_data(member):
             raise Conflict(
-                f"{self.loss(member)}; `raftos dev rejoin {member.number}` lets it join anew, under a new id"
+                f"{self.loss(member)}; `raftos dev rejoin {member.number}` rejoins it with a new id"
             )
         if not home.config_file.exists():
             raise Conflict(
-                f"{member.name} has no configuration, {home.config_file}; `raftos dev stop` and "
-                f"`raftos dev start` write it again, `raftos dev rejoin {member.number}` lets it join anew"
+                f"{member.name} has no configuration, {home.config_file}; `raftos dev stop` and `raftos dev "
+                f"start` write it again, `raftos dev rejoin {member.number}` rejoins it"
             )
 
     def enter(self, member: Member) -> None:

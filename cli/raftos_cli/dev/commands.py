@@ -28,17 +28,17 @@ MOST_MEMBERS = 9
 
 dev = Group(
     "dev",
-    help="A local cluster of real processes, to try and to break.",
+    help="Run a local cluster for development and testing.",
     files={
         **dict.fromkeys(("add", "remove", "rejoin", "recover"), "raftos_cli.dev.members"),
         "chaos": "raftos_cli.dev.chaos",
     },
     examples="""
-        raftos dev start --detach      three members on this machine
-        raftos dev kill 1              the others carry on
-        raftos dev restart 1           it catches up
-        raftos dev add                 a fourth member
-        raftos dev stop                end them all, keep their data
+        raftos dev start --detach      start three local members
+        raftos dev kill 1              simulate a member crash
+        raftos dev restart 1           restart member 1
+        raftos dev add                 add a fourth member
+        raftos dev stop                stop all members, keep their data
     """,
 )
 
@@ -70,24 +70,24 @@ number_argument = click.argument("number", metavar="N", type=Number(), shell_com
 @dev.command(
     "start",
     examples="""
-        raftos dev start                  stay in the foreground, Ctrl-C ends it
-        raftos dev start --detach         return once it takes writes
+        raftos dev start                  run in the foreground until Ctrl-C
+        raftos dev start --detach         return once it accepts writes
         raftos dev start --nodes 5 --fresh --detach
         raftos dev start --port 4001      APIs at 4001, 4002, 4003
-        raftos dev start --context blue   another one beside it
+        raftos dev start --context blue   start a second cluster
     """,
 )
 @click.option(
-    "--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="How many members.  [default: 3]"
+    "--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="Number of members.  [default: 3]"
 )
-@click.option("--detach", is_flag=True, help="Return once the cluster takes writes.")
-@click.option("--data-dir", metavar="D", type=click.Path(path_type=Path), help="Where it keeps everything.")
+@click.option("--detach", is_flag=True, help="Return once the cluster accepts writes.")
+@click.option("--data-dir", metavar="D", type=click.Path(path_type=Path), help="Data directory.")
 @click.option(
     "--port", metavar="P", type=WholeNumber(1, 65535), help="The first API port.  [default: free ones]"
 )
-@click.option("--tls", is_flag=True, help="Speak TLS, as between machines; from then on at each start.")
-@click.option("--etcd", is_flag=True, help="Speak etcd's protocol too; from then on at each start.")
-@click.option("--fresh", is_flag=True, help="Delete what an earlier dev cluster left there.")
+@click.option("--tls", is_flag=True, help="Enable TLS; the setting persists across restarts.")
+@click.option("--etcd", is_flag=True, help="Enable the etcd API; the setting persists across restarts.")
+@click.option("--fresh", is_flag=True, help="Delete the dev cluster's existing data first.")
 @pass_invocation
 def start(
     run: Invocation,
@@ -101,8 +101,8 @@ def start(
 ) -> None:
     """Start a local cluster and make it the current context.
 
-    It starts with the data of the last time, unless --fresh is given. Its name and that of its context is
-    dev, or the one given with --context; the commands of `raftos dev` mean the current context's cluster.
+    Existing data is reused unless --fresh is given. The cluster and its context are named dev, or as given by
+    --context. Other `raftos dev` commands act on the current context's cluster.
     """
     from raftos_cli.dev import startup
 
@@ -165,7 +165,7 @@ def stay(run: Invocation, cluster: DevCluster, late: list[Member], took_s: float
 )
 @pass_invocation
 def status(run: Invocation) -> None:
-    """Show each member's process, and who leads."""
+    """Show each member's process and the leader."""
     cluster = Place.of(run).current()
     show(run, cluster)
     if cluster.is_stopped:
@@ -175,36 +175,36 @@ def status(run: Invocation) -> None:
 @dev.command(
     "kill",
     examples="""
-        raftos dev kill 1      SIGKILL: as sudden as a power cut
+        raftos dev kill 1      SIGKILL: simulate a crash
     """,
 )
 @number_argument
 @pass_invocation
 def kill(run: Invocation, number: int) -> None:
-    """Kill member N at once (SIGKILL)."""
+    """Kill member N immediately (SIGKILL)."""
     with changing(run) as cluster:
         member = cluster.member(number)
         was_alive = cluster.process(member) is not None
         cluster.kill([member])
-    said = "is dead" if was_alive else "was dead already"
+    said = "is dead" if was_alive else "was not running"
     tell(run, cluster, member, f"{member.name} {said}; `raftos dev restart {number}` starts it again.")
 
 
 @dev.command(
     "pause",
     examples="""
-        raftos dev pause 2      SIGSTOP: alive, but silent
+        raftos dev pause 2      SIGSTOP: simulate a hang
         raftos dev resume 2
     """,
 )
 @number_argument
 @pass_invocation
 def pause(run: Invocation, number: int) -> None:
-    """Freeze member N (SIGSTOP)."""
+    """Pause member N (SIGSTOP)."""
     with changing(run) as cluster:
         member = cluster.member(number)
         cluster.pause(member)
-    tell(run, cluster, member, f"{member.name} is paused; `raftos dev resume {number}` wakes it.")
+    tell(run, cluster, member, f"{member.name} is paused; `raftos dev resume {number}` resumes it.")
 
 
 @dev.command(
@@ -216,7 +216,7 @@ def pause(run: Invocation, number: int) -> None:
 @number_argument
 @pass_invocation
 def resume(run: Invocation, number: int) -> None:
-    """Let a paused member N run on (SIGCONT)."""
+    """Resume the paused member N (SIGCONT)."""
     with changing(run) as cluster:
         member = cluster.member(number)
         cluster.resume(member)
@@ -232,7 +232,7 @@ def resume(run: Invocation, number: int) -> None:
 @number_argument
 @pass_invocation
 def restart(run: Invocation, number: int) -> None:
-    """Start member N with its data; stop it first if it runs."""
+    """Restart member N with its data, or start it if it is stopped."""
     from raftos_cli.dev import startup
 
     with changing(run) as cluster:
@@ -246,7 +246,7 @@ def restart(run: Invocation, number: int) -> None:
             cluster.stop([member], keep_tasks=True)
             cluster.spawn(member)
             caught_up = startup.wait_until_back(cluster, member, run.timeout_s)
-    said = "is back" if caught_up else "runs, but has not caught up yet"
+    said = "is back" if caught_up else "is running, but has not caught up yet"
     tell(run, cluster, member, f"{member.name} {said}.")
 
 
@@ -259,13 +259,13 @@ def restart(run: Invocation, number: int) -> None:
     """,
 )
 @number_argument
-@click.option("-f", "--follow", is_flag=True, help="Keep printing what is added, until Ctrl-C.")
+@click.option("-f", "--follow", is_flag=True, help="Follow new entries until Ctrl-C.")
 @click.option(
-    "--lines", type=WholeNumber(0), metavar="N", default=50, help="How many of the last lines.  [default: 50]"
+    "--lines", type=WholeNumber(0), metavar="N", default=50, help="Show the last N lines.  [default: 50]"
 )
 @pass_invocation
 def logs(run: Invocation, number: int, follow: bool, lines: int) -> None:
-    """Print the log of member N; with -o json as it was written."""
+    """Print the log of member N; -o json prints raw records."""
     from raftos_cli.dev import logs
 
     cluster = Place.of(run).current()
@@ -288,7 +288,7 @@ def logs(run: Invocation, number: int, follow: bool, lines: int) -> None:
 @click.option("--purge", is_flag=True, help="Delete its data and its context as well.")
 @pass_invocation
 def stop(run: Invocation, purge: bool) -> None:
-    """Stop all members; their data stays for the next start."""
+    """Stop all members and keep their data."""
     with changing(run, half_made=True) as cluster:
         stopped = [member.name for member in cluster.living()]
         if purge:  # First of all what may have filled the disk; nothing is written before.
@@ -323,13 +323,13 @@ def prepare(name: str, directory: Path, size: int | None, *, fresh: bool) -> Dev
         return DevCluster.create(directory, size or 3, name=name)
     if cluster.record.cluster != name:
         raise InvalidInput(
-            f"{directory} holds the dev cluster {cluster.record.cluster!r}; start it with "
-            f"--context {cluster.record.cluster}, or name another directory"
+            f"{directory} contains the dev cluster {cluster.record.cluster!r}; start it with --context "
+            f"{cluster.record.cluster}, or choose another directory"
         )
     if size not in {None, len(cluster.members)}:
         raise InvalidInput(
-            f"{directory} holds a cluster of {len(cluster.members)} members, not {size}; "
-            "leave --nodes out to go on with it, or add --fresh to delete it and start anew"
+            f"{directory} contains a cluster of {len(cluster.members)} members, not {size}; omit --nodes to "
+            "reuse it, or add --fresh to delete it and start from scratch"
         )
     return cluster
 
@@ -341,8 +341,8 @@ def end(run: Invocation, cluster: DevCluster) -> None:
         cluster.forget_processes()
     except OSError as error:
         run.output.say(
-            f"All members have ended, but {cluster.directory} could not record it ({error.strerror}); "
-            "`raftos dev status` calls them dead."
+            f"All members have stopped, but {cluster.directory} could not record it ({error.strerror}); "
+            "`raftos dev status` shows them as dead."
         )
 
 
@@ -405,17 +405,17 @@ def tell(run: Invocation, cluster: DevCluster, member: Member, message: str) -> 
 def greet(run: Invocation, cluster: DevCluster, took_s: float, *, detach: bool) -> None:
     lines = [
         "",
-        f"Up and taking writes after {took_s:.1f} s. Data in {cluster.directory}",
-        *([f"For etcd's clients: {', '.join(cluster.etcd_endpoints)}"] if cluster.record.etcd else []),
+        f"Ready for writes after {took_s:.1f} s. Data in {cluster.directory}",
+        *([f"etcd endpoints: {', '.join(cluster.etcd_endpoints)}"] if cluster.record.etcd else []),
         "",
         "  raftos kv put greeting hello",
         "  raftos status",
-        "  raftos dev kill 1               the others carry on",
+        "  raftos dev kill 1               simulate a member crash",
     ]
     if detach:
-        lines += ["  raftos dev stop                 end it; the data stays"]
+        lines += ["  raftos dev stop                 stop it and keep the data"]
     else:
-        lines += ["", "Ctrl-C ends it; the data stays.", ""]
+        lines += ["", "Ctrl-C stops the cluster and keeps its data.", ""]
     run.output.say("\n".join(lines))
 
 

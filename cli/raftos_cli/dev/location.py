@@ -37,7 +37,7 @@ class Place:
 
     def __init__(self, name: str) -> None:
         if not _NAME.fullmatch(name):
-            raise InvalidInput(f"{name!r} is no name for a cluster; take letters, digits, dots and dashes")
+            raise InvalidInput(f"{name!r} is not a valid cluster name; use letters, digits, dots and dashes")
         self.name = name
         self.folder = home() / (DEFAULT if name == DEFAULT else f"{DEFAULT}-{name}")
 
@@ -82,7 +82,7 @@ class Place:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                run.output.say("Waiting for another `raftos dev` command to end ...")
+                run.output.say("Waiting for another `raftos dev` command to finish ...")
                 fcntl.flock(lock, fcntl.LOCK_EX)
             yield
 
@@ -93,15 +93,15 @@ class Place:
         except NotFound:
             if not self.pointer.exists() and self.name in contexts.load().contexts:
                 raise Conflict(
-                    f"the context {self.name!r} is that of another cluster; give this one a name of its own "
-                    f"with --context NAME, or forget the other with `raftos context rm {self.name}`"
+                    f"the context {self.name!r} belongs to another cluster; choose another name with "
+                    f"--context NAME, or remove the other with `raftos context rm {self.name}`"
                 ) from None
             return
         refuse_running(there)
         if there.directory != directory:
             raise Conflict(
-                f"the context {self.name!r} is that of the dev cluster in {there.directory}; give this one a "
-                "name of its own with --context NAME, or delete the other with `raftos dev stop --purge`"
+                f"the context {self.name!r} belongs to the dev cluster in {there.directory}; choose another "
+                "name with --context NAME, or delete the other with `raftos dev stop --purge`"
             )
 
     def take(self, cluster: DevCluster) -> None:
@@ -125,7 +125,7 @@ def refuse_running(cluster: DevCluster) -> None:
     """Raises Conflict if any member of the cluster runs."""
     if living := cluster.living():
         raise Conflict(
-            f"a dev cluster is running already ({len(living)} of {len(cluster.active)} members); "
-            "`raftos dev restart N` starts a dead member again, `raftos dev stop` ends them all, and "
-            "--context NAME starts another cluster beside it"
+            f"a dev cluster is already running ({len(living)} of {len(cluster.active)} members); `raftos "
+            "dev restart N` starts a dead member again, `raftos dev stop` stops all members, and --context "
+            "NAME starts another cluster"
         )

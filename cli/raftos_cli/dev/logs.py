@@ -95,6 +95,6 @@ def last_words(file: Path) -> str:
     """Why a daemon ended, as its log tells it: its last line, or that there is none."""
     lines = [line for line in last_lines(file, 20) if line.strip()]
     if not lines:
-        return "it left no message"
+        return "it logged no error"
     fields = fields_of(lines[-1])
     return str(fields.get("event", lines[-1])) if fields else lines[-1]

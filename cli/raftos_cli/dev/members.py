@@ -36,21 +36,22 @@ purge_option = click.option("--purge", is_flag=True, help="Delete its data as we
     "add",
     cls=Command,
     examples="""
-        raftos dev add                 a member more, which votes
-        raftos dev add --learner       one that only follows
-        raftos dev add --agent         a machine that only runs tasks
+        raftos dev add                 add a voter
+        raftos dev add --learner       add a non-voting member
+        raftos dev add --agent         add a node that only runs tasks
     """,
 )
-@click.option("--learner", is_flag=True, help="Let it follow without a vote.")
-@click.option("--agent", is_flag=True, help="A machine that runs tasks and is no member.")
+@click.option("--learner", is_flag=True, help="Join as a learner (non-voting member).")
+@click.option("--agent", is_flag=True, help="Add an agent: a node that only runs tasks.")
 @pass_invocation
 def add(run: Invocation, learner: bool, agent: bool) -> None:
     """Add a member, and wait until it has caught up.
 
-    It votes from then on, unless it is a learner; `kill`, `restart` and the others take its number.
+    It becomes a voter unless --learner is given. Use its number with `kill`, `restart` and the other
+    commands.
     """
     if agent and learner:
-        raise InvalidInput("an agent is no member, so it does not learn; leave --learner out")
+        raise InvalidInput("an agent cannot be a learner; omit --learner")
     with changing(run) as cluster:
         refuse_stopped(cluster)
         require_joinable(cluster.endpoints, cluster.record.cluster, run.timeout_s)
@@ -80,17 +81,17 @@ def add(run: Invocation, learner: bool, agent: bool) -> None:
 @number_argument
 @yes_option
 @click.option(
-    "--force", is_flag=True, help="At once, even if another failure or lost files would be the price."
+    "--force", is_flag=True, help="Remove immediately, even if files are lost or no fault tolerance remains."
 )
 @purge_option
 @pass_invocation
 def remove(run: Invocation, number: int, yes: bool, force: bool, purge: bool) -> None:
-    """Remove member N from the cluster for good, and end its process.
+    """Permanently remove member N and stop its process.
 
-    A leader hands over first. Its data is kept beside the others, unless --purge.
+    A leader transfers leadership first. The member's data is kept unless --purge is given.
     """
     member = Place.of(run).current().member(number)
-    confirm(f"Remove {member.name} from the cluster for good?", yes=yes)
+    confirm(f"Remove {member.name} from the cluster permanently?", yes=yes)
     with changing(run) as cluster:
         member = cluster.member(number)
         if member in cluster.record.agents:
@@ -121,7 +122,7 @@ def _add_agent(run: Invocation, cluster: DevCluster) -> str:
         while all(each.id != agent.id for each in client.machines.list()):
             if cluster.process(agent) is None or time.monotonic() > deadline:
                 raise NotReady(
-                    f"{name} is not known to the cluster yet; see `raftos dev logs {agent.number}`"
+                    f"{name} has not registered with the cluster yet; see `raftos dev logs {agent.number}`"
                 )
             time.sleep(POLL_S)
     return name
@@ -166,19 +167,19 @@ def _let_go(cluster: DevCluster, client: Client, member: Member, *, force: bool)
     """,
 )
 @number_argument
-@click.option("--learner", is_flag=True, help="Let it follow without a vote.")
+@click.option("--learner", is_flag=True, help="Join as a learner (non-voting member).")
 @yes_option
 @purge_option
 @pass_invocation
 def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) -> None:
-    """Let member N join anew, under a new id and with empty data.
+    """Rejoin member N with a new id and empty data.
 
-    For one whose data is lost or damaged, or that was removed. Its name stays; its old data is moved aside.
-    Where the others do not agree, nothing is changed.
+    Use this if its data is lost or damaged, or it was removed. It keeps its name, and its old data is moved
+    aside. Nothing changes if the cluster does not accept the request.
     """
     cluster = Place.of(run).current()
     if cluster.process(member := cluster.member(number)) is not None:
-        confirm(f"{member.name} runs; give its data up?", yes=yes)
+        confirm(f"{member.name} is running; discard its data?", yes=yes)
     with changing(run) as cluster:
         member = cluster.member(number)
         refuse_stopped(cluster, but=member)
@@ -199,17 +200,20 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
     "recover",
     cls=Command,
     examples="""
-        raftos dev recover 1           the others are lost for good
+        raftos dev recover 1           the others are lost permanently
         raftos dev recover 1 --yes dev
     """,
 )
 @number_argument
-@click.option("--yes", "answer", metavar="CLUSTER", help="The cluster's name, dev: do not ask for it.")
+@click.option(
+    "--yes", "answer", metavar="CLUSTER", help="Confirm with the cluster's name (dev) instead of a prompt."
+)
 @pass_invocation
 def recover(run: Invocation, number: int, answer: str | None) -> None:
-    """Go on with member N alone, when a majority is lost for good.
+    """Recover from permanent quorum loss using only member N.
 
-    What it had not received is gone, and the others are removed: `raftos dev rejoin` brings them back.
+    Writes that it had not received are lost. The other members are removed; add them back with `raftos dev
+    rejoin`.
     """
     from raftos_cli.dev import startup
     from raftos_cli.recover import recovered
@@ -225,7 +229,12 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
         _refresh(cluster)
         cluster.spawn(member)
         startup.wait_until_back(cluster, member, run.timeout_s)
-    tell(run, cluster, member, f"{member.name} goes on alone; `raftos dev rejoin N` brings the others back.")
+    tell(
+        run,
+        cluster,
+        member,
+        f"{member.name} is now the only member; `raftos dev rejoin N` brings the others back.",
+    )
 
 
 def _named(cluster: DevCluster, member: Member, answer: str | None) -> str:
@@ -239,11 +248,11 @@ def _named(cluster: DevCluster, member: Member, answer: str | None) -> str:
     name = cluster.record.cluster
     if answer is None:
         click.echo(
-            f"{member.name} becomes the only voter. What the others acknowledged and it has not received is "
-            "lost for good,\nand they are removed.",
+            f"{member.name} becomes the only voter. Acknowledged writes that it has not received are "
+            "permanently lost,\nand the other members are removed.",
             err=True,
         )
-        answer = str(click.prompt(f"Type the cluster's name, {name}, to go on", err=True))
+        answer = str(click.prompt(f"Type the cluster's name, {name}, to continue", err=True))
     if answer.strip() != name:
         raise InvalidInput(f"{answer!r} is not the name of this cluster, {name!r}; nothing was changed")
     return name
@@ -288,11 +297,11 @@ def _refuse_majority(cluster: DevCluster, member: Member) -> None:
     if running:
         run, them = ("runs", "it") if len(running) == 1 else ("run", "them")
         raise Conflict(
-            f"{' and '.join(running)} still {run}; if a majority can run nothing is lost, and if not, "
-            f"end {them} first with `raftos dev kill N`"
+            f"{' and '.join(running)} still {run}; recovery is unnecessary if a majority can run; otherwise "
+            f"stop {them} first with `raftos dev kill N`"
         )
     if cluster.is_removed(member):
-        raise Conflict(f"{member.name} was removed from the cluster; recover one that belongs to it")
+        raise Conflict(f"{member.name} was removed from the cluster; recover from a current member")
 
 
 # --- from a decision to a member ---------------------------------------------------------------
@@ -369,7 +378,7 @@ def _has_role(client: Client, member: Member, role: Role) -> bool:
 
 
 def _arrival(member: Member, *, caught_up: bool) -> str:
-    said = "belongs to the cluster and has caught up" if caught_up else "runs, but has not caught up yet"
+    said = "has joined the cluster and caught up" if caught_up else "is running, but has not caught up yet"
     return f"{member.name} {said}."
 
 
@@ -389,7 +398,8 @@ def refuse_stopped(cluster: DevCluster, *, but: Member | None = None) -> None:
     """Nobody agrees to anything while nobody runs. Raises NotReady."""
     if not any(member is not but for member in cluster.living()):
         raise NotReady(
-            "no other member runs; `raftos dev start` starts the cluster, `raftos dev restart N` one"
+            "no other member is running; `raftos dev start` starts the cluster, `raftos dev restart N` "
+            "starts one member"
         )
 
 

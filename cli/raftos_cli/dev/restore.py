@@ -88,10 +88,12 @@ def _clear(place: Place, directory: Path) -> None:
     except NotFound:
         found = None
     if found is None or not found.record.restoring:
-        others = "name another with --data-dir"
+        others = "choose another with --data-dir"
         if _is_current(place, directory):
-            others = "--context NAME makes a cluster beside that one, `raftos dev stop --purge` deletes it"
-        raise InvalidInput(f"{directory} is not empty, and a snapshot needs an empty folder; {others}")
+            others = (
+                "--context NAME creates a second cluster, `raftos dev stop --purge` deletes the existing one"
+            )
+        raise InvalidInput(f"{directory} is not empty, and a snapshot needs an empty directory; {others}")
     found.purge()
 
 

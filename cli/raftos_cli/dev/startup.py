@@ -33,8 +33,8 @@ LAGGARDS_S = 3.0
 CATCH_UP_S = 5.0
 WATCH_S = 0.25
 NO_MAJORITY = (
-    "no majority is left. `raftos dev logs N` shows what member N said; where data is lost for good, "
-    "`raftos dev recover N` goes on with a member that has its own, and --fresh begins anew without any"
+    "no majority is left. `raftos dev logs N` shows the log of member N; if data is permanently lost, "
+    "`raftos dev recover N` recovers from an intact member, and --fresh starts an empty cluster"
 )
 
 
@@ -145,8 +145,8 @@ def _bring_up(cluster: DevCluster, timeout_s: float) -> list[Member]:
     try:
         if len(_not_ready(cluster, deadline, enough=1)) == len(cluster.active):
             raise NotReady(
-                f"no member was ready within {timeout_s:g} s; their logs are in {cluster.directory}, "
-                "and --timeout gives them longer"
+                f"no member was ready within {timeout_s:g} s; their logs are in {cluster.directory}; use "
+                "--timeout to wait longer"
             )
         write_once(cluster, deadline)
     except RaftosError as error:  # Those that have ended are why, whatever it is called.
@@ -187,9 +187,7 @@ def refuse_ended(cluster: DevCluster, *members: Member) -> None:
     """Raises StartupError if one of them does not run any more, with what may bring it back."""
     if ended := [member for member in members if cluster.process(member) is None]:
         anew = " and ".join(f"`raftos dev rejoin {member.number}`" for member in ended)
-        raise StartupError(
-            f"{_ends(cluster, ended)}; {anew} lets it join anew, if its data is to blame or it was removed"
-        )
+        raise StartupError(f"{_ends(cluster, ended)}; if its data is damaged or it was removed, run {anew}")
 
 
 def _ends(cluster: DevCluster, members: list[Member]) -> str:
@@ -197,7 +195,7 @@ def _ends(cluster: DevCluster, members: list[Member]) -> str:
     return "; ".join(
         cluster.loss(member)
         if cluster.has_lost_data(member)
-        else f"{member.name} ended while starting: {last_words(cluster.home(member).log_file)}"
+        else f"{member.name} exited during startup: {last_words(cluster.home(member).log_file)}"
         for member in members
     )
 
@@ -230,7 +228,7 @@ def wait_until_back(cluster: DevCluster, member: Member, timeout_s: float) -> bo
     while ask(cluster, member, "/livez") is None:
         refuse_ended(cluster, member)
         if time.monotonic() > deadline:
-            raise NotReady(f"{member.name} runs but did not answer within {timeout_s:g} s")
+            raise NotReady(f"{member.name} is running but did not respond within {timeout_s:g} s")
         time.sleep(POLL_S)
     caught_up = _catches_up(cluster, member)
     cluster.note_begun()
@@ -302,4 +300,4 @@ class Watch:
             yield from (f"{name}: {said}" for line in follower.fresh() if (said := alarm(line)))
         led, self.leader = self.leader, leader_of(self.cluster)
         if self.leader != led:
-            yield f"{self.leader} leads now" if self.leader else "nobody leads"
+            yield f"{self.leader} is now the leader" if self.leader else "nobody leads"

@@ -44,7 +44,7 @@ fs = Group(
         "cat": "raftos_cli.fs.transfers",
         "sync": "raftos_cli.fs.transfers",
     },
-    help="Files on several machines at once, with their history.",
+    help="Store replicated, versioned files.",
     examples="""
         raftos fs put README.md /docs/README.md
         raftos fs ls /docs
@@ -112,7 +112,7 @@ def _print_entries(entries: Sequence[Entry]) -> None:
 @path_argument
 @pass_invocation
 def tree(run: Invocation, path: str) -> None:
-    """Show everything beneath a folder."""
+    """List a folder recursively."""
     with run.client() as client:
         found = list(client.files.tree(remote(path)))
     depth = remote(path).rstrip("/").count("/") + 1
@@ -130,7 +130,7 @@ def tree(run: Invocation, path: str) -> None:
 @paths_argument
 @pass_invocation
 def mkdir(run: Invocation, path: tuple[str, ...]) -> None:
-    """Make folders, with those above them."""
+    """Create folders, including missing parents."""
     with run.client() as client:
         for each in path:
             made = client.files.mkdir(remote(each))
@@ -146,12 +146,12 @@ def mkdir(run: Invocation, path: tuple[str, ...]) -> None:
     """,
 )
 @paths_argument
-@click.option("-r", "--recursive", is_flag=True, help="Folders too, with all that is in them.")
+@click.option("-r", "--recursive", is_flag=True, help="Include folders and their contents.")
 @pass_invocation
 def rm(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
     """Delete files and empty folders.
 
-    For a while `raftos fs restore` brings them back.
+    `raftos fs restore` can restore them during the retention period.
     """
     with run.client() as client:
         # Repeating `rm 'a[1]'` must not turn the name into a pattern that deletes `a1`.
@@ -168,10 +168,10 @@ def rm(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
     """,
 )
 @several_argument
-@click.option("--force", is_flag=True, help="Replace a file that has the new path.")
+@click.option("--force", is_flag=True, help="Overwrite an existing destination file.")
 @pass_invocation
 def mv(run: Invocation, path: tuple[str, ...], force: bool) -> None:
-    """Give files and folders another path, or move them into a folder."""
+    """Move or rename files and folders."""
     with run.client() as client:
         moved = [client.files.mv(source, to, replace=force) for source, to in _targets(client, path)]
     run.output.data(moved[0] if len(moved) == 1 else {"items": moved}, lambda: None)
@@ -185,10 +185,10 @@ def mv(run: Invocation, path: tuple[str, ...], force: bool) -> None:
     """,
 )
 @several_argument
-@click.option("-r", "--recursive", is_flag=True, help="Folders too, with all that is in them.")
+@click.option("-r", "--recursive", is_flag=True, help="Include folders and their contents.")
 @pass_invocation
 def cp(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
-    """Copy files within the cluster; their bytes stay where they are."""
+    """Copy files within the cluster without transferring data."""
     with run.client() as client:
         pairs = _targets(client, path)
         for source, to in pairs:
@@ -202,7 +202,7 @@ def cp(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
 def _targets(client: Client, paths: tuple[str, ...]) -> list[tuple[str, str]]:
     """Each path that is meant, with where it goes."""
     if len(paths) < 2:
-        raise click.UsageError("give a path, and where it goes")
+        raise click.UsageError("specify a source and a destination")
     *sources, last = paths
     target, found = remote(last), matching(client, tuple(sources))
     if len(found) > 1 or last.endswith("/") or is_folder(client, target):
@@ -220,7 +220,7 @@ def _targets(client: Client, paths: tuple[str, ...]) -> list[tuple[str, str]]:
 @click.argument("path", shell_complete=remote_paths)
 @pass_invocation
 def stat(run: Invocation, path: str) -> None:
-    """Show a file or folder, and which members have it."""
+    """Show the metadata and replicas of a file or folder."""
     with run.client() as client:
         known = client.files.stat(remote(path))
     run.output.data(known, lambda: _description(known))
@@ -260,7 +260,7 @@ def _description(known: FileStatus) -> str:
 @click.argument("path", shell_complete=remote_paths)
 @pass_invocation
 def log(run: Invocation, path: str) -> None:
-    """List the versions of a file that are kept, the newest first."""
+    """List the retained versions of a file, newest first."""
     with run.client() as client:
         versions = client.files.log(remote(path))
     run.output.data(
@@ -289,11 +289,11 @@ def log(run: Invocation, path: str) -> None:
     """,
 )
 @click.argument("path", shell_complete=remote_paths)
-@click.option("--version", type=WholeNumber(1), metavar="N", help="Go back to this version of a file.")
-@click.option("--to", metavar="PATH", help="Bring it back under another path.")
+@click.option("--version", type=WholeNumber(1), metavar="N", help="Restore this version of a file.")
+@click.option("--to", metavar="PATH", help="Restore to a different path.")
 @pass_invocation
 def restore(run: Invocation, path: str, version: int | None, to: str | None) -> None:
-    """Bring back what was deleted, or an old version of a file."""
+    """Restore a deleted path or an old version of a file."""
     with run.client() as client:
         known = client.files.restore(remote(path), version=version, to=None if to is None else remote(to))
     run.output.data(known, lambda: f"{known.path} is back, {readable_size(known.size_bytes)}")
@@ -303,7 +303,7 @@ def restore(run: Invocation, path: str, version: int | None, to: str | None) -> 
 @path_argument
 @pass_invocation
 def du(run: Invocation, path: str) -> None:
-    """Show how many files there are beneath a path, and their size."""
+    """Show the number and total size of files under a path."""
     with run.client() as client:
         usage = client.files.du(remote(path))
     run.output.data(usage, lambda: f"{readable_size(usage.size_bytes)} in {counted(usage.files, 'file')}")
@@ -313,10 +313,10 @@ def du(run: Invocation, path: str) -> None:
 @click.option("--drop-lost", is_flag=True, help="Permanently delete file versions whose contents are lost.")
 @pass_invocation
 def fsck(run: Invocation, drop_lost: bool) -> None:
-    """Have all members compare their disks with what they are to hold.
+    """Check the stored chunks on all members.
 
-    Lists the file versions whose contents are missing. Exits 1 if chunks are missing or damaged, or have
-    fewer copies than they could have.
+    Lists the file versions whose contents are missing. Exits 1 if chunks are missing, damaged or
+    under-replicated.
     """
     with run.client(run.chosen_timeout_s or FSCK_TIMEOUT_S) as client:
         for each in client.files.drop_lost() if drop_lost else []:
@@ -347,7 +347,7 @@ def _advice(found: Checked) -> str:
     from raftos.rpc.chunks import RESTORE_HINT
 
     if not found.lost:
-        return "some chunks are not repaired yet; members repair what they can, so run this again later"
+        return "some chunks are not repaired yet; repair runs in the background, so run this again later"
     start = f"start {', '.join(found.down)}, or " if found.down else ""
     return f"{counted(found.lost_versions, 'file version')} cannot be read; {start}{RESTORE_HINT}"
 
@@ -361,19 +361,27 @@ def _advice(found: Checked) -> str:
     """,
 )
 @click.argument("path", shell_complete=remote_paths)
-@click.option("--copies", type=WholeNumber(1, 5), metavar="N", help="On how many members each file is.")
 @click.option(
-    "--keep", type=Duration(or_none=True), metavar="DURATION", help="How long to keep what was replaced."
+    "--copies",
+    type=WholeNumber(1, 5),
+    metavar="N",
+    help="Replication factor: the number of members that store each file.",
 )
-@click.option("--quota", type=Size(), metavar="SIZE", help="The most bytes beneath it, like 100GB.")
-@click.option("--inherit", is_flag=True, help="Whatever is not given: as the folder above has it.")
+@click.option(
+    "--keep",
+    type=Duration(or_none=True),
+    metavar="DURATION",
+    help="Retention period for old versions and deleted files.",
+)
+@click.option("--quota", type=Size(), metavar="SIZE", help="Maximum total size, like 100GB.")
+@click.option("--inherit", is_flag=True, help="Inherit unspecified settings from the parent folder.")
 @pass_invocation
 def set_policy(
     run: Invocation, path: str, copies: int | None, keep: float | None, quota: int | None, inherit: bool
 ) -> None:
-    """Set the policy of a folder, for what is written from now on."""
+    """Set a folder's storage policy for future writes."""
     if copies is keep is quota is None and not inherit:
-        raise click.UsageError("say what to set: --copies, --keep, --quota or --inherit")
+        raise click.UsageError("specify --copies, --keep, --quota or --inherit")
     otherwise = -1 if inherit else None
     with run.client() as client:
         known = client.files.set(

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 STDIO = "-"
 Moved = TypeVar("Moved", bound="Uploaded | Downloaded")
 version_option = click.option(
-    "--version", type=WholeNumber(1), metavar="N", help="This version of the file, not the newest."
+    "--version", type=WholeNumber(1), metavar="N", help="Read this version instead of the newest."
 )
 
 
@@ -40,15 +40,15 @@ version_option = click.option(
     """,
 )
 @click.argument("local", nargs=-1, required=True, metavar="LOCAL... REMOTE")
-@click.option("-r", "--recursive", is_flag=True, help="Folders too, with all that is in them.")
-@click.option("--force", is_flag=True, help="Replace the file even if it changed meanwhile.")
+@click.option("-r", "--recursive", is_flag=True, help="Include folders and their contents.")
+@click.option("--force", is_flag=True, help="Replace the file even if it changed during the upload.")
 @pass_invocation
 def put(run: Invocation, local: tuple[str, ...], recursive: bool, force: bool) -> None:
-    """Store LOCAL files at REMOTE, or in the folder REMOTE.
+    """Upload LOCAL files to REMOTE, or into the folder REMOTE.
 
-    A LOCAL of - is stdin. Only what the cluster does not have yet travels. Exits 4 if a file was changed by
-    somebody else since this began, unless you --force it. Links to folders, broken links and special files
-    inside a folder are skipped and named, with exit code 1.
+    A LOCAL of - is stdin. Data that the cluster already has is not sent. Exits 4 if another client changed a
+    file during the upload, unless --force is given. Links to folders, broken links and special files inside a
+    folder are skipped and reported, with exit code 1.
     """
     *sources, target = local if len(local) > 1 else (*local, "/")
     with run.client() as client, progress_bar() as progress:
@@ -72,7 +72,7 @@ def _put_one(
     client: Client, source: str, path: str, into: bool, force: bool, progress: Progress | None
 ) -> Uploaded:
     if into and source == STDIO:
-        raise click.UsageError(f"{path} is a folder; name the file that stdin goes to")
+        raise click.UsageError(f"{path} is a folder; specify a file name for stdin")
     path = f"{path.rstrip('/')}/{Path(source).name}" if into else path
     expect_version = None if force else client.files.version(path)
     # Whoever waits for the buffered one cannot be interrupted.
@@ -93,7 +93,7 @@ def _planned(
         root = target.rstrip("/") + (f"/{source.resolve().name}" if into else "")
         if source.is_dir():
             if not recursive:
-                raise InvalidInput(f"{source} is a folder; add -r to store all that is in it")
+                raise InvalidInput(f"{source} is a directory; add -r to upload it recursively")
             tree = LocalTree(source, root)
             planned += tree.files.items()
             folders += sorted(tree.empty_folders)
@@ -111,7 +111,9 @@ def _skip_error(entry: Skipped) -> RaftosError:
 def _require_apart(places: Sequence[str | Path]) -> None:
     """Raises InvalidInput if two files would go to one place, of which only one would be left."""
     if twice := next((place for place, count in Counter(places).items() if count > 1), None):
-        raise InvalidInput(f"several of these files would become {twice}; give them names one by one")
+        raise InvalidInput(
+            f"several of these files would become {twice}; copy them separately under different names"
+        )
 
 
 def _stored(stored: Sequence[Uploaded]) -> str:
@@ -156,13 +158,13 @@ def _sentence(stored: Uploaded) -> str:
     """,
 )
 @click.argument("remote_", nargs=-1, required=True, metavar="REMOTE... [LOCAL]", shell_complete=remote_paths)
-@click.option("-r", "--recursive", is_flag=True, help="Folders too, with all that is in them.")
+@click.option("-r", "--recursive", is_flag=True, help="Include folders and their contents.")
 @version_option
 @pass_invocation
 def get(run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int | None) -> None:
-    """Write REMOTE files to LOCAL, or into the folder LOCAL.
+    """Download REMOTE files to LOCAL, or into the directory LOCAL.
 
-    A LOCAL of - is stdout. A file here is replaced only once all of the new one has come.
+    A LOCAL of - is stdout. A local file is replaced only after its download completes.
     """
     *sources, target = remote_ if len(remote_) > 1 else (*remote_, ".")
     if target == STDIO:
@@ -196,7 +198,7 @@ def _files_at(client: Client, path: str, local: Path, recursive: bool) -> list[t
     if not is_folder(client, path):
         return [(path, local)]
     if not recursive:
-        raise InvalidInput(f"{path} is a folder; add -r for all that is in it")
+        raise InvalidInput(f"{path} is a folder; add -r to download it recursively")
     local.mkdir(parents=True, exist_ok=True)
     found = list(client.files.tree(path))
     above = path.rstrip("/")
@@ -223,7 +225,7 @@ def _files_at(client: Client, path: str, local: Path, recursive: bool) -> list[t
 @version_option
 @pass_invocation
 def cat(run: Invocation, path: tuple[str, ...], version: int | None) -> None:
-    """Print the contents of files to stdout, as they are."""
+    """Print the raw contents of files to stdout."""
     _print(run, path, version)
 
 
@@ -247,10 +249,10 @@ def _print(run: Invocation, paths: tuple[str, ...], version: int | None) -> None
 @click.option("--delete", is_flag=True, help="Delete files and folders in REMOTE that are not in LOCAL.")
 @pass_invocation
 def sync(run: Invocation, local: Path, remote_: str, delete: bool) -> None:
-    """Send what differs in the folder LOCAL to the folder REMOTE.
+    """Upload changes from the directory LOCAL to the folder REMOTE.
 
-    Links to folders, broken links and special files are skipped and named, with exit code 1. Nothing stored
-    at or beneath their paths is deleted.
+    Links to folders, broken links and special files are skipped and reported, with exit code 1. Nothing
+    stored at or beneath their paths is deleted.
     """
     with run.client() as client, progress_bar() as progress:
         done = client.files.sync(local, remote(remote_), delete=delete, progress=progress)

@@ -38,7 +38,7 @@ kv = Group(
         "import": "raftos_cli.kv.files",
         "export": "raftos_cli.kv.files",
     },
-    help="Small values under keys, durable and versioned.",
+    help="Read and write the key-value store.",
     examples="""
         raftos kv put greeting hello
         raftos kv get greeting
@@ -53,7 +53,10 @@ expect_version_option = click.option(
     help="Only if the key is at this version; 0: only if it does not exist.",
 )
 expect_revision_option = click.option(
-    "--expect-revision", type=WholeNumber(1), metavar="N", help="Only if this revision wrote the key."
+    "--expect-revision",
+    type=WholeNumber(1),
+    metavar="N",
+    help="Only if the key was last written at this revision.",
 )
 
 
@@ -121,7 +124,7 @@ def get(run: Invocation, key: str, raw: bool, stale: bool) -> None:
 )
 @click.argument("key", type=Text(), required=False, shell_complete=keys)
 @click.option("--prefix", is_flag=True, help="Delete every key that starts with KEY.")
-@click.option("--all", "every", is_flag=True, help="Delete every key there is.")
+@click.option("--all", "every", is_flag=True, help="Delete all keys.")
 @expect_version_option
 @expect_revision_option
 @yes_option
@@ -135,7 +138,7 @@ def delete(
     expect_revision: int | None,
     yes: bool,
 ) -> None:
-    """Delete KEY. Exits 3 if there is none, 4 if it is not what was expected.
+    """Delete KEY. Exits 3 if it does not exist, 4 on a version or revision mismatch.
 
     Deleting under lock/ or with an empty prefix prints a warning, and asks first on a terminal.
     """
@@ -144,9 +147,11 @@ def delete(
     if key is None:
         raise click.UsageError("Give KEY, or --all to delete everything.")
     if key and every:
-        raise click.UsageError("--all deletes every key; leave KEY out.")
+        raise click.UsageError("--all deletes every key; omit KEY.")
     if prefix and (expect_version, expect_revision) != (None, None):
-        raise click.UsageError("--prefix and --all delete whatever is there; they take no expectation.")
+        raise click.UsageError(
+            "--prefix and --all cannot be combined with --expect-version or --expect-revision."
+        )
     if prefix and not key and not every:
         compat.confirm_empty_prefix(run, yes=yes)
     compat.confirm_lock_deletion(run, [key], yes=yes)
@@ -168,8 +173,8 @@ def delete(
     """,
 )
 @click.argument("prefix", type=Text(), default="", shell_complete=keys)
-@click.option("--keys-only", is_flag=True, help="Print one key a line and nothing else.")
-@click.option("--limit", type=WholeNumber(1), metavar="N", help="At most so many.  [default: all]")
+@click.option("--keys-only", is_flag=True, help="Print only the keys, one per line.")
+@click.option("--limit", type=WholeNumber(1), metavar="N", help="Maximum number of results.  [default: all]")
 @stale_option
 @pass_invocation
 def ls(run: Invocation, prefix: str, keys_only: bool, limit: int | None, stale: bool) -> None:

@@ -33,11 +33,10 @@ if TYPE_CHECKING:
 @click.argument("key", type=Text(), shell_complete=keys)
 @pass_invocation
 def edit(run: Invocation, key: str) -> None:
-    """Change the value of KEY in an editor.
+    """Edit the value of KEY in an editor.
 
-    That is VISUAL, or else EDITOR, or else vi. The value is written once the editor has ended, if it was
-    changed. An editor that fails changes nothing. Exits 4 if somebody else has written KEY meanwhile; your
-    text is kept in a file then.
+    Uses VISUAL, EDITOR or vi, in that order. A changed value is written when the editor exits successfully.
+    Exits 4 if another client wrote KEY in the meantime; your text is then saved to a file.
     """
     with run.client() as client:
         item = _present(client, key)
@@ -66,7 +65,7 @@ def _present(client: Client, key: str) -> Item | None:
         return None
     except UnicodeDecodeError:
         raise InvalidInput(
-            f"the value of {key!r} is no text; `raftos kv put KEY --file FILE` replaces it"
+            f"the value of {key!r} is not text; `raftos kv put KEY --file FILE` replaces it"
         ) from None
     return item
 
@@ -94,7 +93,7 @@ def _edited(file: Path, before: bytes) -> bytes:
         signal.signal(signal.SIGINT, interrupted)
     if code != 0:
         file.unlink(missing_ok=True)
-        raise RaftosError(f"the editor {editor!r} ended with {code}, so nothing was changed")
+        raise RaftosError(f"the editor {editor!r} exited with {code}, so nothing was changed")
     # Many editors end every file with a newline, which is no change of a value that had none.
     return after if before.endswith(b"\n") else after.removesuffix(b"\n")
 

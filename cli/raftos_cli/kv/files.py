@@ -38,7 +38,7 @@ format_option = click.option(
 )
 folder_argument = click.argument("folder", metavar="PATH", type=click.Path(path_type=Path))
 prefix_option = click.option(
-    "--prefix", type=Text(), default="", shell_complete=keys, metavar="P", help="What the keys begin with."
+    "--prefix", type=Text(), default="", shell_complete=keys, metavar="P", help="Key prefix."
 )
 
 
@@ -100,7 +100,7 @@ def import_(run: Invocation, folder: Path, prefix: str, form: str) -> None:
 @folder_argument
 @prefix_option
 @format_option
-@click.option("--overwrite", is_flag=True, help="Replace files that have another content.")
+@click.option("--overwrite", is_flag=True, help="Replace files that have different content.")
 @pass_invocation
 def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: bool) -> None:
     """Export keys to a directory or a JSON Lines file.
@@ -118,7 +118,7 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
     files = _files(folder, prefix, items)
     changed = {file: value for file, value in files.items() if not _holds(file, value)}
     if not overwrite and (taken := next((file for file in changed if file.exists()), None)):
-        raise Conflict(f"{taken} has another content; --overwrite replaces it")
+        raise Conflict(f"{taken} has different content; --overwrite replaces it")
     for file, value in changed.items():
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(value)
@@ -145,7 +145,7 @@ def _values(folder: Path, prefix: str) -> Iterator[tuple[str, TxnPut]]:
         raise InvalidInput(f"{folder} is not a directory; for a JSON Lines file add --format jsonl")
     for file in _walk(folder):
         if file.is_symlink() or not file.is_file():
-            raise InvalidInput(f"{file} is no ordinary file")
+            raise InvalidInput(f"{file} is not a regular file")
         yield (
             str(file),
             TxnPut(prefix + file.relative_to(folder).as_posix(), read_bytes(file, MAX_VALUE_BYTES)),
@@ -176,7 +176,7 @@ def _walk(folder: Path) -> Iterator[Path]:
     try:
         entries = sorted(folder.iterdir())
     except OSError as error:
-        raise InvalidInput(f"cannot read the folder {folder}: {error.strerror}") from error
+        raise InvalidInput(f"cannot read the directory {folder}: {error.strerror}") from error
     for entry in entries:
         if entry.is_dir() and not entry.is_symlink():
             yield from _walk(entry)
@@ -222,5 +222,5 @@ def _files(folder: Path, prefix: str, items: Sequence[Item]) -> dict[Path, bytes
 def _holds(file: Path, value: bytes) -> bool:
     """Whether a file has this very content. Raises InvalidInput for what is no ordinary file."""
     if file.is_symlink() or (file.exists() and not file.is_file()):
-        raise InvalidInput(f"{file} is no ordinary file; nothing was exported")
+        raise InvalidInput(f"{file} is not a regular file; nothing was exported")
     return file.exists() and file.stat().st_size == len(value) and file.read_bytes() == value

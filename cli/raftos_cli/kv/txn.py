@@ -47,11 +47,9 @@ if TYPE_CHECKING:
     "revisions",
     multiple=True,
     metavar="KEY=N",
-    help="Only if revision N wrote KEY, such as the token of a lock.",
+    help="Only if KEY was last written at revision N, such as a lock's token.",
 )
-@click.option(
-    "--if-value", "values", multiple=True, metavar="KEY=VALUE", help="Only if VALUE stands under KEY."
-)
+@click.option("--if-value", "values", multiple=True, metavar="KEY=VALUE", help="Only if KEY has this VALUE.")
 @click.option("--put", "puts", multiple=True, metavar="KEY=VALUE", help="Write VALUE under KEY.")
 @click.option("--del", "deletes", multiple=True, metavar="KEY", shell_complete=keys, help="Delete KEY.")
 @click.option("--if", "conditions", multiple=True, hidden=True)
@@ -68,11 +66,11 @@ def txn(
     conditions: tuple[str, ...],
     yes: bool,
 ) -> None:
-    """Compare several keys, then write several, all or nothing.
+    """Compare and write several keys in one atomic transaction.
 
-    Given as options (puts happen before deletes), or as a JSON DOCUMENT, - being stdin, like
-    {"compare": [{"key", "version", "revision" or "value"}], "writes": [{"op": "put" or "delete", "key",
-    "value"}]}. Exits 4, having changed nothing, if a key is not what it was compared with.
+    Specify it as options (puts happen before deletes), or as a JSON DOCUMENT (- is stdin), like {"compare":
+    [{"key", "version", "revision" or "value"}], "writes": [{"op": "put" or "delete", "key", "value"}]}. Exits
+    4 and changes nothing if a comparison fails.
     """
     from raftos.state.domains.kv import TxnDelete
 
@@ -176,7 +174,7 @@ def _numbered(text: str) -> tuple[str, int]:
     key, _, number = text.rpartition("=")
     if not key or not (number.isascii() and number.isdigit() and len(number) < 17):
         raise click.UsageError(
-            f"{text!r} is not KEY=NUMBER; write it like a=3. For a value there is --if-value."
+            f"{text!r} is not KEY=NUMBER; write it like a=3. To compare a value, use --if-value."
         )
     return key, int(number)
 

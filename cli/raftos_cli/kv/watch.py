@@ -39,20 +39,18 @@ if TYPE_CHECKING:
 )
 @click.argument("key", type=Text(), shell_complete=keys)
 @click.option("--prefix", is_flag=True, help="Watch every key that starts with KEY.")
-@click.option(
-    "--since", type=Revision(), metavar="REV", help="First the changes after this revision.  [default: now]"
-)
+@click.option("--since", type=Revision(), metavar="REV", help="Start after this revision.  [default: now]")
 @pass_invocation
 @click.pass_context
 def watch(ctx: click.Context, run: Invocation, key: str, prefix: bool, since: int | None) -> None:
     """Print the changes of KEY as they happen, or run CMD for each.
 
-    It goes on until it is interrupted, at another member when one is lost. A line is PUT KEY with version,
-    revision and value, the value left out if the key has changed again, or DELETE or EXPIRE KEY. In JSON each
-    line is one object, with the whole value.
+    Runs until interrupted, and fails over to another member automatically. Each line is PUT KEY with version,
+    revision and value, or DELETE KEY or EXPIRE KEY. The value is omitted if the key has changed again. In
+    JSON each line is one object, with the whole value.
 
-    CMD finds the value on its stdin, and RAFTOS_KEY, RAFTOS_CHANGE (put, delete or expire) and
-    RAFTOS_REVISION in its environment. One that fails is reported, and the next change runs it again.
+    CMD receives the value on stdin, and RAFTOS_KEY, RAFTOS_CHANGE (put, delete or expire) and RAFTOS_REVISION
+    in its environment. If CMD fails, the failure is reported and the watch continues.
     """
     from raftos.client.following import Bookmark
 
@@ -99,5 +97,5 @@ def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
         raise InvalidInput(f"{words[0]!r} cannot be run: {error.strerror or error}") from error
     if done.returncode != 0:
         run.output.say(
-            f"{words[0]} ended with {done.returncode} for revision {change.revision} of {change.key}"
+            f"{words[0]} exited with {done.returncode} for revision {change.revision} of {change.key}"
         )

@@ -25,7 +25,7 @@ from raftos_cli.common.output import report_error
 if TYPE_CHECKING:
     from raftos_cli.shell.prompt import Prompt
 
-GREETING = "A command a line; `help` lists them, Tab completes, Ctrl-D leaves."
+GREETING = "Enter one command per line; `help` lists commands, Tab completes, Ctrl-D exits."
 LEAVING = (["exit"], ["quit"])
 MAX_LINE_BYTES = 8 << 20
 BAD_USAGE = 2
@@ -45,12 +45,12 @@ INTERRUPTED = 130
 def shell(run: Invocation) -> int:
     """Run commands from a prompt, or line by line from stdin.
 
-    The common options given here hold for each command. At a prompt, errors and Ctrl-C only end the
-    command at hand; `exit`, `quit` or Ctrl-D leave, with code 0. As a script it exits with the last
-    code that was not 0, and Ctrl-C ends it; a line that begins with # is a comment.
+    Common options given here apply to every command. At a prompt, errors and Ctrl-C stop only the current
+    command; `exit`, `quit` and Ctrl-D exit with code 0. A script exits with its last non-zero code, and
+    Ctrl-C stops it. Lines that start with # are comments.
     """
     if run.shell is not None:
-        raise click.UsageError("This is a shell already; `exit` leaves it.")
+        raise click.UsageError("Already in a shell; `exit` leaves it.")
     if sys.stdin.isatty() and sys.stdout.isatty():
         from raftos_cli.shell.prompt import Prompt
 
@@ -109,7 +109,7 @@ def execute(run: Invocation, words: list[str]) -> int:
 
 
 def _misread(run: Invocation, error: ValueError) -> int:
-    body = ErrorBody("invalid", f"this line cannot be read: {str(error).lower()}")
+    body = ErrorBody("invalid", f"cannot parse this line: {str(error).lower()}")
     report_error(body, as_json=run.output.as_json, hint="close the quote, or put a backslash before it")
     return BAD_USAGE
 

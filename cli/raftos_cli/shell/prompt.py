@@ -114,7 +114,7 @@ def _history() -> History:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
-        click.echo(f"No history is kept: {error.strerror}: {file}", err=True)
+        click.echo(f"Cannot save the history: {error.strerror}: {file}", err=True)
         return InMemoryHistory()
     try:
         os.fchmod(descriptor, 0o600)

@@ -22,7 +22,7 @@ STATES = ("pending", "assigned", "running", "succeeded", "failed", "cancelled")
 
 task = Group(
     "task",
-    help="Commands that run on the machine that suits them.",
+    help="Schedule and manage tasks on the cluster.",
     examples="""
         raftos task submit -- /opt/train.sh --epochs 3
         raftos task submit --wait -- make test
@@ -65,7 +65,7 @@ task_argument = click.argument("id", metavar="ID", type=TaskId(), shell_complete
 @click.argument("ids", metavar="ID...", type=TaskId(), nargs=-1, required=True, shell_complete=task_ids)
 @pass_invocation
 def wait(run: Invocation, ids: Sequence[str]) -> int:
-    """Wait until the tasks have ended. Exits 0 if all succeeded, else 1."""
+    """Wait until the tasks have finished. Exits 0 if all succeeded, else 1."""
     with run.client() as client:
         ended = [client.tasks.wait(each) for each in ids]
     run.output.data(
@@ -84,14 +84,14 @@ def wait(run: Invocation, ids: Sequence[str]) -> int:
     """,
 )
 @click.argument("id", metavar="[ID]", type=TaskId(), required=False, shell_complete=task_ids)
-@click.option("--state", type=click.Choice(STATES), help="Only those in this state.")
-@click.option("--node", type=Text(), shell_complete=nodes, metavar="NODE", help="Only those on this machine.")
+@click.option("--state", type=click.Choice(STATES), help="Only tasks in this state.")
+@click.option("--node", type=Text(), shell_complete=nodes, metavar="NODE", help="Only tasks on this node.")
 @click.option(
-    "--limit", type=WholeNumber(1), default=50, metavar="N", help="The most to list.  [default: 50]"
+    "--limit", type=WholeNumber(1), default=50, metavar="N", help="Maximum number of tasks.  [default: 50]"
 )
 @pass_invocation
 def ls(run: Invocation, id: str | None, state: str | None, node: str | None, limit: int) -> None:
-    """List tasks, the latest first; with ID those of one array."""
+    """List tasks, newest first; with ID, the tasks of that array."""
     with run.client() as client:
         chosen: Any = state
         found = list(client.tasks.list(state=chosen, node=node, submission=id, limit=limit + 1))
@@ -114,7 +114,7 @@ def ls(run: Invocation, id: str | None, state: str | None, node: str | None, lim
 @task_argument
 @pass_invocation
 def show(run: Invocation, id: str) -> None:
-    """Show a task: where it ran, how it ended, or why it waits."""
+    """Show a task's attempts and result, or why it is waiting."""
     with run.client() as client:
         found = client.tasks.show(id)
     run.output.record(found, found.id, lambda: description(found))
@@ -128,9 +128,9 @@ def show(run: Invocation, id: str) -> None:
     """,
 )
 @task_argument
-@click.option("-f", "--follow", is_flag=True, help="Go on until it ends.")
-@click.option("--tail", type=WholeNumber(0), metavar="N", help="Begin with the last N lines.")
-@click.option("--attempt", type=WholeNumber(1), metavar="N", help="Of this attempt.  [default: the latest]")
+@click.option("-f", "--follow", is_flag=True, help="Follow the output until the task finishes.")
+@click.option("--tail", type=WholeNumber(0), metavar="N", help="Start with the last N lines.")
+@click.option("--attempt", type=WholeNumber(1), metavar="N", help="Attempt number.  [default: the latest]")
 @pass_invocation
 def logs(run: Invocation, id: str, follow: bool, tail: int | None, attempt: int | None) -> int:
     """Print the output of a task, or of each task of an array.
@@ -161,7 +161,7 @@ def logs(run: Invocation, id: str, follow: bool, tail: int | None, attempt: int 
 @task_argument
 @pass_invocation
 def cancel(run: Invocation, id: str) -> None:
-    """End a task, or all that is left of an array. Exits 4 if it has ended already."""
+    """Cancel a task or the rest of an array. Exits 4 if it has already finished."""
     with run.client() as client:
         done = client.tasks.cancel(id)
 
@@ -176,7 +176,7 @@ def cancel(run: Invocation, id: str) -> None:
 @task_argument
 @pass_invocation
 def retry(run: Invocation, id: str) -> None:
-    """Run again what failed or was cancelled. Exits 4 if nothing was."""
+    """Retry failed or cancelled tasks. Exits 4 if there are none."""
     with run.client() as client:
         done = client.tasks.retry(id)
     run.output.data(done, lambda: f"{id}: {done.count} to run again")

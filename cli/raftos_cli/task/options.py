@@ -62,7 +62,7 @@ _OPTIONS = (
         "--each",
         type=click.File("rb"),
         metavar="FILE",
-        help="A task for each line of FILE (- is stdin), which {} in CMD stands for.",
+        help="Run one task per line of FILE (- is stdin); the line replaces {} in CMD.",
     ),
     click.option("-0", "--null", is_flag=True, help="Items end with NUL, as from find -print0."),
     click.option(
@@ -83,53 +83,79 @@ _OPTIONS = (
         metavar="TEXT",
         help="Use TEXT for the item, and keep {} literal.",
     ),
-    click.option("--parallel", type=WholeNumber(1), metavar="N", help="At most N of them at once."),
+    click.option("--parallel", type=WholeNumber(1), metavar="N", help="Run at most N tasks concurrently."),
     click.option(
-        "--after", type=Text(), multiple=True, metavar="ID", help="Only once ID succeeded; repeatable."
+        "--after",
+        type=Text(),
+        multiple=True,
+        metavar="ID",
+        help="Start only after task ID succeeds; repeatable.",
     ),
     click.option(
         "--priority",
         type=WholeNumber(0, 100),
         default=50,
         metavar="0-100",
-        help="Higher goes first.  [default: 50]",
+        help="Higher priorities run first.  [default: 50]",
     ),
-    click.option("--cpu", type=Cores(), metavar="N", help="Cores it needs, like 0.5 or 500m.  [default: 1]"),
-    click.option("--memory", type=Memory(), metavar="SIZE", help="Memory it needs, like 512MiB."),
-    click.option("--gpu", type=WholeNumber(1), metavar="N", help="GPUs it needs."),
-    click.option("--resource", type=Pair(), multiple=True, metavar="NAME=N", help="Anything else it needs."),
     click.option(
-        "--label", type=Pair(), multiple=True, metavar="K=V", help="Only on machines with this label."
+        "--cpu", type=Cores(), metavar="N", help="CPU cores to reserve, like 0.5 or 500m.  [default: 1]"
     ),
-    click.option("--node", type=Text(), metavar="NODE", shell_complete=nodes, help="Only on this machine."),
-    click.option("--key", type=Text(), metavar="K", help="Taken once: submitted again, it is the same task."),
+    click.option("--memory", type=Memory(), metavar="SIZE", help="Memory to reserve, like 512MiB."),
+    click.option("--gpu", type=WholeNumber(1), metavar="N", help="GPUs to reserve."),
     click.option(
-        "--port", type=Text(), multiple=True, metavar="NAME", help="A port, as RAFTOS_TASK_PORT_NAME."
+        "--resource", type=Pair(), multiple=True, metavar="NAME=N", help="Custom resource to reserve."
     ),
-    click.option("--together", type=WholeNumber(1), metavar="N", help="Start N of them at once, or none."),
+    click.option("--label", type=Pair(), multiple=True, metavar="K=V", help="Only on nodes with this label."),
+    click.option("--node", type=Text(), metavar="NODE", shell_complete=nodes, help="Only on this node."),
     click.option(
-        "--env", type=Pair(), multiple=True, metavar="K=V", help="Set in its environment; never shown."
+        "--key", type=Text(), metavar="K", help="Idempotency key: resubmitting with it returns the same task."
     ),
-    click.option("--cwd", metavar="DIR", help="The folder it runs in.  [default: one of its own]"),
+    click.option(
+        "--port",
+        type=Text(),
+        multiple=True,
+        metavar="NAME",
+        help="Allocate a port, passed as RAFTOS_TASK_PORT_NAME.",
+    ),
+    click.option(
+        "--together",
+        type=WholeNumber(1),
+        metavar="N",
+        help="Start tasks in placement groups of N: all together or none.",
+    ),
+    click.option(
+        "--env",
+        type=Pair(),
+        multiple=True,
+        metavar="K=V",
+        help="Set an environment variable; its value is never shown.",
+    ),
+    click.option("--cwd", metavar="DIR", help="Working directory.  [default: a private directory]"),
     click.option(
         "--output-limit",
         type=Size(),
         metavar="SIZE",
         help="Output to keep, up to 8GiB.  [default: 16MiB; 1GiB with --wait]",
     ),
-    click.option("--time-limit", type=Duration(), metavar="DURATION", help="End it after so long."),
     click.option(
-        "--retries", type=WholeNumber(0), default=0, metavar="N", help="Try again N times after a failure."
+        "--time-limit", type=Duration(), metavar="DURATION", help="Stop the task after this duration."
+    ),
+    click.option(
+        "--retries", type=WholeNumber(0), default=0, metavar="N", help="Retry up to N times after a failure."
     ),
     click.option(
         "--losses",
         type=WholeNumber(0),
         default=3,
         metavar="N",
-        help="And after a lost machine.  [default: 3]",
+        help="Retry up to N times after losing the node.  [default: 3]",
     ),
     click.option(
-        "--lost-after", type=Duration(), metavar="DURATION", help="How long it may go on without the cluster."
+        "--lost-after",
+        type=Duration(),
+        metavar="DURATION",
+        help="How long the task may run while its node is disconnected.",
     ),
 )
 
@@ -190,5 +216,5 @@ def _items(options: dict[str, Any]) -> list[str] | None:
             raise InvalidInput("--null, --quote, --placeholders and --replace need --each")
         return None
     if options["count"] is not None:
-        raise InvalidInput("--count and --each exclude each other: there is a task for each line")
+        raise InvalidInput("--count and --each are mutually exclusive: --each runs one task per line")
     return read_items(options["each"], null=options["null"])

@@ -35,11 +35,11 @@ COMPARED_ITEMS = 1_000
     """,
 )
 @submit_options
-@click.option("--wait", is_flag=True, help="Print what it prints, and exit as it does.")
+@click.option("--wait", is_flag=True, help="Wait for the task, print its output and exit with its exit code.")
 @pass_invocation
 @click.pass_context
 def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -> int:
-    """Run CMD on a machine of the cluster.
+    """Submit CMD as a task.
 
     Prints the id of the task. The program must exist on the node; no file is sent. `$RAFTOS_RESULT` names
     a file: the JSON that CMD writes there becomes the task's result.

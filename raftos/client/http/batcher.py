@@ -212,7 +212,7 @@ class Batcher:
     def _fail(self, flight: _Flight, error: Exception) -> None:
         """After a bug in this client: its callers hear of it now and not at their deadline."""
         for call in flight.calls:
-            call.fail(Fault(f"the client failed on its own: {error!r}"))
+            call.fail(Fault(f"internal client error: {error!r}"))
 
     def _end(self, flight: _Flight) -> None:
         self._flights.discard(flight)
@@ -311,7 +311,7 @@ def _outcomes(answer: Answer | RaftosError, expected: int) -> list[Outcome]:
     try:
         results = _decode_batch(answer.body).results
     except msgspec.MsgspecError as error:
-        raise Broken(f"the answer to a batch makes no sense: {error}") from error
+        raise Broken(f"cannot decode the batch response: {error}") from error
     if len(results) != expected:
-        raise Broken(f"a batch of {expected} requests was answered with {len(results)} results")
+        raise Broken(f"a batch of {expected} requests returned {len(results)} results")
     return [error_from(result.error) if result.error else result.ok for result in results]

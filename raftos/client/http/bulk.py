@@ -35,7 +35,7 @@ class Reply:
         try:
             return await self._inflow.fill(buffer, patience_s)
         except ConnectionResetError as error:
-            raise Broken(f"{self._url} broke off: {error}") from error
+            raise Broken(f"lost the connection to {self._url}: {error}") from error
 
     async def answer(self) -> Answer:
         """The whole answer, for one that is short."""
@@ -72,11 +72,11 @@ class Line(asyncio.Protocol):
         finally:
             self._answered.cancel()  # Has no effect on one that is done.
         if self._answered.cancelled():
-            raise Silent(f"{url} did not answer within {patience_s:.3g} s")
+            raise Silent(f"{url} did not respond within {patience_s:.3g} s")
         try:
             return self._reply(self._answered.result(), url)
         except (ConnectionResetError, ValueError) as error:
-            raise Broken(f"{url} broke off: {error}") from error
+            raise Broken(f"lost the connection to {url}: {error}") from error
 
     def _reply(self, data: bytes, url: str) -> Reply:
         """Raises ValueError where that is no answer of HTTP/1.1 with a known length."""

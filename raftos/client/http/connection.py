@@ -150,7 +150,7 @@ class Connection(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
-            self._break(ConnectionError(f"it does not speak HTTP ({error})"))
+            self._break(ConnectionError(f"invalid HTTP response ({error})"))
 
     def connection_lost(self, error: Exception | None) -> None:
         self._break(ConnectionResetError("the connection was closed"))
@@ -264,9 +264,9 @@ class Connections:
                 ended(outcome)
             elif isinstance(outcome, TimeoutError):
                 self.drop(address)
-                ended(Silent(f"{address.url} did not answer within {timeout_s:.3g} s"))
+                ended(Silent(f"{address.url} did not respond within {timeout_s:.3g} s"))
             else:
-                ended(Broken(f"{address.url} broke off: {outcome}"))
+                ended(Broken(f"lost the connection to {address.url}: {outcome}"))
 
         connection.begin(request, timeout_s, end)
 
@@ -369,8 +369,8 @@ async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol
         raise Unreachable(f"{address.url} accepted no connection within {LONGEST_S:g} s") from error
     except ssl.SSLCertVerificationError as error:
         raise Denied(
-            f"{address.url} is not a member of this cluster, by its certificate; if the cluster's secret was "
-            "changed, log in again"
+            f"{address.url} is not a member of this cluster (certificate mismatch); if the cluster's secret "
+            "was rotated, log in again"
         ) from error
     except ssl.SSLError as error:
         raise Unreachable(f"{address.url} cannot be reached: {tls.why(error)}") from error

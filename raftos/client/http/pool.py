@@ -309,7 +309,7 @@ def _error_in(answer: Answer, endpoint: Endpoint) -> RaftosError:
         return error_from(_DECODE_ERROR[media_type](answer.body).error)
     except (KeyError, msgspec.MsgspecError):
         url = endpoint.address.url
-        return Broken(f"{url} answered {answer.status} without an error of raftos; is it a member?")
+        return Broken(f"{url} returned {answer.status} without a raftos error body; is it a member?")
 
 
 def error_from(body: ErrorBody) -> RaftosError:

@@ -93,13 +93,13 @@ class Stream(asyncio.Protocol):
     async def _wait(self, patience_s: float) -> None:
         """Until something changed. Raises Silent when nothing does, Broken when nothing can."""
         if self._broken:
-            raise Broken(f"{self._url} broke off: {self._broken}")
+            raise Broken(f"lost the connection to {self._url}: {self._broken}")
         self._change.clear()
         try:
             async with asyncio.timeout(patience_s):
                 await self._change.wait()
         except TimeoutError as error:
-            raise Silent(f"{self._url} said nothing for {patience_s:.3g} s") from error
+            raise Silent(f"{self._url} sent no data for {patience_s:.3g} s") from error
 
     def _take(self) -> bytes:
         """Some of what is held, decompressed; empty if there is nothing."""
@@ -117,7 +117,7 @@ class Stream(asyncio.Protocol):
         try:
             piece = inflate.decompress(self._held, PIECE_BYTES)
         except zlib.error as error:
-            self._fail(f"its compression is damaged ({error})")
+            self._fail(f"invalid compressed data ({error})")
             return b""
         self._held[:] = inflate.unconsumed_tail
         return piece
@@ -138,7 +138,7 @@ class Stream(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
-            self._fail(f"it does not speak HTTP ({error})")
+            self._fail(f"invalid HTTP response ({error})")
         self._change.set()
 
     def connection_lost(self, error: Exception | None) -> None:

@@ -53,8 +53,8 @@ class Trust:
         if self._context is None:
             if self._pin in {"", keys.PLAIN}:
                 raise InvalidInput(
-                    f"nothing tells https://{host}:{port} from an impostor; give a token of the cluster, or "
-                    "name its context"
+                    f"cannot verify the identity of https://{host}:{port}; provide a token or context for "
+                    "the cluster"
                 )
             found = await introduced(host, port)
             for certificate in found:

@@ -73,7 +73,7 @@ def put_in_place(opened: BinaryIO, target: Path) -> None:
     """Let what `begun` gave become `target`. Raises Conflict where the part was taken away, and OSError."""
     part = part_of(target)
     if not _leads_to(part, opened.fileno()):
-        raise Conflict(f"{part} was removed or replaced meanwhile; {target} is as it was, try again")
+        raise Conflict(f"{part} was removed or replaced meanwhile; {target} is unchanged, try again")
     part.replace(target)
 
 
@@ -105,7 +105,7 @@ def _require_regular(path: Path, *, follow: bool) -> None:
         return
     if not stat.S_ISREG(mode):
         kind = _KINDS.get(stat.S_IFMT(mode), "a device")
-        raise InvalidInput(f"{path} is {kind} and no regular file; choose another place, nothing was changed")
+        raise InvalidInput(f"{path} is {kind}, not a regular file; choose another path, nothing was changed")
 
 
 def _locked(part: Path, target: Path) -> int:
@@ -127,7 +127,7 @@ def _remove_left(part: Path, target: Path) -> None:
     try:
         if not _lock(left):
             raise Conflict(
-                f"another save to {target} is under way; wait until it has ended, or save to another file"
+                f"another save to {target} is in progress; wait for it to finish, or save to another file"
             )
         if _leads_to(part, left):
             part.unlink()

@@ -118,7 +118,7 @@ class Bundler:
         try:
             outcomes = await self._write(upload, group, who, [each.short for each in taken])
         except BaseException as error:  # It is raised where each file waits.
-            failure = error if isinstance(error, RaftosError) else RaftosError(f"writing ended: {error!r}")
+            failure = error if isinstance(error, RaftosError) else RaftosError(f"the write failed: {error!r}")
             for each in taken:
                 if not each.done.done():
                     each.done.set_exception(type(failure)(failure.message, leader=failure.leader))

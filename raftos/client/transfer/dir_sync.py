@@ -27,7 +27,7 @@ class Skipped(msgspec.Struct, frozen=True):
 
 
 class Synced(msgspec.Struct, frozen=True):
-    """Files sent, left as they were, and deleted; the bytes that had to travel; and skipped entries."""
+    """Counts of sent, unchanged and deleted files, the bytes transferred, and skipped entries."""
 
     sent: int
     same: int
@@ -44,7 +44,7 @@ class LocalTree:
 
     def __init__(self, folder: Path, root: str) -> None:
         if not folder.is_dir():
-            raise InvalidInput(f"{folder} is no folder; `put` stores one file")
+            raise InvalidInput(f"{folder} is not a directory; `put` stores one file")
         self.files: dict[str, Path] = {}
         self.folders: set[str] = set()
         self.skipped: dict[str, Skipped] = {}

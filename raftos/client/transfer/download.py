@@ -95,7 +95,7 @@ class Download:
                 version, digest = int(headers["raftos-version"]), headers["raftos-sha256"]
                 self._etag = headers["etag"]
             except (KeyError, ValueError) as error:
-                raise Broken("the answer does not say which version it is; is it a member?") from error
+                raise Broken("the response has no file version; is the server a member?") from error
             self._whole = Downloaded(self._path, version, reply.size_bytes, digest)
             self._version = version
         return self._whole
@@ -115,7 +115,7 @@ class Download:
                 if writing:
                     await writing
                 if not count:
-                    raise Broken("the connection ended before the file did")
+                    raise Broken("the connection closed before the end of the file")
                 self._done_bytes += count
                 writing = asyncio.create_task(self._take(buffer[:count]))
                 at += 1
@@ -140,7 +140,7 @@ class Download:
         assert self._whole is not None
         # A file that came in parts has none; each of its chunks was verified by the member.
         if self._whole.sha256 not in {"", self._sha256.hexdigest()}:
-            raise Broken(f"{self._path} came with another SHA-256 than it has; try again")
+            raise Broken(f"{self._path} failed its SHA-256 check; retry the download")
         return self._whole
 
 
@@ -162,7 +162,7 @@ async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) ->
                 if await reply.fill(memoryview(content)) == len(content):
                     pool.learn(endpoint, None)
                     return bytes(content)
-                raise Broken("the connection ended before the answer did")
+                raise Broken("the connection closed before the end of the response")
         except RaftosError as error:
             pool.learn(endpoint, error)
             if _is_final(error, failures):

@@ -30,7 +30,7 @@ _decode_opened = msgspec.msgpack.Decoder(Opened).decode
 
 
 class AsyncReading:
-    """One version of a file, whatever is written to it meanwhile."""
+    """A reader for one version of a file, unaffected by later writes."""
 
     def __init__(self, core: Core, path: str, version: int | None = None) -> None:
         self._core = core
@@ -53,7 +53,7 @@ class AsyncReading:
         return self._opened
 
     async def read(self, size_bytes: int = -1) -> bytes:
-        """The next bytes, all that are left without a number; none at the end.
+        """Read the next bytes, by default all that remain. Returns empty bytes at the end of the file.
 
         Raises Unavailable, and NotFound or Conflict once another file is at its path.
         """
@@ -67,17 +67,17 @@ class AsyncReading:
         return content
 
     async def seek(self, at: int, whence: int = io.SEEK_SET) -> int:
-        """Go to another place; where that is."""
+        """Move the read position and return the new position."""
         known = await self.opened()
         base = {io.SEEK_SET: 0, io.SEEK_CUR: self._at, io.SEEK_END: known.size_bytes}[whence]
         if base + at < 0:
-            raise InvalidInput("there is nothing before the beginning of a file")
+            raise InvalidInput("cannot seek before the start of a file")
         self._at = base + at
         return self._at
 
 
 class AsyncWriting:
-    """A file that is being written: it appears when the block ends, and not at all if that raises."""
+    """A file writer. The file is committed when the block exits, and discarded if it raises."""
 
     def __init__(self, core: Core, sender: Sender, path: str, expect_version: int | None) -> None:
         self._upload = Upload(core, sender, path)
@@ -98,7 +98,7 @@ class AsyncWriting:
             await self._upload.abandon()
 
     async def write(self, data: bytes | bytearray | memoryview) -> int:
-        """Add bytes. Raises RaftosError, also for those before."""
+        """Append bytes. Raises RaftosError, possibly for an earlier write."""
         self._gathered += data
         while len(self._gathered) >= CHUNK_BYTES:
             chunk = bytes(memoryview(self._gathered)[:CHUNK_BYTES])
@@ -108,14 +108,14 @@ class AsyncWriting:
 
     async def _add(self, content: bytes) -> None:
         if self._has_gap:
-            raise Conflict("some of this file could not be written; write it again from its beginning")
+            raise Conflict("part of this file could not be written; restart the upload")
         self._has_gap = True  # Until it is known that this piece was taken.
         self._sha256.update(content)
         await self._upload.add([Chunk(blake3(content).digest(), memoryview(content))])
         self._has_gap = False
 
     async def commit(self) -> Uploaded:
-        """Let the file appear. Raises Conflict, LimitReached."""
+        """Commit the file. Raises Conflict, LimitReached."""
         try:
             if self._gathered or self._has_gap:
                 await self._add(bytes(self._gathered))
@@ -199,7 +199,7 @@ def placed(target: Path) -> Iterator[BinaryIO]:
     """A new file that takes the place of `target` at the end, if nothing was raised."""
     if target.exists() and not target.is_file():
         if target.is_dir():
-            raise InvalidInput(f"{target} is a folder; name a file in it")
+            raise InvalidInput(f"{target} is a directory; specify a file in it")
         with target.open("wb") as device:
             yield device
         return

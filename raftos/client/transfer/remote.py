@@ -15,7 +15,7 @@ from raftos.state.domains.files import Entry, Kept, Removed, Status
 
 
 class Found(msgspec.Struct, frozen=True):
-    """An entry somewhere beneath a folder, with its whole path."""
+    """An entry of a recursive listing, with its full path."""
 
     path: str
     entry: Entry

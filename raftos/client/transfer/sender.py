@@ -169,7 +169,9 @@ class Sender:
         try:
             sent = await self._send_missing(group, {each.chunk.name: each.chunk.data for each in taken})
         except BaseException as error:  # It is raised where each upload waits.
-            failure = error if isinstance(error, RaftosError) else RaftosError(f"sending ended: {error!r}")
+            failure = (
+                error if isinstance(error, RaftosError) else RaftosError(f"the upload failed: {error!r}")
+            )
             for each in taken:
                 if not each.sent.done():
                     each.sent.set_exception(failure)

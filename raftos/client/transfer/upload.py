@@ -56,7 +56,7 @@ _decode_written = msgspec.msgpack.Decoder(Written).decode
 
 
 class Uploaded(msgspec.Struct, frozen=True):
-    """The version a file has now. `sent_bytes` had to travel; the rest the cluster had already."""
+    """The file's new version. `sent_bytes` excludes data that the cluster already had."""
 
     path: str
     version: int

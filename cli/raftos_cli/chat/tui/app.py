@@ -190,7 +190,7 @@ class Chat(App[Exception]):
 
     def _above_composer(self) -> Text:
         if self._edits is not None:
-            return Text(f"editing message {self._edits.sequence}; Escape leaves it as it is", looks.ACCENT)
+            return Text(f"editing message {self._edits.sequence}; Escape cancels", looks.ACCENT)
         if self._answers is not None:
             answered = f"{looks.one_line(self._answers.sender)}: {looks.one_line(self._answers.text)}"
             return Text(f"answering {answered}", looks.ACCENT)
@@ -198,11 +198,11 @@ class Chat(App[Exception]):
             return self._notice
         room = self.model.room
         if room is not None and room.archived:
-            return Text("archived: it can be read, but nothing be posted", style=looks.WARNING)
+            return Text("archived: this room is read-only", style=looks.WARNING)
         if self.model.window is not None and not self.model.window.follows:
-            return Text("older messages; Up, End leads to the newest", style=looks.WARNING)
+            return Text("older messages; Up, End jumps to the newest", style=looks.WARNING)
         if room is not None and room.unread and not self.model.at_bottom:
-            return Text(f"{room.unread} new below; Up, End leads there", style=looks.ACCENT)
+            return Text(f"{room.unread} new below; Up, End jumps there", style=looks.ACCENT)
         return _typing(self.model.typing())
 
     def _footer(self) -> Text:
@@ -330,9 +330,9 @@ class Chat(App[Exception]):
         if acted.what == "reply":
             self._answer(message)
         elif message.sender != self.model.user:
-            self.notice("somebody else wrote that; you can answer it with Enter")
+            self.notice("you can change only your own messages; Enter replies")
         elif message.redacted:
-            self.notice("that message is taken back already")
+            self.notice("that message is already redacted")
         elif acted.what == "edit":
             self._edit(message)
         elif acted.what == "drop":
@@ -340,7 +340,7 @@ class Chat(App[Exception]):
 
     def _act_on_outgoing(self, what: str, outgoing: Outgoing) -> None:
         if not outgoing.stuck:
-            self.notice("it is on its way")
+            self.notice("that message is still being sent")
         elif what in {"again", "reply"}:
             self.session.send_again(outgoing)
         elif what == "drop":
@@ -353,7 +353,7 @@ class Chat(App[Exception]):
         """Go on writing what was not sent."""
         edited = self.model.window.message(outgoing.edits) if self.model.window and outgoing.edits else None
         if self.composer.text:
-            self.notice("send or delete first what you are writing")
+            self.notice("send or clear your draft first")
             return
         self.model.drop(outgoing)
         if edited is not None:
@@ -380,7 +380,7 @@ class Chat(App[Exception]):
                 self.attempt(self.session.redact(message.sequence))
 
         await self.push_screen(
-            Question(f"Take message {message.sequence} back, for everybody and for good?"), answered
+            Question(f"Permanently redact message {message.sequence} for everyone?"), answered
         )
 
     # Rooms, search, help.
@@ -430,8 +430,8 @@ class Chat(App[Exception]):
 def _invitation(room: Room | None) -> str:
     """What stands where nothing is written yet."""
     if room is None:
-        return "Ctrl-N makes a room"
-    return "archived" if room.archived else f"say something in {looks.one_line(room.name)}"
+        return "Ctrl-N creates a room"
+    return "archived" if room.archived else f"send a message to {looks.one_line(room.name)}"
 
 
 def _typing(names: list[str]) -> Text:

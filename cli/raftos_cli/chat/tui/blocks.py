@@ -109,7 +109,7 @@ def _head(message: Message, width: int) -> Text:
 
 def _body(message: Message) -> Text:
     if message.redacted:
-        return Text("message taken back", style=f"italic {looks.FAINT}")
+        return Text("message redacted", style=f"italic {looks.FAINT}")
     text = Text(looks.clean(message.text), style=looks.PLAIN)
     if message.edited_at is not None:
         text.append("  (edited)", style=f"italic {looks.FAINT}")
@@ -151,7 +151,7 @@ def _beginning(model: Model, width: int) -> Block:
     elif room.first > 1:
         words = f"messages before {room.first} are no longer kept"
     else:
-        words = f"this is where {looks.one_line(room.name)} begins"
+        words = f"start of {looks.one_line(room.name)}"
     return Block(None, (looks.clipped(Text(words, style=f"italic {looks.FAINT}"), width),))
 
 
