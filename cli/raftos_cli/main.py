@@ -32,41 +32,57 @@ REPORT_TO = "the project's issue tracker"
 FULL = {errno.ENOSPC, errno.EDQUOT}
 """Of a file system, or of what this user may keep on it."""
 
-FILES = {
-    "dev": "raftos_cli.dev.commands",
-    "status": "raftos_cli.status",
-    "node": "raftos_cli.node",
-    "init": "raftos_cli.membership",
-    "join": "raftos_cli.membership",
-    "start": "raftos_cli.start",
-    "leave": "raftos_cli.membership",
-    "leader": "raftos_cli.leader",
-    "backup": "raftos_cli.backup",
-    "snapshot": "raftos_cli.snapshot",
-    "recover": "raftos_cli.recover",
-    "kv": "raftos_cli.kv.commands",
-    "lock": "raftos_cli.lock",
-    "fs": "raftos_cli.fs.commands",
-    "chat": "raftos_cli.chat.commands",
-    "task": "raftos_cli.task.commands",
-    "exec": "raftos_cli.exec",
-    "ps": "raftos_cli.ps",
-    "top": "raftos_cli.ps",
-    "events": "raftos_cli.events",
-    "quota": "raftos_cli.quota",
-    "context": "raftos_cli.context",
-    "login": "raftos_cli.login",
-    "logout": "raftos_cli.login",
-    "whoami": "raftos_cli.login",
-    "user": "raftos_cli.user",
-    "token": "raftos_cli.token",
-    "audit": "raftos_cli.audit",
-    "bench": "raftos_cli.bench.commands",
-    "shell": "raftos_cli.shell.commands",
-    "dashboard": "raftos_cli.dashboard",
-    "completion": "raftos_cli.completion",
-    "version": "raftos_cli.version",
+SECTIONS = {
+    "Cluster Setup Commands": {
+        "dev": "raftos_cli.dev.commands",
+        "init": "raftos_cli.membership",
+        "join": "raftos_cli.membership",
+        "start": "raftos_cli.start",
+        "leave": "raftos_cli.membership",
+    },
+    "Data Commands": {
+        "kv": "raftos_cli.kv.commands",
+        "lock": "raftos_cli.lock",
+        "fs": "raftos_cli.fs.commands",
+        "chat": "raftos_cli.chat.commands",
+    },
+    "Task Commands": {
+        "task": "raftos_cli.task.commands",
+        "exec": "raftos_cli.exec",
+    },
+    "Monitoring Commands": {
+        "status": "raftos_cli.status",
+        "dashboard": "raftos_cli.dashboard",
+        "events": "raftos_cli.events",
+        "ps": "raftos_cli.ps",
+        "top": "raftos_cli.ps",
+    },
+    "Administration Commands": {
+        "node": "raftos_cli.node",
+        "leader": "raftos_cli.leader",
+        "quota": "raftos_cli.quota",
+        "backup": "raftos_cli.backup",
+        "snapshot": "raftos_cli.snapshot",
+        "recover": "raftos_cli.recover",
+    },
+    "Access Commands": {
+        "login": "raftos_cli.login",
+        "logout": "raftos_cli.login",
+        "whoami": "raftos_cli.login",
+        "context": "raftos_cli.context",
+        "user": "raftos_cli.user",
+        "token": "raftos_cli.token",
+        "audit": "raftos_cli.audit",
+    },
+    "Other Commands": {
+        "shell": "raftos_cli.shell.commands",
+        "bench": "raftos_cli.bench.commands",
+        "completion": "raftos_cli.completion",
+        "version": "raftos_cli.version",
+    },
 }
+"""Heading in `raftos --help` -> command -> the module that defines it."""
+FILES = {name: module for files in SECTIONS.values() for name, module in files.items()}
 
 
 class Root(Group):
@@ -104,6 +120,9 @@ class Root(Group):
         except Exception as error:  # noqa: BLE001 - the last line of defence: a bug, shown whole
             return _bug(error, as_json=as_json)
         return code if isinstance(code, int) else 0
+
+    def sections(self, ctx: click.Context) -> dict[str, list[str]]:
+        return {title: list(files) for title, files in SECTIONS.items()}
 
     def invoke(self, ctx: click.Context) -> Any:
         try:

@@ -201,7 +201,7 @@ def drain(run: Invocation, name: str, wait: bool) -> None:
         while wait and (left := sum(1 for _ in _unfinished(client, name))):
             run.output.remark(f"{left} tasks are left on {name}")
             time.sleep(DRAIN_PAUSE_S)
-    run.output.data(drained, lambda: f"{name} accepts no new tasks.")
+    run.output.data(drained, lambda: f"{name} takes no new tasks.")
 
 
 @node.command("undrain", examples="raftos node undrain n2")
@@ -211,7 +211,7 @@ def undrain(run: Invocation, name: str) -> None:
     """Resume scheduling tasks on the node NAME."""
     with run.client() as client:
         changed = client.machines.undrain(name)
-    run.output.data(changed, lambda: f"{name} accepts tasks again.")
+    run.output.data(changed, lambda: f"{name} takes tasks again.")
 
 
 def _unfinished(client: Client, name: str) -> Iterator[Task]:

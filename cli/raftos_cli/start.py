@@ -154,7 +154,7 @@ def _begin_agent(run: Invocation, home: Home, through: tuple[str, ...], name: st
             "cluster": known.cluster,
             "config": str(home.config_file),
         },
-        lambda: f"{known.name} runs tasks for {known.cluster}; its data directory is {home.folder}",
+        lambda: f"{known.name} runs tasks of {known.cluster}; its folder is {home.folder}",
     )
 
 

@@ -56,28 +56,28 @@ class AsyncNouns:
 
     @cached_property
     def members(self) -> AsyncMembers:
-        """The members of the cluster, and changing who belongs to it."""
+        """Cluster membership."""
         from raftos.client.members import AsyncMembers
 
         return AsyncMembers(self._core)
 
     @cached_property
     def leader(self) -> AsyncLeader:
-        """The member that leads, and handing leadership over."""
+        """The leader and leadership transfer."""
         from raftos.client.leader import AsyncLeader
 
         return AsyncLeader(self._core)
 
     @cached_property
     def quota(self) -> AsyncQuota:
-        """Limits of what the cluster keeps."""
+        """Cluster quotas."""
         from raftos.client.quota import AsyncQuota
 
         return AsyncQuota(self._core)
 
     @cached_property
     def beacons(self) -> AsyncBeacons:
-        """Presence, typing and the like: shown for a moment, never kept."""
+        """Short-lived client state, such as presence."""
         from raftos.client.beacons import AsyncBeacons
 
         return AsyncBeacons(self._core)
@@ -91,7 +91,7 @@ class AsyncNouns:
 
     @cached_property
     def snapshot(self) -> AsyncSnapshot:
-        """The whole state as one file."""
+        """Snapshots of the replicated state."""
         from raftos.client.snapshot import AsyncSnapshot
 
         return AsyncSnapshot(self._core)
@@ -105,7 +105,7 @@ class AsyncNouns:
 
     @cached_property
     def machines(self) -> AsyncMachines:
-        """The machines that run tasks, and what runs there."""
+        """Nodes that run tasks, and their processes."""
         from raftos.client.machines import AsyncMachines
 
         return AsyncMachines(self._core)
@@ -119,7 +119,7 @@ class AsyncNouns:
 
     @cached_property
     def files(self) -> AsyncFiles:
-        """Files on several machines at once, with their history."""
+        """Replicated, versioned files."""
         from raftos.client.files import AsyncFiles
 
         return AsyncFiles(self._core)
@@ -153,28 +153,28 @@ class BlockingNouns(Blocking):
 
     @cached_property
     def members(self) -> BlockingMembers:
-        """The members of the cluster, and changing who belongs to it."""
+        """Cluster membership."""
         from raftos.client.members import BlockingMembers
 
         return BlockingMembers(self._background, self._verbs.members)
 
     @cached_property
     def leader(self) -> BlockingLeader:
-        """The member that leads, and handing leadership over."""
+        """The leader and leadership transfer."""
         from raftos.client.leader import BlockingLeader
 
         return BlockingLeader(self._background, self._verbs.leader)
 
     @cached_property
     def quota(self) -> BlockingQuota:
-        """Limits of what the cluster keeps."""
+        """Cluster quotas."""
         from raftos.client.quota import BlockingQuota
 
         return BlockingQuota(self._background, self._verbs.quota)
 
     @cached_property
     def beacons(self) -> BlockingBeacons:
-        """Presence, typing and the like: shown for a moment, never kept."""
+        """Short-lived client state, such as presence."""
         from raftos.client.beacons import BlockingBeacons
 
         return BlockingBeacons(self._background, self._verbs.beacons)
@@ -188,7 +188,7 @@ class BlockingNouns(Blocking):
 
     @cached_property
     def snapshot(self) -> BlockingSnapshot:
-        """The whole state as one file."""
+        """Snapshots of the replicated state."""
         from raftos.client.snapshot import BlockingSnapshot
 
         return BlockingSnapshot(self._background, self._verbs.snapshot)
@@ -202,7 +202,7 @@ class BlockingNouns(Blocking):
 
     @cached_property
     def machines(self) -> BlockingMachines:
-        """The machines that run tasks, and what runs there."""
+        """Nodes that run tasks, and their processes."""
         from raftos.client.machines import BlockingMachines
 
         return BlockingMachines(self._background, self._verbs.machines)
@@ -216,7 +216,7 @@ class BlockingNouns(Blocking):
 
     @cached_property
     def files(self) -> BlockingFiles:
-        """Files on several machines at once, with their history."""
+        """Replicated, versioned files."""
         from raftos.client.files import BlockingFiles
 
         return BlockingFiles(self._background, self._verbs.files)

@@ -400,8 +400,8 @@ def test_a_start_that_fails_leaves_no_process_and_the_old_context(terminal: Term
     terminal.ok("dev", "stop")
     damage(*terminal.nodes()[1:])
     message = terminal.fails(1, "dev", "start", "--detach")
-    assert "n2 ended while starting" in message
-    assert "n3 ended while starting" in message
+    assert "n2 exited during startup" in message
+    assert "n3 exited during startup" in message
     assert "raftos dev recover" in message
     assert terminal.daemons() == []
     assert terminal.json("context", "ls")["current"] == "dev"
@@ -415,7 +415,7 @@ def test_one_damaged_member_does_not_keep_a_majority_down(terminal: Terminal) ->
     terminal.ok("dev", "stop")
     damage(terminal.nodes()[1])
     message = terminal.fails(1, "dev", "start", "--detach")
-    assert "n2 ended while starting" in message
+    assert "n2 exited during startup" in message
     assert "`raftos dev rejoin 2`" in message
     assert terminal.states() == ["running", "dead", "running"]
     terminal.ok("kv", "put", "b", "2")
@@ -482,7 +482,7 @@ def test_in_the_foreground_ctrl_c_ends_the_whole_cluster(terminal: Terminal) -> 
     ) as foreground:
         try:
             assert foreground.stderr is not None
-            wait_until(partial(_says, foreground.stderr, b"Up and taking writes"))
+            wait_until(partial(_says, foreground.stderr, b"Ready for writes"))
             terminal.ok("kv", "put", "a", "1")
             terminal.ok("dev", "kill", "1")
             time.sleep(1)

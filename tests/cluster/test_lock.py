@@ -204,7 +204,7 @@ def test_waiting_is_said_and_ends_with_the_lease(shared: Cluster) -> None:
         (["acquire", "a", "true"], 2, "unexpected extra argument"),
         (["renew", "a"], 2, "--token"),
         (["renew", "a", "--token", "0"], 2, "whole number"),
-        (["show", "nobody's"], 3, "nobody holds lock"),
+        (["show", "nobody's"], 3, "is not held"),
     ],
 )
 def test_bad_input_is_a_sentence(
@@ -321,7 +321,7 @@ def test_a_lost_lock_ends_the_command(shared: Cluster, stubborn: bool) -> None:
         out, err = process.communicate(timeout=END_S)
         assert process.returncode == 125
         assert out == ("" if stubborn else "told\n")
-        assert "somebody else may have it" in err
+        assert "another client may hold it" in err
         assert client.lock.show("job").token == other.token
         client.lock.release("job", other.token)
 

@@ -81,7 +81,7 @@ def test_a_member_that_was_removed_meanwhile_does_not_come_back(growing: Growing
     growing.cluster.forgive(EXPELLED)
     refused = growing.run("dev", "restart", member.name)
     assert refused.returncode == 1, refused.stderr
-    assert f"{member.name} ended while starting" in refused.stderr
+    assert f"{member.name} exited during startup" in refused.stderr
     assert EXPELLED in refused.stderr
 
 

@@ -48,7 +48,7 @@ def test_a_cluster_is_saved_inspected_and_restored_into_another(growing: Growing
         }
         assert len(stamps) == len(dict(stamps)), "members that stand at one index have one hash"
         refused = growing.run("snapshot", "restore", backup, home=other)
-        assert (refused.returncode, "running already" in refused.stderr) == (4, True)
+        assert (refused.returncode, "already running" in refused.stderr) == (4, True)
         growing.ok("dev", "stop", home=other)
         refused = growing.run("snapshot", "restore", backup, home=other)
         assert (refused.returncode, "not empty" in refused.stderr) == (2, True)

@@ -366,9 +366,14 @@ class Group(Command, click.Group):
         return super().invoke(ctx)
 
     def format_commands_section(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        records = []
-        for name in self.list_commands(ctx):
-            command = self.get_command(ctx, name)
-            if command is not None and not command.hidden:
-                records.append((name, command.get_short_help_str(64)))
-        _write_section(formatter, "Commands", records)
+        for title, names in self.sections(ctx).items():
+            records = []
+            for name in names:
+                command = self.get_command(ctx, name)
+                if command is not None and not command.hidden:
+                    records.append((name, command.get_short_help_str(64)))
+            _write_section(formatter, title, records)
+
+    def sections(self, ctx: click.Context) -> dict[str, list[str]]:
+        """Return the command names under each heading of the help."""
+        return {"Commands": self.list_commands(ctx)}

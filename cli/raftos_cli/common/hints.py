@@ -45,9 +45,9 @@ HINTS: dict[str, dict[str, str]] = {
             "`raftos context ls` shows which clusters you have a token for; `raftos login HOST` logs in to "
             "another"
         ),
-        "raftos join": "`raftos token create --role member --uses 1` creates a join token; run it on an existing member",
+        "raftos join": "`raftos token create --role member --uses 1` on a member creates a join token",
         "raftos login": "admins create tokens with `raftos token create`, passwords with `raftos user put`",
-        "raftos context add": "`raftos token show` prints the token on the host where the cluster was started",
+        "raftos context add": "`raftos token show` prints it on the host that started the cluster",
     },
     "denied": {
         "raftos backup": "`{command} --help` shows how to give a passphrase, `raftos whoami` your role",

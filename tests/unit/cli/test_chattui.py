@@ -132,7 +132,7 @@ def test_what_is_said_appears_as_it_is_said() -> None:
         assert await screen.texts() == ["hello, all", "and again", "hello bob\nhow are you"]
         await screen.chat.edit("general", 1, "hello, you", sender="bob")
         await screen.chat.redact("general", 2, sender="bob")
-        shown = await screen.shows("hello, you  (edited)", "message taken back")
+        shown = await screen.shows("hello, you  (edited)", "message redacted")
         assert "and again" not in shown
         assert shown.count("hello bob") == 1
 
@@ -179,13 +179,13 @@ def test_messages_are_answered_edited_and_taken_back() -> None:
         await screen.press("enter")
         await screen.shows("draft no more  (edited)", "half a sentence")
         await screen.press("up", "up", "e")
-        await screen.shows("somebody else wrote that")
+        await screen.shows("only your own messages")
         await screen.press("down", "d")
-        await screen.shows("Take message 2 back")
+        await screen.shows("redact message 2")
         await screen.press("n")
-        await screen.hides("Take message 2 back")
+        await screen.hides("redact message 2")
         await screen.press("d", "y")
-        await screen.shows("message taken back")
+        await screen.shows("message redacted")
         await screen.press("escape")
         assert await screen.texts() == ["hello, all", ""]
         (answer,) = [message async for message in screen.chat.history("general", since=1)]
@@ -196,7 +196,7 @@ def test_messages_are_answered_edited_and_taken_back() -> None:
 
 @pytest.mark.usefixtures("cluster")
 def test_scrolling_back_leads_to_the_first_message() -> None:
-    """Page by page; End leads back to the newest, and what comes meanwhile does not move the text."""
+    """Page by page; End jumps back to the newest, and what comes meanwhile does not move the text."""
 
     async def scenario(screen: Screen) -> None:
         await asyncio.gather(
@@ -206,7 +206,7 @@ def test_scrolling_back_leads_to_the_first_message() -> None:
         for _ in range(60):
             await screen.press("pageup")
             await screen.pilot.pause(0.01)
-        before = await screen.shows("this is where general begins", "hello, all")
+        before = await screen.shows("start of general", "hello, all")
         await screen.chat.send("general", "news", sender="bob")
         after = await screen.shows("351 messages", "1 new below")
         assert after.replace("351", "350").splitlines()[:20] == before.splitlines()[:20]
@@ -250,7 +250,7 @@ def test_a_search_leads_to_the_message() -> None:
         await screen.press("enter")
         await screen.shows("1 found", "archive 41")
         await screen.press("enter")
-        await screen.shows("straw 38", "the needle", "older messages; Up, End leads to the newest")
+        await screen.shows("straw 38", "the needle", "older messages; Up, End jumps to the newest")
         await screen.press("end")
         await screen.shows("straw 299")
         await screen.press("ctrl+f", "escape")
@@ -371,7 +371,7 @@ def test_nothing_in_a_text_is_more_than_text() -> None:
         await screen.client.beacons.announce(f"chat/{markup}", markup, "typing", ttl_s=30)
         await screen.shows("[red]x[/] [@c")
         await screen.press("alt+down")
-        shown = await screen.shows(f"{markup} evil", f"{markup} is typing ...", f"say something in {markup}")
+        shown = await screen.shows(f"{markup} evil", f"{markup} is typing ...", f"send a message to {markup}")
         assert "\u202e" not in shown
 
     chatting(scenario)
@@ -401,14 +401,14 @@ def test_a_room_that_is_not_there_can_be_made() -> None:
     async def scenario(screen: Screen) -> None:
         await screen.shows("New room", "nowhere", "There is no such room yet.")
         await screen.press("enter")
-        await screen.shows("say something in nowhere")
+        await screen.shows("send a message to nowhere")
         await screen.press("ctrl+n")
         await screen.type("general")
         await screen.press("enter")
         await screen.shows("there is a room of this name")
         await screen.type("2")
         await screen.press("enter")
-        await screen.shows("say something in general2")
+        await screen.shows("send a message to general2")
         assert [room.room for room in await screen.chat.rooms()] == ["general", "general2", "nowhere"]
 
     chatting(scenario, room="nowhere")
@@ -421,7 +421,7 @@ def test_an_archived_room_can_only_be_read() -> None:
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
         await screen.chat.archive("general")
-        await screen.shows("archived: it can be read")
+        await screen.shows("read-only")
         await screen.type("x")
         await screen.press("enter")
         assert await screen.texts() == ["hello, all"]

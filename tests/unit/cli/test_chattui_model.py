@@ -303,7 +303,7 @@ def test_messages_of_one_turn_have_one_head() -> None:
     model.read_up_to(ROOM, 3)
     model.show(ROOM, [said(1), said(2), said(3, sender="eve", reply_to=1), said(4)], 1, 4)
     shown = lines(model, 30)
-    assert shown[0] == "this is where general begins"
+    assert shown[0] == "start of general"
     assert [line for line in shown[1:] if line][1:] == [
         "bob  10:01",
         "text 1                       1",
@@ -328,7 +328,7 @@ def test_marks_and_fates_are_to_be_seen() -> None:
         outgoing.state, outgoing.reason = state, reason  # type: ignore[assignment]
     shown = "\n".join(lines(model))
     for words in (
-        "messages before 3 are no longer kept", "new  (edited)", "message taken back", "\u258f message 1",
+        "messages before 3 are no longer kept", "new  (edited)", "message redacted", "\u258f message 1",
         "\u2026 sending", "\u2717 not sent: no majority", "? outcome unknown: nobody knows",
     ):  # fmt: skip
         assert words in shown

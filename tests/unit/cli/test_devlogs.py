@@ -68,7 +68,7 @@ def test_only_errors_and_worse_are_an_alarm() -> None:
 @pytest.mark.parametrize(
     ("log", "words"),
     [
-        ("", "it left no message"),
+        ("", "it logged no error"),
         ("first\nthe data directory is in use\n\n", "the data directory is in use"),
         ('{"event": "port 4001 is in use", "level": "error"}\n', "port 4001 is in use"),
     ],

@@ -117,7 +117,7 @@ def test_a_configuration_that_is_not_there_is_bad_input(raftos: Raftos, home: Pa
 
 @pytest.mark.parametrize(
     ("others", "running", "them"),
-    [([1], "n2 still runs;", "end it"), ([1, 2], "n2 and n3 still run;", "end them")],
+    [([1], "n2 still runs;", "stop it"), ([1, 2], "n2 and n3 still run;", "stop them")],
 )
 def test_whoever_else_runs_is_named_in_a_whole_sentence(
     raftos: Raftos,
@@ -152,7 +152,7 @@ def test_a_wrong_name_is_refused_before_anything_is_held_or_stopped(
         done = raftos("dev", "recover", "1", "--yes", "wrong")
         assert (done.exit_code, "'wrong' is not the name" in done.stderr) == (2, True)
         with Terminal([*RAFTOS, "dev", "recover", "1"], {"RAFTOS_HOME": str(home)}) as terminal:
-            terminal.wait_for_end("to go on:")
+            terminal.wait_for_end("to continue:")
             terminal.type("dew\n")
             assert terminal.end() == 2
             assert "nothing was changed" in terminal.seen
@@ -168,7 +168,7 @@ def test_a_command_that_waits_for_another_says_so(home: Path, stopped: DevCluste
             assert "another `raftos dev` command" in waiting.stderr.readline()
             assert waiting.poll() is None
             lock.close()
-            assert "n1 was dead already" in waiting.communicate(timeout=20)[1]
+            assert "n1 was not running" in waiting.communicate(timeout=20)[1]
         finally:
             waiting.kill()
     assert waiting.returncode == 0

@@ -448,7 +448,7 @@ def test_what_cannot_be_started_says_what_is_missing(
     assert "joining.json" in raftos(*start).stderr
     (folder / "joining.json").unlink()
     (folder / "data" / "journal").mkdir(parents=True)
-    with pytest.raises(InvalidInput, match="holds data"):
+    with pytest.raises(InvalidInput, match="contains data"):
         Home(folder).begin("n4", "voter")
 
 
@@ -536,5 +536,5 @@ def test_a_name_without_an_address_is_said_before_anything_is_planned(
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
     token = str(administrator(SECRET, "a" * 26))
     refused = raftos("join", "db9", "--token", token, "--data-dir", str(tmp_path / "mine"))
-    assert (refused.exit_code, "db9 cannot be looked up: Name or service" in refused.stderr) == (5, True)
+    assert (refused.exit_code, "db9: Name or service" in refused.stderr) == (5, True)
     assert not list((tmp_path / "mine").iterdir())

@@ -51,8 +51,8 @@ def test_a_folder_comes_back_as_it_was_imported(raftos: Raftos, folder: Path, tm
     ("spoil", "why"),
     [
         (lambda file: file.write_bytes(b"x" * (1024 * 1024 + 1)), "1,048,576 bytes"),
-        (lambda file: file.symlink_to("app.yaml"), "no ordinary file"),
-        (os.mkfifo, "no ordinary file"),
+        (lambda file: file.symlink_to("app.yaml"), "not a regular file"),
+        (os.mkfifo, "not a regular file"),
     ],
     ids=["too large", "link", "pipe"],
 )

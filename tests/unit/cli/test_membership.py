@@ -39,8 +39,8 @@ def test_promoting_and_removing_may_be_repeated(raftos: Raftos, name: str) -> No
     """By name or by id; the second time it says that it was so already, and exits 0."""
     add("n4")
     for verb, first, again in (
-        (("promote",), "votes now", "votes already"),
-        (("remove", "--yes"), "any more", "already"),
+        (("promote",), "now a voter", "already a voter"),
+        (("remove", "--yes"), "was removed", "already"),
     ):
         for said in (first, again):
             done = raftos("node", *verb, name)
@@ -61,10 +61,10 @@ def test_the_leader_can_be_removed(raftos: Raftos, agreement: MemoryCluster) -> 
 @pytest.mark.parametrize(
     ("answer", "exit_code", "said"),
     [
-        (b"", 2, "say --yes"),
+        (b"", 2, "--yes"),
         (b"n\n", 1, "nothing was changed"),
         (b"status\n", 2, "neither yes nor no"),
-        (b"y\n", 0, "does not belong"),
+        (b"y\n", 0, "was removed"),
     ],
 )
 def test_a_member_is_removed_only_if_somebody_agreed(
@@ -115,13 +115,13 @@ def test_a_damaged_snapshot_does_not_replace_the_old_one(
     file.write_text("yesterday's")
     done = raftos("snapshot", "save", str(file))  # Agreement in memory makes no real ones.
     assert done.exit_code == 1
-    assert f"{file} is as it was" in done.stderr
+    assert f"{file} is unchanged" in done.stderr
     said = {"ok": False, "trouble": "chunk 3 is not what was written"}
     monkeypatch.setattr("raftos_cli.common.offline.run_offline", lambda *_: said)
     done = raftos("snapshot", "save", str(file))
     assert done.exit_code == 1
     assert "chunk 3 is not what was written" in done.stderr
-    assert f"{file} is as it was" in done.stderr
+    assert f"{file} is unchanged" in done.stderr
     assert [each.name for each in tmp_path.glob("backup*")] == ["backup"]
     assert file.read_text() == "yesterday's"
     said["ok"] = True

@@ -46,5 +46,5 @@ def test_what_is_counted_one_by_one_has_no_unit(raftos: Raftos, dead_context: st
     """5 MiB of keys would be five million, which nobody means."""
     refused = raftos("quota", "set", "kv.keys", amount)
     assert refused.exit_code == 2
-    assert "kv.keys is no size" in refused.stderr
+    assert "kv.keys is a count" in refused.stderr
     assert raftos("quota", "set", "kv.keys", "0", "--timeout", "0.2").exit_code == 5

@@ -80,7 +80,7 @@ def test_there_is_no_shell_within_a_shell(raftos: Raftos, home: Path) -> None:
     """It would only confuse about which of them `exit` leaves."""
     refused = raftos("shell", stdin=b"shell\nshell --context other\n")
     assert refused.exit_code == 2
-    assert refused.stderr.count("This is a shell already") == 2
+    assert refused.stderr.count("Already in a shell") == 2
 
 
 # --- a prompt --------------------------------------------------------------------------------
@@ -239,7 +239,7 @@ def test_a_shell_without_history_is_a_shell(environment: dict[str, str], home: P
     (home / "shell_history").mkdir()
     with Terminal([*RAFTOS, "shell"], environment) as prompt:
         prompt.wait_for("test>")
-        assert "No history is kept" in prompt.seen
+        assert "Cannot save the history" in prompt.seen
         prompt.type("version\r")
         prompt.wait_for("raftos 0.")
 

@@ -44,7 +44,7 @@ def test_a_full_place_is_named_with_what_to_do(
     refused = raftos("snapshot", "save", "--no-verify", str(file))
     assert refused.exit_code == 1
     assert refused.stderr == (
-        f"Error: No space left on device: {file}.part; free some space, or choose another place\n"
+        f"Error: No space left on device: {file}.part; free some space, or choose another path\n"
     )
     assert file.read_text() == "the one before"
     assert not (tmp_path / "backup.part").exists()

@@ -111,7 +111,7 @@ def test_version_and_help_are_found_where_others_have_them(raftos: Raftos) -> No
 def test_without_a_command_raftos_explains_itself(raftos: Raftos) -> None:
     """`raftos` alone shows the help; a group alone is a mistake, answered with its help."""
     assert raftos().exit_code == 0
-    assert "Commands:" in raftos().stdout
+    assert "Data Commands:\n  kv " in raftos().stdout
     assert raftos("kv").exit_code == 2
     assert "Commands:" in raftos("kv").stderr
 
@@ -200,7 +200,7 @@ def test_what_the_machine_refuses_is_one_sentence(capsys: pytest.CaptureFixture[
     full = OSError(errno.ENOSPC, "No space left on device", "/data/cluster.json")
     assert failing_with(full).run(["fail"]) == 1
     assert capsys.readouterr().err == (
-        "Error: No space left on device: /data/cluster.json; free some space, or choose another place\n"
+        "Error: No space left on device: /data/cluster.json; free some space, or choose another path\n"
     )
     assert failing_with(FileNotFoundError(errno.ENOENT, "No such file", "a")).run(["fail"]) == 1
     assert capsys.readouterr().err == "Error: No such file: a\n"

@@ -15,9 +15,9 @@ def test_a_cluster_that_does_not_run_is_found_out_in_a_second(raftos: Raftos, de
     began_s = time.monotonic()
     refused = raftos("kv", "get", "a")
     assert time.monotonic() - began_s < 5
-    assert (refused.exit_code, f"nobody listens at {dead_context}" in refused.stderr) == (5, True)
+    assert (refused.exit_code, f"listening at {dead_context}" in refused.stderr) == (5, True)
     waited = raftos("kv", "get", "a", "--timeout", "1500ms")
-    assert (waited.exit_code, "No member runs yet; trying for" in waited.stderr) == (5, True)
+    assert (waited.exit_code, "No member is running yet; retrying for" in waited.stderr) == (5, True)
 
 
 @pytest.mark.parametrize("verb", [["put", "a", "1"], ["get", "a"]], ids=" ".join)
@@ -30,4 +30,4 @@ def test_without_a_leader_the_wait_is_explained(
         agreement.cut(name)
     waited = raftos("kv", *verb, "--timeout", "2")
     assert waited.exit_code == 5
-    assert "yet; trying for 1 s more" in waited.stderr
+    assert "yet; retrying for 1 s more" in waited.stderr

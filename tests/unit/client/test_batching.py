@@ -133,7 +133,7 @@ async def test_an_answer_that_makes_no_sense_ends_in_an_error() -> None:
         await client.kv.put("a", "1")
         (request_id,) = member.cluster.results
         member.cluster.values["a"] = (b"1", "one")  # type: ignore[assignment]
-        with pytest.raises(OutcomeUnknown, match="no sense"):
+        with pytest.raises(OutcomeUnknown, match="cannot decode"):
             await client.kv.get("a")
         assert member.cluster.sent[request_id] == 1
 

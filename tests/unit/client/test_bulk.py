@@ -89,7 +89,7 @@ def test_silence_and_absence_are_told_apart() -> None:
     """Nobody there: certainly nothing was done. No answer: nobody knows."""
 
     async def scenario(pool: Pool, connections: set[Connection]) -> None:
-        with pytest.raises(OutcomeUnknown, match="did not answer"):
+        with pytest.raises(OutcomeUnknown, match="did not respond"):
             async with pool.exchange(pool.pick(), "GET", "/silence", patience_s=0.1):
                 pass
         nowhere = Pool(["http://127.0.0.1:1"], "", Trust())

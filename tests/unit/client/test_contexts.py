@@ -60,7 +60,7 @@ def test_without_any_context_the_error_names_the_next_command() -> None:
 def test_an_unknown_context_is_refused_with_the_known_names() -> None:
     """A typing error in --context is easy to see."""
     contexts.put("one", ONE)
-    with pytest.raises(InvalidInput, match=r"'oen'.*there are: one"):
+    with pytest.raises(InvalidInput, match=r"'oen'.*: one"):
         contexts.resolve(context="oen")
 
 

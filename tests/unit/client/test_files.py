@@ -124,9 +124,9 @@ def test_a_file_of_which_a_piece_failed_does_not_appear(agreement: MemoryCluster
             file.write(LONG)
         for member in others:
             agreement.heal(member)
-        with pytest.raises(Conflict, match="from its beginning"):
+        with pytest.raises(Conflict, match="restart the upload"):
             file.write(LONG)
-        with pytest.raises(Conflict, match="from its beginning"):
+        with pytest.raises(Conflict, match="restart the upload"):
             file.close()
         assert client.files.version("/a") == 0
 

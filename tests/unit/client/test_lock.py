@@ -152,7 +152,7 @@ async def test_one_object_is_held_once_at_a_time() -> None:
         lock = client.lock("a")
         await lock.acquire()
         first = lock.token
-        with pytest.raises(InvalidInput, match="make one for each use"):
+        with pytest.raises(InvalidInput, match="already holds"):
             await lock.acquire()
         assert await lock.release()
         assert not await lock.release()
@@ -229,7 +229,7 @@ async def test_the_lease_ends_by_the_clock_of_its_holder(agreement: MemoryCluste
         agreement.delay_s = 1_000
         reason = await asyncio.wait_for(held.until_lost(), 5)
         assert 1.5 < now_s() - began < 4
-        assert reason == "lock 'a' was not renewed before its lease was over"
+        assert reason == "lock 'a' was not renewed before its lease expired"
         agreement.delay_s = 0
 
 
@@ -326,7 +326,7 @@ async def test_a_claim_that_ends_in_doubt_says_so_and_is_withdrawn(agreement: Me
     """The key that was written without an answer does not lock everybody out."""
     agreement.outcome_unknown = True
     async with AsyncClient(timeout_s=0.3) as client:
-        with pytest.raises(OutcomeUnknown, match="given back as soon as possible, and runs out 15 s later"):
+        with pytest.raises(OutcomeUnknown, match="within 15 s"):
             await client.lock("a", wait_s=0).acquire()
         agreement.outcome_unknown = False
         await until("the claim is withdrawn", lambda: is_free(client))
@@ -442,11 +442,11 @@ async def test_a_lease_goes_by_its_token() -> None:
 async def test_a_lease_that_is_over_is_said_in_the_words_of_locks() -> None:
     """Nobody has it: not found. Somebody has it: a conflict, with whom."""
     async with AsyncClient() as client:
-        with pytest.raises(NotFound, match="nobody holds lock 'a'"):
+        with pytest.raises(NotFound, match="'a' is not held"):
             await client.lock.show("a")
-        with pytest.raises(NotFound, match="nobody holds lock 'a'"):
+        with pytest.raises(NotFound, match="'a' is not held"):
             await client.lock.renew("a", 1)
-        with pytest.raises(NotFound, match="nobody holds lock 'a'"):
+        with pytest.raises(NotFound, match="'a' is not held"):
             await client.lock.release("a", 1)
         taken = await client.lock.acquire("a", owner="other")
         sentence = f"held by 'other' with token {taken.token}, not 1"

@@ -55,7 +55,7 @@ def test_a_second_save_to_the_same_file_is_refused(file: Path) -> None:
         saved = client.snapshot.save(file, check=another)
         assert (
             refused
-            == [f"another save to {file} is under way; wait until it has ended, or save to another file"] * 2
+            == [f"another save to {file} is in progress; wait for it to finish, or save to another file"] * 2
         )
         assert file.stat().st_size == saved.size_bytes
         assert not part_of(file).exists()
@@ -150,7 +150,7 @@ def test_what_is_no_regular_file_is_not_replaced(tmp_path: Path, kind: str, at: 
     (tmp_path / "link").symlink_to(special)
     before = special.stat()
     there = {each.name for each in tmp_path.iterdir()}
-    with Client() as client, pytest.raises(InvalidInput, match=f"is {kind} and no regular file"):
+    with Client() as client, pytest.raises(InvalidInput, match=f"is {kind}"):
         client.snapshot.save(tmp_path / ("link" if at == "link" else "backup"))
     assert os.path.samestat(before, special.stat())
     assert {each.name for each in tmp_path.iterdir()} == there

@@ -130,7 +130,7 @@ def test_use_on_its_own_event_loop_is_refused() -> None:
         async def inside() -> None:
             client.kv.put("a", "1")
 
-        with pytest.raises(InvalidInput, match="wait for itself"):
+        with pytest.raises(InvalidInput, match="deadlock"):
             client._background.run(inside())
 
 

@@ -110,6 +110,6 @@ async def test_without_a_pin_nothing_is_asked() -> None:
     """A token of a cluster without TLS says nothing about one with it."""
     async with hosting(OWN) as host:
         async with AsyncClient([host.endpoint], token=str(administrator(SECRET, PLAIN))) as client:
-            with pytest.raises(InvalidInput, match="impostor"):
+            with pytest.raises(InvalidInput, match="cannot verify"):
                 await client.kv.get("a")
         assert host.received == b""

@@ -38,7 +38,7 @@ async def test_a_default_stands_for_a_key_that_does_not_exist() -> None:
         )
         assert await client.kv.get_json("a", default=None) == {"port": 80, "hosts": ["ü"]}
         await client.kv.put("a", b"\xff{")
-        with pytest.raises(InvalidInput, match="'a' is no JSON"):
+        with pytest.raises(InvalidInput, match="'a' is not valid JSON"):
             await client.kv.get_json("a")
 
 
