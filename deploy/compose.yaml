@@ -3,7 +3,7 @@
 #   docker compose -f deploy/compose.yaml up --build --detach --wait
 #   docker compose -f deploy/compose.yaml exec n1 raftos status
 #
-# Several machines make a better cluster (docs/operations.md): what ends this one ends all three.
+# Several machines make a better cluster (docs/operations/install.md): what ends this one ends all three.
 name: raftos
 
 x-member: &member

@@ -1,8 +1,7 @@
-"""The documentation as pages: `tox -e site` writes them to `site/`.
+"""Sphinx configuration: `tox -e site` builds the manual into `site/`.
 
-The source is the repository itself, so that links work alike here, in an editor and on a code host. A
-warning is an error: a link to a page or a heading that is not there, a page that no list names.
-`NAVIGATION` is the order of the side bar; nothing about it stands in the pages.
+The source directory is the repository root, so relative links also work in an editor and on a code host.
+Broken links and pages missing from `NAVIGATION`, the sidebar, fail the build.
 """
 
 from __future__ import annotations
@@ -13,23 +12,26 @@ from typing import Any
 ROOT = Path(__file__).parents[1]
 
 NAVIGATION = {
-    "Learn": ["docs/tutorial"],
-    "Do": [
+    "Getting started": ["docs/tutorial", "docs/concepts"],
+    "Guides": sorted(f"docs/howto/{page.stem}" for page in ROOT.glob("docs/howto/*.md")),
+    "Operations": [
         "docs/operations",
-        *sorted(f"docs/{p.parent.name}/{p.stem}" for p in ROOT.glob("docs/[ho]*/*.md")),
+        *sorted(f"docs/operations/{page.stem}" for page in ROOT.glob("docs/operations/*.md")),
     ],
-    "Look up": ["docs/cli", "docs/sdk", "docs/api", "docs/configuration", "docs/compatibility", "CHANGELOG"],
-    "Understand": [
-        "docs/architecture",
-        "docs/internals",
+    "Reference": [
+        "docs/cli",
+        "docs/sdk",
+        "docs/api",
+        "docs/configuration",
+        "docs/limits",
         "docs/guarantees",
         "docs/security",
-        "docs/testing",
-        "docs/decisions/README",
-        "bench/README",
-        "CONTRIBUTING",
-        "SECURITY",
+        "docs/performance",
+        "docs/compatibility",
+        "CHANGELOG",
     ],
+    "Design": ["docs/architecture", "docs/scheduler", "docs/file-storage", "docs/decisions/README"],
+    "Development": ["CONTRIBUTING", "docs/testing", "bench/README", "SECURITY"],
 }
 
 project = "raftos"
@@ -51,7 +53,7 @@ html_static_path: list[str] = []
 
 
 def add_navigation(_app: Any, name: str, source: list[str]) -> None:
-    """Give the first page, and the list of decisions, the pages under them."""
+    """Append hidden toctrees to the main index and the index of decisions."""
     if name == root_doc:
         source[0] += "".join(_toctree(pages, caption) for caption, pages in NAVIGATION.items())
     elif name == "docs/decisions/README":
@@ -65,15 +67,15 @@ def _toctree(pages: list[str], caption: str = "") -> str:
     return f"\n\n```{{toctree}}\n{options}\n{lines}\n```\n"
 
 
-def add_entrance(app: Any, error: Exception | None) -> None:
-    """Lead from the folder to its first page."""
+def add_redirect(app: Any, error: Exception | None) -> None:
+    """Write an index.html that redirects to the first page."""
     if error is None:
         target = f"{root_doc}.html"
         page = f'<!doctype html><meta charset="utf-8"><meta http-equiv="refresh" content="0; url={target}">'
-        entrance = f'{page}<title>raftos</title><a href="{target}">raftos</a>\n'
-        (Path(app.outdir) / "index.html").write_text(entrance, encoding="utf-8")
+        html = f'{page}<title>raftos</title><a href="{target}">raftos</a>\n'
+        (Path(app.outdir) / "index.html").write_text(html, encoding="utf-8")
 
 
 def setup(app: Any) -> None:
     app.connect("source-read", add_navigation)
-    app.connect("build-finished", add_entrance)
+    app.connect("build-finished", add_redirect)

@@ -98,7 +98,7 @@ PARTS = {
         ("tests/deploy/test_pods.py",),
     ),
     "kubernetes": Part(
-        "docs/operations.md followed in Kubernetes itself, on three machines of our own",
+        "docs/operations/ followed in Kubernetes itself, on three machines of our own",
         ("tests/deploy/test_kubernetes.py",),
         packages=(
             *CONTAINERS,

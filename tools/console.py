@@ -27,6 +27,8 @@ from tools.markdown import ROOT, Block, blocks
 
 CONSOLE = "console"
 SECOND_TERMINAL = "console second terminal"
+GUIDES = ("howto", "operations")
+"""Directories whose pages assume a running cluster."""
 COMMAND_TIMEOUT_S = 60
 FOLLOWED_TIMEOUT_S = 20.0
 QUIET_S = 1.0
@@ -73,13 +75,14 @@ class Played:
 
 def pages() -> list[Path]:
     """Every page for users that has console blocks, the README first."""
-    found = [ROOT / "README.md", ROOT / "docs" / "tutorial.md", *sorted(ROOT.glob("docs/howto/*.md"))]
+    guides = sorted(page for name in GUIDES for page in ROOT.glob(f"docs/{name}/*.md"))
+    found = [ROOT / "README.md", ROOT / "docs" / "tutorial.md", *guides]
     return [page for page in found if any(blocks(page, CONSOLE))]
 
 
 def play(page: Path, home: Path) -> Iterator[Played]:
-    """Run the blocks of a page in order; a how-to begins with a cluster that runs already."""
-    if page.parent.name == "howto":
+    """Run the blocks of a page in order; for a guide, start a cluster first."""
+    if page.parent.name in GUIDES:
         code, output = run("raftos dev start --detach", home)
         if code:
             raise RuntimeError(output)

@@ -59,13 +59,13 @@ def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
 def test_alerts_ask_for_metrics_that_exist_and_lead_to_help() -> None:
     """A rule on a metric that was renamed never fires, and nobody notices."""
     metrics = (ROOT / "raftos" / "api" / "routes" / "metrics.py").read_text()
-    help_is = (ROOT / "docs" / "operations.md").read_text()
+    help_is = (ROOT / "docs" / "operations" / "alarms.md").read_text()
     headings = re.findall(r"^#+ (.+)$", help_is, re.MULTILINE)
     anchors = {heading.lower().replace(" ", "-") for heading in headings}
     for rule in rules():
         assert all(f'"{name}"' in metrics for name in re.findall(r"raftos_\w+", rule["expr"]))
         page, _, heading = rule["annotations"]["runbook"].partition("#")
-        assert page == "docs/operations.md"
+        assert page == "docs/operations/alarms.md"
         assert heading in anchors
 
 

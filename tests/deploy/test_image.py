@@ -92,7 +92,7 @@ def test_an_agent_runs_tasks_that_can_read_neither_its_token_nor_its_folder(clus
 
 
 def test_one_member_goes_on_alone_as_the_page_for_operators_says(cluster: Engine) -> None:
-    """Two volumes are gone for good; the commands are those of docs/operations.md."""
+    """Two volumes are lost; the commands are those of docs/operations/disaster-recovery.md."""
     raftos(cluster, "n1", "kv", "put", "kept", "3")
     cluster.run("podman-compose", *COMPOSE, "stop")
     volumes = ("--volume=deploy_n1:/var/lib/raftos", "--volume=deploy_secret:/etc/raftos:ro")

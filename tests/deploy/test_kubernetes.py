@@ -1,4 +1,4 @@
-"""Kubernetes itself (`kubernetes.py`), and `docs/operations.md` followed word for word.
+"""Kubernetes itself (`kubernetes.py`), and `docs/operations/` followed word for word.
 
 Somebody writes all the time, and is told of no error; all that was acknowledged is there afterwards.
 """
@@ -20,7 +20,7 @@ from tests.network import namespaces
 from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
-PAGE = ROOT / "docs" / "operations.md"
+PAGES = sorted(ROOT.glob("docs/operations/*.md"))
 REGISTRY = "registry.example/raftos"
 VERSIONS = (f"{REGISTRY}:0.2.0", f"{REGISTRY}:0.3.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
@@ -30,8 +30,8 @@ READY = "kubectl rollout status --timeout=120s statefulset raftos"
 
 
 def said(text: str) -> str:
-    """The commands of the page among which is this text."""
-    (found,) = (block.text for block in blocks(PAGE, "sh") if text in block.text)
+    """Return the only shell block of the operations pages that contains this text."""
+    (found,) = (block.text for page in PAGES for block in blocks(page, "sh") if text in block.text)
     return found
 
 
@@ -135,7 +135,7 @@ def from_workstation(cluster: Kubernetes, commands: str) -> str:
 def test_a_backup_restores_keys_and_files_on_new_volumes(cluster: Kubernetes) -> None:
     follow(cluster, None, "raftos kv put greeting hello")
     follow(cluster, None, "head -c 9000000 /dev/urandom > data.bin\nraftos fs put - /data.bin < data.bin")
-    from_workstation(cluster, said("backup create") + "\n" + said("--state-file"))
+    from_workstation(cluster, said("command raftos backup create") + "\n" + said("--state-file"))
     opened = said("kubectl cp backup.snapshot")
     stopped = opened.splitlines()[0]
     follow(cluster, None, f"{stopped}\nkubectl delete pvc -l app.kubernetes.io/name=raftos")
@@ -145,6 +145,6 @@ def test_a_backup_restores_keys_and_files_on_new_volumes(cluster: Kubernetes) ->
         follow(cluster, None, opened.replace("raftos-0", f"raftos-{number}"), stdin=said("member.begun"))
         opened = opened[opened.index("until") :]
     follow(cluster, '"command": null', READY)
-    from_workstation(cluster, said("--contents-only"))
+    from_workstation(cluster, said("--contents-only && rm"))
     assert follow(cluster, None, "raftos kv get greeting") == "hello\n"
     follow(cluster, None, "raftos fs fsck\nraftos fs cat /data.bin | cmp - data.bin")

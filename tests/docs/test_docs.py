@@ -193,9 +193,10 @@ def test_what_a_page_shows_of_a_terminal_is_real(page: Path, home: Path) -> None
 @pytest.mark.timeout(180)
 def test_every_python_block_of_the_user_documentation_runs(home: Path) -> None:
     """The examples of the SDK do what they say on a real cluster."""
+    guides = [page for name in console.GUIDES for page in DOCS.glob(f"{name}/*.md")]
     examples: list[Block] = [
         block
-        for page in [ROOT / "README.md", *DOCS.glob("*.md"), *DOCS.glob("howto/*.md")]
+        for page in [ROOT / "README.md", *DOCS.glob("*.md"), *guides]
         for block in blocks(page, "python")
     ]
     assert examples

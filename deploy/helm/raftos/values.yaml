@@ -1,5 +1,5 @@
 # These are all the settings. What the chart makes, and why, stands in deploy/kubernetes: with these values it makes
-# the same as overlays/production. The secret has to be there before (docs/operations.md):
+# the same as overlays/production. The secret has to be there before (docs/operations/kubernetes.md):
 #   kubectl create secret generic raftos --from-literal=secret="$(openssl rand -hex 32)"
 
 image: raftos:0.2.0
