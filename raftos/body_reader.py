@@ -66,7 +66,7 @@ class Inflow(asyncio.BufferedProtocol):
             while not self._full.done():
                 if seen == self._at:
                     transport.abort()
-                    raise ConnectionResetError(f"nothing more came for {patience_s:g} s")
+                    raise ConnectionResetError(f"no data received for {patience_s:g} s")
                 seen = self._at
                 await asyncio.wait([self._full], timeout=patience_s)
             self._full.result()
@@ -94,7 +94,7 @@ class Inflow(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._full is not None and not self._full.done():
-            self._full.set_exception(ConnectionResetError("the other side left in the middle of a message"))
+            self._full.set_exception(ConnectionResetError("the peer disconnected in the middle of a message"))
         self._owner.connection_lost(exc)
         # uvloop's TLS layer still refers to this object, and a cycle would keep its buffers alive.
         self._transport, self._owner = None, asyncio.Protocol()

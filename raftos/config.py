@@ -235,12 +235,12 @@ def _check_addresses(config: Config) -> None:
         address = getattr(config, setting)
         if not is_loopback(address) and not config.tls:
             raise StartupError(
-                f"{setting} {address!r} is not a loopback address, and others could read what passes there; "
+                f"{setting} {address!r} is not a loopback address, and its traffic would be unencrypted; "
                 "set `tls` to true, for all members, or use 127.0.0.1"
             )
         if split_address(address)[0] in EVERYWHERE and getattr(config, told) is None:
             raise StartupError(
-                f"{setting} {address!r} does not say where others find this member; set {told} as well"
+                f"{setting} {address!r} is not an address that others can connect to; set {told} as well"
             )
 
 
@@ -254,8 +254,8 @@ def _check_etcd(config: Config) -> None:
         )
     if not config.tls:
         raise StartupError(
-            f"etcd_listen {config.etcd_listen!r} is not a loopback address, and others could read along; "
-            "set `tls` to true, for all members, or use 127.0.0.1"
+            f"etcd_listen {config.etcd_listen!r} is not a loopback address, and its traffic would be "
+            "unencrypted; set `tls` to true, for all members, or use 127.0.0.1"
         )
 
 
@@ -290,8 +290,9 @@ def _check_least(config: Config) -> None:
 
 _NOT_IN_ITS_PLACE = {
     False: "member {!r} is not among the voters; add it to `voters` or correct `member_id`",
-    True: "member {!r} joined later, so it is not one of those in `voters` to find the cluster by; "
-    "take it out there, or take out `joined`",
+    True: (
+        "member {!r} joined later, so it must not be listed in `voters`; remove it there, or remove `joined`"
+    ),
 }
 
 
@@ -306,4 +307,4 @@ def load(path: Path) -> Config:
     try:
         return validate(msgspec.json.decode(raw, type=Config))
     except msgspec.MsgspecError as error:
-        raise StartupError(f"the configuration {path} is wrong: {error}") from error
+        raise StartupError(f"the configuration {path} is invalid: {error}") from error

@@ -68,7 +68,7 @@ def unknown(level: int) -> str:
     if level <= LEVEL:
         return ""
     return (
-        f"the cluster has enabled feature level {level}, and this version knows up to {LEVEL}; start the "
+        f"the cluster has enabled feature level {level}, and this version supports up to {LEVEL}; start the "
         "version that ran here before, or a newer one"
     )
 
@@ -76,7 +76,7 @@ def unknown(level: int) -> str:
 def unreadable(found: int) -> str:
     """Why a file of the format `found` is of no use here, as the rest of a sentence; empty if it is."""
     if found > FORMAT:
-        return f"has format {found}, and this version of raftos knows {FORMAT}; run the newer one"
+        return f"has format {found}, and this version of raftos supports {FORMAT}; run the newer one"
     if found < BASE_FORMAT and found != OLDEST_FORMAT:
         return f"was made by an earlier development version (format {found}); run the version that made it"
     return ""

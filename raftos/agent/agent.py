@@ -406,13 +406,13 @@ def ended_of(event: Ended) -> agents.Ended:
 def _outcome(end: End) -> tuple[int | None, str]:
     match end.reason:
         case "lease":
-            return None, "this machine had lost touch with the cluster"
+            return None, "the node lost contact with the cluster"
         case "time_limit":
             return TIME_LIMIT_CODE, "it reached its time limit"
         case _ if end.exit_code == 0 and end.result_error:
             return 0, f"{RESULT_DROPPED}: {end.result_error}"
         case "memory_limit":
-            return end.exit_code, "it used more memory than it had asked for"
+            return end.exit_code, "it used more memory than it requested"
         case "exited" if end.exit_code == 0:
             return 0, ""
         case _:

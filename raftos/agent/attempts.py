@@ -194,7 +194,7 @@ class Attempts:
         if held is None or held.state == "waiting":
             self._held.pop(run, None)
             if cancelled:  # Somebody waits for its end.
-                end = Ended(attempt.task, attempt.attempt, reason="cancelled before it began")
+                end = Ended(attempt.task, attempt.attempt, reason="cancelled before it started")
                 self._held[run] = Held(attempt, "ended", Allocation({}), end=end)
         elif held.state == "running":
             self._executor.stop(run, GRACE_S if cancelled else 0.0)

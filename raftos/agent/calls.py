@@ -57,11 +57,11 @@ class CallHandler:
     async def _answer(self, errand: Errand) -> bytes:
         served = self._served.get(errand.verb)
         if served is None:
-            raise InvalidInput("this machine does not know what it is asked for; upgrade it")
+            raise InvalidInput("this node does not support the request; upgrade it")
         try:
             wanted = msgspec.msgpack.decode(errand.body, type=served.verb.request)
         except UNDECODABLE as error:
-            raise InvalidInput(f"this machine cannot read what it is asked for: {error}") from error
+            raise InvalidInput(f"this node cannot decode the request: {error}") from error
         given = await served.handler(wanted, MEMBER, time.monotonic() + PATIENCE_S)
         return msgspec.msgpack.encode(given)
 

@@ -87,7 +87,9 @@ class Session:
     async def read(self, wanted: Read) -> Execution:
         """The page from `after` on; all before it is confirmed. Raises InvalidInput."""
         if not self._confirmed <= wanted.after <= self._produced:
-            raise InvalidInput(f"read on from {self._confirmed}; what came before was read, and forgotten")
+            raise InvalidInput(
+                f"resume from position {self._confirmed}; earlier output was read and discarded"
+            )
         while self._confirmed < wanted.after:
             self._confirmed += len(self._output.popleft().data)
         self._tell()
@@ -139,7 +141,7 @@ class Session:
             for event in map(decode_event, lines):
                 if isinstance(event, Ended) and event.run == run:  # The ends of tasks arrive here too.
                     return event.end
-        return End("lost", None, "the process that kept it ended, so it was killed")
+        return End("lost", None, "it was killed because its supervisor exited")
 
     async def _copy(self, pipe: int, stream: Literal["stdout", "stderr"]) -> None:
         reader = asyncio.StreamReader(READ_BYTES)
@@ -162,7 +164,7 @@ class Session:
         """Write as much as the command takes within a moment. Raises InvalidInput."""
         async with self._writing:
             if wanted.at > self._written:
-                raise InvalidInput(f"its input goes on at {self._written}, not at {wanted.at}")
+                raise InvalidInput(f"expected input at position {self._written}, not {wanted.at}")
             left = memoryview(wanted.data)[self._written - wanted.at :]
             with suppress(TimeoutError):
                 async with asyncio.timeout(WRITE_WAIT_S):
@@ -219,14 +221,14 @@ class Sessions:
             async with asyncio.timeout(KEEPER_START_S):
                 await self._supervisor.ready()
         except TimeoutError:
-            raise Unavailable("this machine cannot start commands; see its log") from None
+            raise Unavailable("this node cannot start commands; see its log") from None
         if name in self._open:
             return name
         if len(self._open) >= MOST_SESSIONS:
             self._evict_delivered()
         if len(self._open) >= MOST_SESSIONS:
             raise LimitReached(
-                f"{MOST_SESSIONS} commands run here for others already; wait until one has ended"
+                f"this node is at its limit of {MOST_SESSIONS} remote commands; wait for one to finish"
             )
         order = Order(
             f"{SESSION}{secrets.token_hex(8)}",
@@ -242,7 +244,7 @@ class Sessions:
             await session.begin(order)
         except OSError as error:
             self._close(name)
-            raise Unavailable(f"this machine cannot start commands: {error.strerror}") from error
+            raise Unavailable(f"this node cannot start commands: {error.strerror}") from error
         return name
 
     async def read(self, wanted: Read) -> Execution:
@@ -269,7 +271,9 @@ class Sessions:
 
     def _session(self, name: str) -> Session:
         if name not in self._open:
-            raise NotFound("there is no such command; it is ended when nobody reads it for 30 s")
+            raise NotFound(
+                "there is no such command; a command is stopped if its output is not read for 30 s"
+            )
         self._is_read(name)
         return self._open[name]
 

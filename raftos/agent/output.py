@@ -83,7 +83,7 @@ class Writer:
         whole = _HEADER.size + len(data)
         written = os.writev(self._descriptor, (_HEADER.pack(time_ms, stream, len(data)), data))
         if written != whole:
-            raise OSError("the disk took a part of it")
+            raise OSError("short write to disk")
         self._segment_bytes += whole
 
     def _next_segment(self) -> None:

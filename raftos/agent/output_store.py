@@ -50,7 +50,7 @@ class OutputStore:
         except FileNotFoundError:
             return [], after  # It printed nothing so far.
         if not pieces and not any((self._folder / run).iterdir()):
-            raise NotFound("this output had to make room for newer output")
+            raise NotFound("this output was deleted to free space for newer output")
         with self._lock:
             self._readers[run, reader.position] = reader
             if len(self._readers) > MOST_READERS:

@@ -85,7 +85,7 @@ class NodeRouter:
     async def _ask(self, node: str, verb: Verb[Asked, Given], wanted: Asked) -> Given:
         """Have another machine answer. Raises NotFound, Unavailable, and what that one raises."""
         if wanted.relayed:
-            raise NotFound(f"this is {self._name}, not {node}; ask again in a moment")
+            raise NotFound(f"this is {self._name}, not {node}; retry shortly")
         agent = await self._query(agents.Get(node), agents.Agent)
         if agent.state != "down":
             return await self._ask_at(agent, verb, wanted)
@@ -113,15 +113,15 @@ class NodeRouter:
         try:
             return await core.ask(verb, wanted)
         except Unavailable as error:
-            raise Unavailable(f"{agent.name} does not answer ({error.message})") from error
+            raise Unavailable(f"{agent.name} is not responding ({error.message})") from error
 
     async def _send(self, agent: agents.Agent, verb: Verb[Asked, Given], wanted: Asked) -> Given:
         if self._errand is None:
-            raise Unavailable(f"{agent.name} does not listen; ask a member of the cluster")
+            raise Unavailable(f"{agent.name} has no API listener; send the request to a member")
         try:
             answer = await self._errand(agent.id, verb.name, msgspec.msgpack.encode(wanted), ATTEMPT_S)
         except Unavailable as error:
-            raise Unavailable(f"{agent.name} does not answer ({error.message})") from error
+            raise Unavailable(f"{agent.name} is not responding ({error.message})") from error
         return msgspec.msgpack.decode(answer, type=verb.answer)
 
     async def _query(self, query: Query, kind: type[Answer]) -> Answer:
@@ -196,7 +196,7 @@ class NodeRouter:
         if self._agent.user is None and not by_admin:
             raise Denied(
                 f"commands on {self._name} run as its daemon's own user, who can read the cluster's secret; "
-                "so that takes the role admin"
+                "this requires the role admin"
             )
         return verbs.Session(self._name, await self._sessions.start(wanted))
 

@@ -147,7 +147,7 @@ class SupervisorClient:
                 await self._talk(*await self._connect())
             except OSError as error:
                 _log.error("there is no keeper, so no command can run", reason=str(error))
-                self._give_back(f"this machine has no keeper for it: {error}")
+                self._give_back(f"the supervisor on this node is unavailable: {error}")
                 await asyncio.sleep(RETRY_S)
 
     def _give_back(self, why: str) -> None:
@@ -258,7 +258,7 @@ class SupervisorClient:
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, check=False,
             )  # fmt: skip
         if started.returncode:
-            raise OSError(f"the keeper ended with {started.returncode}; {log.name} says why")
+            raise OSError(f"the supervisor exited with code {started.returncode}; see {log.name}")
 
     async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

@@ -184,9 +184,7 @@ class App:
                 answer.headers = f"Allow: {', '.join(self.routes[place])}\r\n"
         except Exception as error:  # noqa: BLE001 - a bug of ours must not take the connection with it
             _log.exception("a request ended in a bug", path=request.path)
-            answer = error_answer(
-                Fault(f"a bug in raftos: {type(error).__name__}; the member's log says more")
-            )
+            answer = error_answer(Fault(f"a bug in raftos: {type(error).__name__}; see the member's log"))
         answer.headers += time_headers(
             self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
         )
@@ -209,7 +207,9 @@ class App:
             guesses = bool(token_of(request)) or is_signed or request.path in ENTRANCES
             if guesses and (wait_s := self.refusals.wait_s(request.remote)) > 0:
                 answer = error_answer(
-                    LimitReached(f"too many wrong credentials came from there; wait {wait_s} s")
+                    LimitReached(
+                        f"too many failed authentication attempts from this address; wait {wait_s} s"
+                    )
                 )
                 answer.headers = f"Retry-After: {wait_s}\r\n"
                 return answer
@@ -232,10 +232,10 @@ class App:
         elif request.path in ENTRANCES:
             request.who = Identity("", address=request.remote)
         if methods is None:
-            raise NotFound(f"there is no {request.path}; /docs shows what there is")
+            raise NotFound(f"there is no route {request.path}; see /docs")
         handler = methods.get(request.method)
         if handler is None:
-            raise MethodNotAllowed(f"{request.path} takes {' or '.join(methods)}, not {request.method}")
+            raise MethodNotAllowed(f"{request.path} accepts {' or '.join(methods)}, not {request.method}")
         return handler
 
     def _refusal(self, error: RaftosError) -> Response:

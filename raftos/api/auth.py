@@ -36,7 +36,7 @@ class Gate:
             raise Denied("the Host header does not name this member's API; use its endpoint as the address")
         own_origin = (b"https://" if self.tls else b"http://") + host
         if b"origin" in headers and headers[b"origin"].lower() != own_origin:
-            raise Denied("pages of another origin may not use this API")
+            raise Denied("cross-origin requests are not allowed")
 
 
 def token_of(request: Request) -> str:

@@ -52,8 +52,10 @@ class BootstrapApp:
             return await self._authority(request)
         if request.path == SEED.route:
             if self._credentials.identify(token_of(request)) is not HOLDER:
-                self.refusals.note("credential", request.remote, "it is not that of the cluster's secret")
-                raise Unauthorized("this takes the credential that follows from the cluster's secret")
+                self.refusals.note(
+                    "credential", request.remote, "the credential is not derived from the cluster's secret"
+                )
+                raise Unauthorized("this request requires the credential derived from the cluster's secret")
             return json_answer(self._seed())
         raise NotReady(self._reason())
 

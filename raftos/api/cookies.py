@@ -41,7 +41,7 @@ class Sessions:
         if not given.startswith(_HALF):
             return given
         if request.headers.get(b"sec-fetch-site", b"none") not in _OWN_PAGES:
-            raise Denied("pages of another origin may not use this API")
+            raise Denied("cross-origin requests are not allowed")
         return keys.whole(given, _cookies(request).get(self._name(request), ""))
 
     def begin(self, request: Request, wanted: Any, given: LoggedIn) -> tuple[LoggedIn, str]:

@@ -157,7 +157,7 @@ class FastPath:
             answers = [self._answer(outcome) for outcome in outcomes]
         except Exception as error:  # noqa: BLE001 - a bug of ours must not leave connections without an answer
             _log.exception("commands ended in a bug")
-            bug = Fault(f"a bug in raftos: {type(error).__name__}; the member's log says more")
+            bug = Fault(f"a bug in raftos: {type(error).__name__}; see the member's log")
             answers = [self._refusal(bug) for _ in calls]
         stamp = time_headers(self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms)
         now_s = time.perf_counter()

@@ -79,7 +79,7 @@ class Shares(set[Connection]):
         self._of[connection.remote] += 1
         if self._of[connection.remote] > MAX_OF_ONE and not is_loopback(f"[{connection.remote}]:1"):
             connection.turn_away(_TOO_MANY)
-            self._refusals.note("connection", connection.remote, "it has its share of connections already")
+            self._refusals.note("connection", connection.remote, "it reached its connection limit")
 
     def discard(self, connection: object) -> None:
         if isinstance(connection, Connection) and connection in self:
@@ -126,7 +126,7 @@ class Server:
         if excess_bytes <= 0:
             return
         for connection in sorted(held, key=lambda each: each.stands_since_s):
-            self._app.refusals.note("connection", connection.remote, "it held a long request for too long")
+            self._app.refusals.note("connection", connection.remote, "it held a large request for too long")
             connection.abort()
             excess_bytes -= held[connection]
             if excess_bytes <= 0:
@@ -148,7 +148,7 @@ class Server:
 
 
 _TOO_MANY = LimitReached(
-    f"your address has {MAX_OF_ONE} connections to this member, which is its share; close some, or send more "
-    "requests over each"
+    f"your address has {MAX_OF_ONE} connections to this member, which is the limit; close some, or send "
+    "more requests over each"
 )
-_TAKES_TLS = InvalidInput("this port speaks TLS: write https:// instead of http://")
+_TAKES_TLS = InvalidInput("this port requires TLS: use https:// instead of http://")

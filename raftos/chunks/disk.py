@@ -145,7 +145,7 @@ class Disk:
 
     def _require_room(self, size_bytes: int) -> None:
         if self.free_bytes() < size_bytes:
-            raise Full("the disk for files is full, but for the room that other things on it need")
+            raise Full("the disk for files is full, except for its reserved space")
 
     def _replaced(self, names: Iterable[bytes]) -> None:
         """Forget the damaged copies of chunks that have a right one, or are gone."""
@@ -156,7 +156,7 @@ class Disk:
 
 def _check(name: bytes, content: Content) -> None:
     if name_of(content) != name:
-        raise Mistaken(f"what came as chunk {name.hex()} has another content; send it again")
+        raise Mistaken(f"the received data does not match chunk {name.hex()}; retry the upload")
 
 
 @contextmanager

@@ -46,7 +46,7 @@ class Calls:
     def new(self) -> asyncio.Future[Any]:
         """Raises NotReady once they were abandoned: nothing would ever end this one."""
         if self._closed:
-            raise NotReady("this member is about to stop for good; ask another member")
+            raise NotReady("this member is shutting down permanently; try another member")
         call: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._open.add(call)
         return call
@@ -67,7 +67,7 @@ class Calls:
         self._closed = True
         for call in self._open:
             if not call.done():
-                call.set_exception(OutcomeUnknown("this member stopped; send the request again to another"))
+                call.set_exception(OutcomeUnknown("this member stopped; retry at another member"))
 
 
 def joined(outcomes: Sequence[list[bytes] | BaseException]) -> list[bytes]:
@@ -78,7 +78,7 @@ def joined(outcomes: Sequence[list[bytes] | BaseException]) -> list[bytes]:
     if len(failures) == len(outcomes) and all(isinstance(failure, NoQuorum) for failure in failures):
         raise failures[0]
     raise OutcomeUnknown(
-        "some of these writes may be applied and others not; send them again with the same request ids"
+        "some of these writes may be applied and others not; retry them with the same request ids"
     ) from failures[0]
 
 

@@ -179,7 +179,7 @@ def _without(present: Configuration, peer_id: str) -> Configuration:
         return present
     _known(present, peer_id)
     if present.voters == (peer_id,):
-        raise Conflict("the last voter cannot be removed; `raftos dev stop --purge` ends a whole cluster")
+        raise Conflict("the last voter cannot be removed; `raftos dev stop --purge` deletes a whole cluster")
     left = tuple(peer for peer in present.peers if peer.id != peer_id)
     return Configuration(left, (*present.removed, peer_id)[-MAX_REMOVED:])
 

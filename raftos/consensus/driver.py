@@ -204,7 +204,7 @@ class Driver:
     async def read_barrier(self, deadline: float) -> int:
         trouble = self._replica.core.trouble or self._snapshot_manager.trouble
         if trouble is not None:
-            raise NotReady(f"this member cannot catch up: {trouble}; ask another member")
+            raise NotReady(f"this member cannot catch up: {trouble}; try another member")
         call = self._calls.new()
         self._replica.read_barrier(time.monotonic(), call, deadline)
         self._kick()
@@ -235,7 +235,7 @@ class Driver:
             async with asyncio.timeout_at(self._loop.time() + deadline - time.monotonic()):
                 stored = await made
         except TimeoutError:
-            raise NotReady("a snapshot could not be made in time; try again with more time") from None
+            raise NotReady("timed out creating a snapshot; retry with a longer timeout") from None
         return HeldSnapshot(self._snapshots, stored)
 
     async def ask(self, member_id: str, body: bytes, timeout_s: float) -> bytes:
@@ -537,7 +537,7 @@ class Driver:
     async def _answer(self, peer: str, channel: int, body: bytes) -> bytes:
         if channel == _DRIVER:
             if not self._replica.core.is_leader:
-                raise Unreachable("this member does not lead (any more); try again")
+                raise Unreachable("this member is not the leader; try again")
             call, timeout_s = decode_call(body)
             return msgspec.msgpack.encode(await self._lead(call, time.monotonic() + timeout_s))
         if self._handler is None:

@@ -66,9 +66,9 @@ class MemoryCluster:
         if after == self.configuration:
             return self.configuration_index
         if self.changing:
-            raise Busy("another change of the membership is under way; try again in a moment")
+            raise Busy("another membership change is in progress; try again in a moment")
         if isinstance(change, Remove) and change.id == self.leader_id:
-            raise Conflict("the leader cannot be removed; hand leadership over first")
+            raise Conflict("the leader cannot be removed; transfer leadership first")
         if not isinstance(change, Add) and not self._is_majority(after.voters):
             raise Conflict("it would leave no majority of voters that can be reached")
         self.configuration, self.configuration_index = after, index
@@ -147,7 +147,7 @@ class MemoryConsensus:
         await self._delay(deadline)
         results = self.cluster.agree(requests, self._stamp_ms())
         if self.cluster.outcome_unknown:
-            raise OutcomeUnknown("the answer was lost; send the request again with the same request_id")
+            raise OutcomeUnknown("the response was lost; retry with the same request_id")
         return results
 
     async def read_barrier(self, deadline: float) -> int:
@@ -171,7 +171,7 @@ class MemoryConsensus:
     async def change(self, change: Change, deadline: float) -> int:
         self._require_quorum()
         if isinstance(change, Add) and not change.address:
-            raise InvalidInput("a new member needs an address, host:port, at which it is to be found")
+            raise InvalidInput("a new member needs an address, as host:port")
         await self._delay(deadline)
         return self.cluster.change(change, self.machine.applied_index)
 
@@ -186,7 +186,7 @@ class MemoryConsensus:
         heard = self.cluster.heard()
         if peer is None or peer.handler is None or not {member_id, self.member_id} <= set(heard):
             await asyncio.sleep(0)
-            raise Unreachable(f"member {member_id} does not answer")
+            raise Unreachable(f"member {member_id} is not responding")
         async with asyncio.timeout(timeout_s):
             return await peer.handler(self.member_id, body)
 
@@ -274,7 +274,7 @@ class MemoryConsensus:
         left_s = deadline - time.monotonic()
         if self.cluster.delay_s > left_s:
             await asyncio.sleep(max(left_s, 0))
-            raise NoQuorum("no agreement before the deadline; nothing was proposed")
+            raise NoQuorum("not committed before the deadline; nothing was proposed")
         await asyncio.sleep(self.cluster.delay_s)
 
 

@@ -50,7 +50,7 @@ class PeerRpc:
             async with asyncio.timeout(timeout_s):
                 return await question
         except TimeoutError:
-            raise Unreachable(f"member {peer} did not answer within {timeout_s:.1f} s") from None
+            raise Unreachable(f"member {peer} did not respond within {timeout_s:.1f} s") from None
         finally:
             del self._open[number]
 
@@ -78,7 +78,7 @@ class PeerRpc:
         except Exception:
             # Whatever it is: without a word the asker would wait in vain.
             log.exception("a question cannot be answered", peer=peer, channel=message.channel)
-            sentence = "the member that was asked could not answer; its log says why"
+            sentence = "the request failed on the remote member; see its log"
             self._refuse(peer, generation, message.id, Unreachable(sentence))
 
     def _refuse(self, peer: str, generation: int, question: int, error: RaftosError) -> None:
@@ -95,4 +95,4 @@ def _refusal(body: bytes) -> RaftosError:
     try:
         return error_for(*msgspec.msgpack.decode(body, type=tuple[str, str]))
     except UNDECODABLE as error:
-        raise Malformed(f"an answer whose error is none: {error}") from error
+        raise Malformed(f"a malformed error response: {error}") from error

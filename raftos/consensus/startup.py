@@ -56,9 +56,9 @@ def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = Fa
     if begun and journal.is_new:
         journal.close()
         raise StartupError(
-            f"the journal of this member is gone from {folder}, and with it entries and votes that others "
-            "count on; mount or restore it, or let this member rejoin under a new id (`raftos dev rejoin`, "
-            "`raftos start --rejoin`)"
+            f"the journal of this member is missing from {folder}, and with it entries and votes that other "
+            "members depend on; mount or restore it, or let this member rejoin under a new id (`raftos dev "
+            "rejoin`, `raftos start --rejoin`)"
         )
     snapshots = SnapshotStore(_storage(folder / "snapshots"), cluster_id)
     opened = open_member(
@@ -77,7 +77,7 @@ def _storage(folder: Path) -> FileStorage:
     try:
         return FileStorage(folder)
     except OSError as error:
-        raise StartupError(f"cannot use the folder {folder}: {error.strerror}") from error
+        raise StartupError(f"cannot use the directory {folder}: {error.strerror}") from error
 
 
 def first_configuration(config: Config) -> Configuration:
@@ -139,7 +139,7 @@ def _require_sound(snapshots: SnapshotStore, newest: Stored) -> None:
     except (CorruptSnapshot, SnapshotFailed) as error:
         raise StartupError(
             f"the snapshot {newest.name} has to be installed and is damaged: {error.message}; put a good "
-            "copy in its place, or remove it, and this member starts with what it has besides"
+            "copy in its place, or remove it, and this member starts with its remaining data"
         ) from error
 
 
@@ -162,8 +162,8 @@ def write_now(journal: Journal) -> None:
         journal.writer.write(write)
     except (DiskFull, JournalFailed) as error:
         raise StartupError(
-            f"the journal cannot be written: {error.__cause__ or error}; nothing is changed for certain, so "
-            "free some space or mend the disk, and try again"
+            f"the journal cannot be written: {error.__cause__ or error}; the change may not be durable, so "
+            "free some space or repair the disk, and try again"
         ) from error
     journal.finish(write)
 
@@ -171,9 +171,9 @@ def write_now(journal: Journal) -> None:
 def _restore(machine: Machine, snapshots: SnapshotStore, newest: Stored | None, least_index: int) -> None:
     if newest is None or newest.header.index < least_index:
         raise StartupError(
-            f"the log begins after entry {least_index}, but the state ends at {machine.applied_index} and no "
-            "snapshot reaches so far; remove this member and let it rejoin under a new id with an empty data "
-            "directory"
+            f"the log begins after entry {least_index}, but the state ends at {machine.applied_index} and "
+            "no snapshot covers the gap; remove this member and let it rejoin under a new id with an empty "
+            "data directory"
         )
     log.info("the state becomes that of the newest snapshot", index=newest.header.index)
     with _restoring():

@@ -88,7 +88,7 @@ class Downloads:
                         self.on_loss(group)
         if not last:
             raise Unavailable(f"{LOST}: no member has chunk {name.hex()}; {RESTORE_HINT}")
-        raise Unavailable(f"no member that answers has chunk {name.hex()} (last: {last})")
+        raise Unavailable(f"no reachable member has chunk {name.hex()} (last: {last})")
 
     async def _places(self, opened: files.Opened, start: int, stop: int) -> AsyncIterator[Place]:
         """The chunks with any of these bytes."""

@@ -132,7 +132,7 @@ class Fsck:
                 return await self._inspect(verbs.Inspect(), who, deadline)
             return await self._peers.inspect(member.id)
         except RaftosError as error:
-            raise Unavailable(f"{member.name} cannot say what it has: {error.message}; ask again") from error
+            raise Unavailable(f"{member.name} cannot list its chunks: {error.message}; try again") from error
 
     async def _missing(self, names: Sequence[bytes], live: Iterable[str]) -> set[bytes]:
         """The chunks that no live member has. Raises RaftosError where one does not answer."""

@@ -75,7 +75,7 @@ class Groups:
         until = time.monotonic() + YOUNG_S
         while len(table := await self.table()) < files.GROUPS:
             if time.monotonic() > until:
-                raise NotReady("the cluster is still deciding who keeps files; try again in a moment")
+                raise NotReady("the cluster is still assigning file replicas; try again in a moment")
             self._forget()
             await asyncio.sleep(0.05)
         return table

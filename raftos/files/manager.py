@@ -104,7 +104,7 @@ class Files:
         for name in self.store.disk.damaged():
             self._mend(name)
         if self._unfilled.exists():
-            self.not_ready = "this member is still fetching its copies of files"
+            self.not_ready = "this member is still fetching its file replicas"
             self._tasks.append(asyncio.create_task(self._fill(), name="fill disk"))
 
     async def stop(self) -> None:

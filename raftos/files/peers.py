@@ -98,7 +98,7 @@ class Peers:
             async with pool.exchange(pool.pick(), "GET", path, patience_s=PATIENCE_S) as reply:
                 content = buffer[: await reply.fill(buffer)]
         if await self._store.name_of(content) != name:
-            raise Damaged(f"chunk {name.hex()} came with another content from {member}")
+            raise Damaged(f"chunk {name.hex()} from {member} does not match its hash")
         return content
 
     async def read_small(self, member: str, names: Sequence[bytes]) -> list[Chunk]:
@@ -137,7 +137,7 @@ class Peers:
     async def _pool(self, member: str) -> Pool:
         endpoint = (await self._groups.ask(members.Get(id=member))).endpoint
         if not endpoint:
-            raise Unreachable(f"member {member} has not said yet where it is")
+            raise Unreachable(f"member {member} has not registered its address yet")
         if endpoint not in self._pools:
             self._pools[endpoint] = Pool([endpoint], self._access.token, self._trust)
         return self._pools[endpoint]

@@ -108,10 +108,10 @@ class QuorumWriter:
 def _failure(group: files.GroupHolders, errors: Sequence[RaftosError]) -> RaftosError:
     """The reason why a chunk is not on enough disks."""
     last = f" (last: {errors[-1].message})" if errors else ""
-    needed = f"{majority(group)} of the {len(group.holders)} members that keep this file have to store it"
+    needed = f"{majority(group)} of the {len(group.holders)} replicas of this file must store it"
     if any(isinstance(error, NoSpace) for error in errors):
         return NoSpace(f"{needed}, and a disk is full{last}; free some space there, or add a member")
-    return NoQuorum(f"{needed}, and too few can{last}; try again in a moment")
+    return NoQuorum(f"{needed}, and too few are available{last}; try again in a moment")
 
 
 async def _end(tasks: Collection[asyncio.Future[Any]]) -> None:

@@ -209,7 +209,7 @@ def _typed() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise NotReady(f"this member's disk does not take files: {error.strerror}") from error
+        raise NotReady(f"this member cannot write files to its disk: {error.strerror}") from error
 
 
 async def _to_its_end(job: asyncio.Future[Value]) -> Value:

@@ -266,9 +266,11 @@ class Uploads:
 def _compare(wish: UploadRequest, size_bytes: int, sha256: str) -> None:
     """Hold what came against what was said. Raises InvalidInput."""
     if wish.size_bytes is not None and size_bytes != wish.size_bytes:
-        raise InvalidInput(f"{size_bytes} bytes came, and {wish.size_bytes} were said; send it again")
+        raise InvalidInput(f"received {size_bytes} bytes, expected {wish.size_bytes}; retry the upload")
     if wish.sha256 is not None and wish.sha256 != sha256:
-        raise InvalidInput(f"what came has the SHA-256 {sha256}, not the one that was said; send it again")
+        raise InvalidInput(
+            f"the received data has the SHA-256 {sha256}, which is not the declared one; retry the upload"
+        )
 
 
 class _Chunk(NamedTuple):

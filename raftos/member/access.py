@@ -48,7 +48,7 @@ from raftos.state.domains.access import CreateToken, DeriveToken, RevokeToken, U
 from raftos.state.domains.access.domain import password_of
 from raftos.state.domains.agents.domain import name_if_alive
 
-_STALE_CODE = "this code was good once, and for a minute; get another one"
+_STALE_CODE = "this code was already used or is over a minute old; request a new one"
 
 
 class AccessService:
@@ -85,7 +85,7 @@ class AccessService:
         async with self._lines.setdefault(address, asyncio.Lock()):
             is_right = await loop.run_in_executor(self._thread, passwords.is_right, wanted.password, known)
         if not is_right:
-            raise Unauthorized("this name and this password do not belong together")
+            raise Unauthorized("invalid user name or password")
         token = keys.mint(self._pin)
         login = CreateToken(token.id, keys.hashed(token), wanted.user, user=wanted.user, ttl_ms=ttl_ms)
         await self._member.submit_own(login, deadline)
@@ -132,7 +132,7 @@ class AccessService:
 
         _require_login(who)
         if not 1_000 <= wanted.ttl_ms <= MAX_JWT_TTL_MS:
-            raise InvalidInput("a JWT lasts between a second and a day")
+            raise InvalidInput("the lifetime of a JWT must be between a second and a day")
         assert who.role is not None
         now_ms, ahead_ms = self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
         until_ms = now_ms + wanted.ttl_ms
@@ -160,7 +160,7 @@ class AccessService:
         Conflict where another machine would lose its id, and so its tasks, to this one.
         """
         if wanted.id in self._member.all_records():
-            raise Denied("this id is a member's, which needs no credential to run tasks")
+            raise Denied("this id belongs to a member, which needs no credential to run tasks")
         self._refuse_living(wanted)
         if who.token:
             await self._member.submit_own(Use(who.token, wanted.id), deadline)
@@ -177,8 +177,8 @@ class AccessService:
         own = self._member.credentials.identify(wanted.token)
         if own is None or (own.role, own.name) != ("agent", wanted.id):
             raise Conflict(
-                f"the machine {name} has this id and is alive; try again once `raftos node ls` calls it "
-                "down, or, if this folder is a copy of its own, remove member.json here"
+                f"the node {name} has this id and is alive; try again once `raftos node ls` shows it as "
+                "down, or, if this directory was copied from that node, remove member.json here"
             )
 
     async def log_out(self, _: LogOut, who: Identity, deadline: float) -> LoggedOut:
@@ -196,4 +196,4 @@ class AccessService:
 def _require_login(who: Identity) -> None:
     """Raises Denied for a JWT."""
     if who.by_jwt:
-        raise Denied("a JWT is good for what its login may do, but not for this; use the login's own token")
+        raise Denied("a JWT cannot be used for this request; use the login's own token")

@@ -51,7 +51,7 @@ class AgentCaller:
         errand = Errand(secrets.token_hex(16), verb, body, self._reply_to)
         outcome: asyncio.Future[Return] = asyncio.get_running_loop().create_future()
         self._open[errand.id] = outcome
-        until_s, trouble = time.monotonic() + timeout_s, "it does not answer"
+        until_s, trouble = time.monotonic() + timeout_s, "it is not responding"
         try:
             while not outcome.done() and (left_s := until_s - time.monotonic()) > 0:
                 try:
@@ -80,7 +80,7 @@ class AgentCaller:
 
     async def _passed_on(self, agent_id: str, errand: Errand) -> None:
         if self._pass_on is None:
-            raise Unavailable("this member does not lead yet")
+            raise Unavailable("this member is not the leader yet")
         await self._pass_on(agent_id, errand)
 
     async def receive(self, _peer_id: str, body: bytes) -> bytes:
@@ -88,7 +88,7 @@ class AgentCaller:
         try:
             agent_id, errand = _decode(body)
         except UNDECODABLE as error:
-            raise InvalidInput(f"this version cannot read the errand: {error}") from error
+            raise InvalidInput(f"this version cannot decode the agent call: {error}") from error
         await self._passed_on(agent_id, errand)
         return b""
 

@@ -92,7 +92,10 @@ class AgentRelay:
         Raises Denied for one that reports for another.
         """
         if who.role == "agent" and who.name != sync.agent:
-            raise Denied("this token is another machine's; `raftos token create --role agent` lets one join")
+            raise Denied(
+                "this token belongs to another node; create a join token with `raftos token create --role "
+                "agent`"
+            )
         check_sync(sync)
         loop = asyncio.get_running_loop()
         answer_at = loop.time() + sync.wait_ms / 1000  # Time spent waiting for a leader counts.
@@ -105,7 +108,7 @@ class AgentRelay:
             async with asyncio.timeout_at(loop.time() + deadline - time.monotonic()):
                 told = await waiting.answered
         except TimeoutError:
-            raise NoQuorum("no leader answers; a majority of the members cannot be reached") from None
+            raise NoQuorum("no leader is responding; a majority of the members cannot be reached") from None
         finally:
             if waiting.answered.cancelled() and self._waiting.get(sync.agent) is waiting:
                 del self._waiting[sync.agent]
@@ -183,7 +186,7 @@ class AgentRelay:
 
     async def _answered(self, syncs: list[Sync], via: str) -> list[Told]:
         if self._answer is None:
-            raise Unavailable("this member does not lead yet")
+            raise Unavailable("this member is not the leader yet")
         return await self._answer(syncs, via)
 
     # From other members
@@ -193,7 +196,7 @@ class AgentRelay:
         try:
             syncs = _decode_syncs(body)
         except UNDECODABLE as error:
-            raise InvalidInput(f"this version cannot read what agents say: {error}") from error
+            raise InvalidInput(f"this version cannot decode the agent heartbeats: {error}") from error
         return _encode(await self._answered(syncs, peer_id))
 
     async def receive_updates(self, _peer_id: str, body: bytes) -> bytes:
@@ -201,7 +204,7 @@ class AgentRelay:
         try:
             self.notify(_decode_news(body))
         except UNDECODABLE as error:
-            raise InvalidInput(f"this version cannot read the news: {error}") from error
+            raise InvalidInput(f"this version cannot decode the agent updates: {error}") from error
         return b""
 
     def notify(self, news: list[tuple[str, Told]]) -> None:
@@ -226,7 +229,7 @@ def check_sync(sync: Sync) -> None:
             try:
                 task_of(item.task)
             except ValueError:
-                raise InvalidInput(f"{item.task!r} is no task; an id is like 812 or 812.17") from None
+                raise InvalidInput(f"{item.task!r} is not a task id, such as 812 or 812.17") from None
 
 
 def merged(told: Told, news: Told) -> Told:

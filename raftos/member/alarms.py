@@ -55,7 +55,9 @@ NAMES = (
 FEW_COPIES_AFTER_MS = 10_000
 """A copy that comes later than the others is fetched within a moment, and worth no alarm."""
 
-LEADERLESS = Alarm(NO_QUORUM, "no leader is heard here: nothing can be written; start the other members")
+LEADERLESS = Alarm(
+    NO_QUORUM, "this member cannot reach a leader: writes are unavailable; start the other members"
+)
 """The same as one member knows it that asks nobody."""
 LOW_PERCENT = 90
 FULL_DISK = ("No space left", "disk is full")
@@ -101,14 +103,16 @@ def _corrupt(picture: AlarmInputs) -> Iterable[Alarm]:
             yield Alarm(CORRUPT, report.lost, name)
     for member_id, verdict in picture.judgement.wrong.items():
         name = picture.name(member_id)
-        yield Alarm(CORRUPT, f"{name} has another state at entry {verdict.index} than a majority", name)
+        yield Alarm(
+            CORRUPT, f"the state of {name} differs from the majority's at entry {verdict.index}", name
+        )
     suspects = picture.judgement.suspects
     if suspects:
         names = " and ".join(sorted(map(picture.name, suspects)))
         yield Alarm(
             CORRUPT,
-            f"{names} have different states at entry {min(suspects.values())}, and no majority says which is "
-            "right: take no writes, and compare them with a backup",
+            f"{names} have different states at entry {min(suspects.values())}, and no state has a majority: "
+            "stop writing, and compare them with a backup",
         )
 
 
@@ -116,7 +120,7 @@ def _own_trouble(picture: AlarmInputs) -> Iterable[Alarm]:
     for name, report in picture.reports():
         if report.trouble and report.lost is None:
             full = any(words in report.trouble for words in FULL_DISK)
-            help_is = "; free some space there, it goes on by itself" if full else ""
+            help_is = "; free some space there, and it resumes automatically" if full else ""
             yield Alarm(DISK_FULL if full else TROUBLE, f"{report.trouble}{help_is}", name)
 
 
@@ -136,7 +140,8 @@ def _quorum(picture: AlarmInputs) -> Iterable[Alarm]:
     majority = voters // 2 + 1
     if reached < majority:
         sentence = (
-            f"{reached} of {voters} voters can be reached, and it takes {majority}: nothing can be written"
+            f"{reached} of {voters} voters can be reached, and a quorum needs {majority}: writes are "
+            "unavailable"
         )
         yield Alarm(NO_QUORUM, f"{sentence}; start the others")
     elif reached == majority < voters:
@@ -146,20 +151,20 @@ def _quorum(picture: AlarmInputs) -> Iterable[Alarm]:
 
 def _down(picture: AlarmInputs) -> Iterable[Alarm]:
     for name in sorted(picture.name(each) for each in picture.down if each not in picture.readings):
-        yield Alarm(DOWN, "the member does not answer; start it, or remove it from the cluster", name)
+        yield Alarm(DOWN, "the member is not responding; start it, or remove it from the cluster", name)
 
 
 def _starts(picture: AlarmInputs) -> Iterable[Alarm]:
     for name, reason in sorted(picture.failing.items()):
-        sentence = "tasks cannot be started there, so it gets none for a minute"
+        sentence = "tasks fail to start on this node, so it is assigned none for a minute"
         yield Alarm(NO_STARTS, f"{sentence}: {reason}" if reason else sentence, name)
 
 
 def _lagging(picture: AlarmInputs) -> Iterable[Alarm]:
     after_s = picture.config.lagging_after_ms / 1000
     for member_id, behind in sorted(picture.lagging.items()):
-        sentence = f"the member is {behind} entries behind, and has been for {after_s:g} s and more"
-        yield Alarm(LAGGING, f"{sentence}; look at its disk and its load", picture.name(member_id))
+        sentence = f"the member is {behind} entries behind, and has been for at least {after_s:g} s"
+        yield Alarm(LAGGING, f"{sentence}; check its disk and load", picture.name(member_id))
 
 
 def _clocks(picture: AlarmInputs) -> Iterable[Alarm]:
@@ -185,24 +190,24 @@ def _files(picture: AlarmInputs) -> Iterable[Alarm]:
         if store.damaged:
             yield Alarm(
                 DAMAGED,
-                f"{store.damaged} chunks of files are damaged on its disk, and are replaced by good copies; "
-                "if that goes on, replace the disk",
+                f"{store.damaged} chunks are damaged on its disk and are being repaired from other "
+                "replicas; if this recurs, replace the disk",
                 name,
             )
     for name, store in stores:
         if store.lacking and store.lacking_ms >= FEW_COPIES_AFTER_MS:
             yield Alarm(
                 FEW_COPIES,
-                f"{sum(store.lacking.values())} chunks of files are still to be copied to it; "
-                "`raftos fs fsck` says whether any cannot be",
+                f"{sum(store.lacking.values())} chunks are waiting to be replicated to it; `raftos fs fsck` "
+                "reports any that are lost",
                 name,
             )
     for name, store in stores:
         if store.capacity_bytes and not store.free_bytes:
             yield Alarm(
                 STORE_FULL,
-                f"it has no room for more files; free some space, or add a member. {_old(picture)} bytes are "
-                "of deleted files and old versions (`raftos fs set --keep`)",
+                f"it has no space for more files; free some space, or add a member. {_old(picture)} bytes "
+                "are used by deleted files and old versions (`raftos fs set --keep`)",
                 name,
             )
 

@@ -81,7 +81,7 @@ def _fail(calls: list[_Call], error: BaseException) -> None:
         if isinstance(error, RaftosError):
             call.future.set_exception(type(error)(error.message, leader=error.leader))
         elif isinstance(error, Exception):
-            bug = f"a bug in raftos: {type(error).__name__}; the member's log says more"
+            bug = f"a bug in raftos: {type(error).__name__}; see the member's log"
             call.future.set_exception(Fault(bug))
         else:
             call.future.cancel()

@@ -135,8 +135,8 @@ class Beacons:
         check_number("ttl_ms", ttl_ms, 1, MAX_TTL_MS)
         if not self._has_room(topic, name):
             raise LimitReached(
-                f"there may be {MAX_NAMES} beacons of one topic and {MAX_BEACONS} in all, and there are; "
-                "they fade within a minute, so try again then"
+                f"the limit of {MAX_NAMES} beacons per topic or {MAX_BEACONS} in total is reached; they "
+                "expire within a minute, so try again then"
             )
         self._counter += 1
         self._put(

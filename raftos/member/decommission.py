@@ -26,15 +26,15 @@ def left(member_id: str, groups: Sequence[files.GroupHolders], stores: Mapping[s
     """Why a member may not go yet, as the end of a sentence; empty once it may."""
     held = sum(member_id in group.holders for group in groups)
     if held:
-        return f"{held} of its placement groups have no other holder yet"
+        return f"{held} of its placement groups have no other replica yet"
     # Who is busy with copying may not answer in time: that does not mean that it lacks nothing.
     unsure = sum(2 * len(stores.keys() & group.holders) <= len(group.holders) for group in groups)
     if unsure:
-        return f"too few holders of {unsure} placement groups say what they lack"
+        return f"too few replicas of {unsure} placement groups have reported their missing chunks"
     newest = max((group.revision for group in groups), default=0)
     others = [store for each, store in stores.items() if each != member_id]
     if any(store.revision < newest for store in others):
-        return "others are still to look what they lack"
+        return "other members have not checked for missing chunks yet"
     lacking = sum(sum(store.lacking.values()) for store in others)
     return f"{lacking} chunks are still to be copied" if lacking else ""
 
@@ -57,8 +57,8 @@ async def empty(member: Member, member_id: str, name: str, deadline: float) -> N
             return
         if deadline - time.monotonic() < 2 * LOOK_S:
             raise Moving(
-                f"{name} still has files: {why}. Ask again, it goes on; --force leaves them behind, and if "
-                "it is to stay after all, restart it"
+                f"{name} still has files: {why}. Copying continues, so retry later; --force abandons the "
+                "files, and restarting the member cancels its removal"
             )
         await asyncio.sleep(LOOK_S)
 

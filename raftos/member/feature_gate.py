@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from raftos.errors import NotEnabled, NotReady, RaftosError
 from raftos.state.domains.members import Member
 
-BOOTSTRAPPING = "the cluster has just begun, and no member has registered yet; try again in a moment"
+BOOTSTRAPPING = "the cluster was just bootstrapped, and no member has registered yet; try again in a moment"
 
 
 def not_enabled(name: str, needed: int, enabled: int, members: Iterable[Member]) -> RaftosError:

@@ -69,7 +69,7 @@ class LoadHistory:
     async def receive(self, _peer_id: str, body: bytes) -> bytes:
         """Tell another member what is later than what it has. Raises InvalidInput."""
         if not body.isdigit():
-            raise InvalidInput("this version does not understand which part of the history is asked for")
+            raise InvalidInput("this version cannot decode the history request")
         return _encode(self._since(int(body)))
 
     async def show(self, wanted: ShowHistory, _who: Identity, _deadline: float) -> History:

@@ -268,21 +268,23 @@ class Member:
         if who is MEMBER:
             return
         if who.role is None:
-            raise Unauthorized("say who asks: this needs a token")
+            raise Unauthorized("this request requires a token")
         if who.expires_ms is not None and who.expires_ms <= self.consensus.cluster_time_ms():
             raise Unauthorized("this token has expired; log in again, or ask an admin for another one")
         if internal:
-            raise Denied("members alone propose this; the cluster does it by itself when it is due")
+            raise Denied("this command is internal: only members propose it")
         if who.role != "admin" and name not in roles.MAY[who.role]:
             raise Denied(roles.missing(name, who.role))
         if who.by_jwt and name in roles.LASTING:
-            raise Denied(f"{name} makes something that lasts longer than a JWT; use the login's own token")
+            raise Denied(f"{name} creates something that outlives a JWT; use the login's own token")
 
     def still_allow(self, who: Identity, name: str) -> None:
         """The same for somebody who was let in a while ago, as for a stream. Raises as `allow`, NotReady."""
         known = self.credentials.renewed(who)
         if known is None:
-            raise Unauthorized("this login has ended; log in again, or ask an admin for another token")
+            raise Unauthorized(
+                "this login is no longer valid; log in again, or ask an admin for another token"
+            )
         self.allow(known, name)
 
     def _admit(self, who: Identity, command: Command) -> Command:
@@ -419,13 +421,15 @@ class Member:
 
     def _fault(self) -> str | None:
         faults = self.machine.faults
-        return f"{faults} commands ended in a bug of raftos since the start; see the log" if faults else None
+        return (
+            f"{faults} commands failed with an internal error since startup; see the log" if faults else None
+        )
 
     async def _answer_peer(self, peer_id: str, body: bytes) -> bytes:
         kind, _, content = body.partition(b" ")
         answer = self._peer_answers.get(kind)
         if answer is None:
-            raise InvalidInput("this version does not know what the peer asks")
+            raise InvalidInput("this version does not support the peer's request")
         return await answer(peer_id, content)
 
     async def _answer_report(self, _peer_id: str, _content: bytes) -> bytes:
@@ -436,7 +440,7 @@ class Member:
         try:
             verdict = decode_verdict(content)
         except UNDECODABLE as error:
-            raise InvalidInput("this version does not understand the verdict") from error
+            raise InvalidInput("this version cannot decode the result of the state comparison") from error
         if peer_id == self.consensus.status().leader_id:
             self._heed(verdict)
         return b""

@@ -183,8 +183,8 @@ class MembershipService:
         consensus = self._member.consensus
         if consensus.status().voters == (found.id,):
             raise Conflict(
-                f"{found.name} is the last voter, so it cannot be removed; "
-                "`raftos dev stop --purge` ends a whole cluster"
+                f"{found.name} is the last voter, so it cannot be removed; `raftos dev stop --purge` "
+                "deletes a whole cluster"
             )
         while consensus.status().leader_id == found.id:
             try:

@@ -22,8 +22,8 @@ from raftos.durable import write_file
 
 FILE_NAME = "corrupt.json"
 REMEDY = (
-    "stop it and let it join anew under a new id, with `raftos dev rejoin N` or `raftos start --rejoin`; "
-    "the others have everything"
+    "stop it and let it rejoin under a new id, with `raftos dev rejoin N` or `raftos start --rejoin`; the "
+    "other members have all the data"
 )
 
 _log = structlog.get_logger(__name__)
@@ -67,7 +67,7 @@ class Quarantine:
 
 
 def _sentence(reason: str) -> str:
-    return f"the state of this member is not to be trusted: {reason}; {REMEDY}"
+    return f"the state of this member cannot be trusted: {reason}; {REMEDY}"
 
 
 def _keep(file: Path, record: Record) -> bool:

@@ -81,7 +81,9 @@ def _lock(folder: Path) -> int:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         os.close(lock)
-        raise StartupError(f"another agent uses {folder}; stop it first, or choose another folder") from error
+        raise StartupError(
+            f"another agent uses {folder}; stop it first, or choose another directory"
+        ) from error
     return lock
 
 

@@ -165,6 +165,6 @@ class DataDirectory:
             return None
         except (OSError, *UNDECODABLE) as error:
             raise StartupError(
-                f"cannot read {self.path / 'identity.json'}: {error}; mend or restore that file, or let this "
-                "member rejoin under a new id with an empty data directory"
+                f"cannot read {self.path / 'identity.json'}: {error}; repair or restore that file, or let "
+                "this member rejoin under a new id with an empty data directory"
             ) from error

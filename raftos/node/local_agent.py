@@ -115,7 +115,7 @@ def user_of(config: Config | AgentConfig) -> str | None:
         ) from None
     if found != own != 0:
         raise StartupError(
-            f"only root runs tasks as {wanted}; start the daemon as root, or leave task_user out"
+            f"only root can run tasks as {wanted}; start the daemon as root, or unset task_user"
         )
     return None if found == own else wanted
 

@@ -87,13 +87,11 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m raftos",
         description="Run one member of a raftos cluster.",
-        epilog="Beside it: `python -m raftos snapshot --help`, `python -m raftos recover --help`.",
+        epilog="See also: `python -m raftos snapshot --help`, `python -m raftos recover --help`.",
     )
     source = parser.add_mutually_exclusive_group(required=True)
     source.add_argument("--config", type=Path, help="the member's configuration, a JSON file")
-    source.add_argument(
-        "--start", help="JSON that says how to find a cluster, as `raftos start` passes it on"
-    )
+    source.add_argument("--start", help="cluster discovery settings as JSON, as passed by `raftos start`")
     try:
         given = parser.parse_args(words)
         if given.start is not None:
@@ -167,7 +165,7 @@ def _open_files(member: Member, folder: Path, access: Target) -> Files:
     try:
         return Files(member, folder, access)
     except (OSError, sqlite3.Error) as error:
-        raise StartupError(f"cannot use {folder}: {error}; see to the disk, or free some space") from error
+        raise StartupError(f"cannot use {folder}: {error}; check the disk, or free some space") from error
 
 
 @asynccontextmanager
@@ -305,7 +303,7 @@ async def _until(stop: asyncio.Event, failed: asyncio.Future[None]) -> None:
     if failed.done() and (failure := failed.exception()):
         if isinstance(failure, Expelled):
             raise failure
-        raise Fault(f"this member stopped because going on could lose data: {failure}")
+        raise Fault(f"this member stopped because continuing could lose data: {failure}")
 
 
 async def _step_down(member: Member) -> None:

@@ -104,20 +104,24 @@ def main(arguments: Sequence[str]) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m raftos", description="Work on files of a raftos cluster."
+        prog="python -m raftos", description="Offline maintenance of a raftos cluster's files."
     )
     words = parser.add_subparsers(required=True)
     snapshot = words.add_parser("snapshot", help="snapshot files").add_subparsers(required=True)
-    inspect_ = snapshot.add_parser("inspect", help="read a whole file and say what is in it")
+    inspect_ = snapshot.add_parser("inspect", help="verify a snapshot file and print a summary")
     inspect_.add_argument("file", type=Path)
     inspect_.set_defaults(run=lambda chosen: inspect(chosen.file))
-    restore_ = snapshot.add_parser("restore", help="fill the empty data directory of an initial member")
+    restore_ = snapshot.add_parser(
+        "restore", help="restore a snapshot into the empty data directory of an initial member"
+    )
     restore_.add_argument("file", type=Path)
     restore_.add_argument("--config", required=True, type=Path)
     restore_.set_defaults(run=lambda chosen: restore(chosen.file, _config(chosen.config)))
     recover_ = words.add_parser("recover", help="make a stopped member the only voter of its cluster")
     recover_.add_argument("--config", required=True, type=Path)
-    recover_.add_argument("--yes", metavar="CLUSTER", help="the cluster's name: do not ask for it")
+    recover_.add_argument(
+        "--yes", metavar="CLUSTER", help="the cluster's name, to skip the confirmation prompt"
+    )
     recover_.set_defaults(run=lambda chosen: recover(_config(chosen.config), chosen.yes))
     return parser
 
@@ -168,9 +172,7 @@ def _members_in(configuration: bytes) -> list[dict[str, str]]:
     try:
         peers = decode(configuration).peers if configuration else ()
     except UNDECODABLE as error:
-        raise InvalidInput(
-            f"this version of raftos cannot read who belongs to the cluster: {error}"
-        ) from error
+        raise InvalidInput(f"this version of raftos cannot read the cluster's membership: {error}") from error
     return [{"id": peer.id, "address": peer.address, "standing": str(peer.standing)} for peer in peers]
 
 
@@ -263,11 +265,11 @@ def recover(
 
 def _warning(config: Config) -> str:
     others = ", ".join(voter.name for voter in config.voters if voter.id != config.member_id)
-    known = f" (configured at first: {others})" if others else ""
+    known = f" (initial members: {others})" if others else ""
     return (
         f"{config.name} becomes the only voter of the cluster {config.cluster!r}.\n"
-        "What the others acknowledged and this member has not received is lost for good; what it received\n"
-        "counts from now on, acknowledged or not. Everybody else is removed, and has to join again under a\n"
-        f"new id{known}. Make sure that none of them runs any more.\n"
-        f"Type the cluster's name, {config.cluster}, to go on: "
+        "Acknowledged writes that this member has not received are lost permanently; all that it received\n"
+        "are committed, acknowledged or not. All other members are removed, and must rejoin under a\n"
+        f"new id{known}. Make sure that none of them is still running.\n"
+        f"Type the cluster's name, {config.cluster}, to continue: "
     )

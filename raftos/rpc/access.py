@@ -28,7 +28,7 @@ JWT_TTL_MS, MAX_JWT_TTL_MS = 600_000, 24 * 3600 * 1000
 
 Cookie = Annotated[
     bool,
-    described("For pages of this member: set half of the token as a cookie, and answer with the other half."),
+    described("For the dashboard: set half of the token as a cookie, and return the other half."),
 ]
 
 
@@ -41,7 +41,7 @@ class LogIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class GetCode(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Get a code that lets a browser in under the same name. It is good once, within a minute."""
+    """Get a single-use code that logs a browser in as the caller. It expires after a minute."""
 
 
 class Code(msgspec.Struct, frozen=True):
@@ -51,20 +51,21 @@ class Code(msgspec.Struct, frozen=True):
 
 
 class Enter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Exchange a code for a token. It may do what the login may that the code is from, and ends with it."""
+    """Exchange a code for a token with the permissions and lifetime of the login that issued the code."""
 
-    code: Annotated[str, described("As `login.code` gave it.", minLength=1)]
+    code: Annotated[str, described("The code returned by `login.code`.", minLength=1)]
     cookie: Cookie = False
 
 
 class GetJwt(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Get a signed JWT that says whose login this is, for programs that check it themselves.
+    """Get a signed JWT that identifies this login to other programs.
 
-    They find the keys at `/.well-known/jwks.json`. Here it opens what the login does, while that stands.
+    The public keys are at `/.well-known/jwks.json`. This API accepts it while the login is valid.
     """
 
     ttl_ms: Annotated[
-        int, described("How long it is good, if the login is.", minimum=1_000, maximum=MAX_JWT_TTL_MS)
+        int,
+        described("The JWT's lifetime, limited by that of the login.", minimum=1_000, maximum=MAX_JWT_TTL_MS),
     ] = JWT_TTL_MS
 
 
@@ -76,11 +77,11 @@ class Jwt(msgspec.Struct, frozen=True):
 
 
 class GetS3Keys(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Get the keys with which this login signs requests for S3. They end with it."""
+    """Get the S3 credentials of this login. They expire with it."""
 
 
 class S3Keys(msgspec.Struct, frozen=True):
-    """An access key, the secret that goes with it, and where S3 is spoken."""
+    """An access key, its secret key, and the S3 endpoint."""
 
     access_key: str
     secret_key: str
@@ -88,7 +89,7 @@ class S3Keys(msgspec.Struct, frozen=True):
 
 
 class LoggedIn(msgspec.Struct, frozen=True):
-    """A token that nobody can show again; with `cookie` a half that opens nothing without the other."""
+    """A token, shown only once. With `cookie`, a half that is valid only with the cookie."""
 
     token: str
     name: str
@@ -97,21 +98,21 @@ class LoggedIn(msgspec.Struct, frozen=True):
 
 
 class LogOut(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Revoke the token that this is sent with."""
+    """Revoke the caller's token."""
 
 
 class LoggedOut(msgspec.Struct, frozen=True):
-    """Whose token opens nothing any more."""
+    """The owner of the revoked token."""
 
     name: str
 
 
 class WhoAmI(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Say whom the token that this is sent with stands for."""
+    """Get the caller's identity."""
 
 
 class Myself(msgspec.Struct, frozen=True):
-    """A name, what it may do, and where. Null: until the token is revoked."""
+    """The caller's name, role and cluster. A null expiry means valid until revoked."""
 
     name: str
     role: Role

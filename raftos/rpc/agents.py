@@ -53,21 +53,21 @@ MAX_HELD = 4_096
 
 
 class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The name and the capacity of an agent's machine; agreed on and kept."""
+    """The name and capacity of an agent's node, stored in the replicated state."""
 
-    name: Annotated[str, described("The name people use; unique among the agents.")]
+    name: Annotated[str, described("The display name; unique among the agents.")]
     endpoint: Annotated[str, described("The URL of its API; empty if it does not listen.")] = ""
     version: str = ""
     capacity: Annotated[
         dict[str, int],
-        described("By name: `cpu` in thousandths of a core, `memory` in bytes, others in pieces."),
+        described("By name: `cpu` in thousandths of a core, `memory` in bytes, others as counts."),
     ] = {}
-    labels: Annotated[dict[str, str], described("What `where` of a task is compared with.")] = {}
+    labels: Annotated[dict[str, str], described("Labels, matched against a task's `where`.")] = {}
     level: Level = msgspec.UNSET
 
 
 class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """How busy the machine is, whoever keeps it busy."""
+    """The total load of the host, including other programs."""
 
     cpu: Annotated[float, described("The share of all cores in use, 0 to 1.")] = 0.0
     memory: Annotated[float, described("The share of the memory in use, 0 to 1.")] = 0.0
@@ -81,7 +81,7 @@ class Attempt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, order=Tru
 
 
 class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """An attempt that the agent has room for, with the numbers of the ports it picked, by name."""
+    """An attempt that the agent has capacity for, with the numbers of the ports it picked, by name."""
 
     task: str
     attempt: int
@@ -89,23 +89,23 @@ class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 
 class Ended(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """An attempt that does not run any more, nor anything it started."""
+    """An attempt whose processes have all exited."""
 
     task: str
     attempt: int
     exit_code: Annotated[
         int | None,
         described(
-            "The command's; 128 + N after signal N, 124 after the time limit, 126 or 127 if it could not be "
-            "run. None: nobody saw its end, or its lease was over."
+            "The command's exit code; 128 + N after signal N, 124 after the time limit, 126 or 127 if it "
+            "could not be run. None: the exit was not observed, or the lease expired."
         ),
     ] = None
-    reason: Annotated[str, described("A sentence, or the last line of stderr if it failed.")] = ""
+    reason: Annotated[str, described("A message, or the last line of stderr if it failed.")] = ""
     started: Annotated[
         bool,
         described(
-            "False: it did not begin, so it is tried on another machine. `reason` says why it could not, and "
-            "is empty if there was only no room for it."
+            "False: it did not start and is rescheduled on another node. `reason` gives the cause, and is "
+            "empty if the node only lacked capacity."
         ),
     ] = True
     result: Annotated[str, described("The JSON that the task wrote to `$RAFTOS_RESULT`, up to 64 KiB.")] = ""
@@ -113,9 +113,9 @@ class Ended(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
 
 
 class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
-    """The report of an agent, about once a second: what it holds, wants to start, and saw end."""
+    """An agent's heartbeat, about once a second: its current, startable and finished attempts."""
 
-    agent: Annotated[str, described("Its minted id; a member's agent has the id of the member.")]
+    agent: Annotated[str, described("Its generated id; a member's agent has the id of the member.")]
     about: Annotated[
         About | None,
         described("With the first sync, after a change, and whenever it was asked to `introduce` itself."),
@@ -127,19 +127,22 @@ class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     starts: tuple[Wanted, ...] = ()
     ends: tuple[Ended, ...] = ()
     wait_ms: Annotated[
-        int, described("How long the answer may wait for news.", minimum=0, maximum=MAX_WAIT_MS)
+        int, described("How long to long-poll for updates.", minimum=0, maximum=MAX_WAIT_MS)
     ] = 0
 
 
 class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """An attempt for this agent, with all it takes to run it."""
+    """An attempt assigned to this agent, with everything needed to run it."""
 
     task: str
     attempt: int
     token: Annotated[
-        int, described("Grows with every assignment in the cluster; `RAFTOS_TASK_TOKEN` fences with it.")
+        int,
+        described(
+            "A fencing token (`RAFTOS_TASK_TOKEN`) that increases with every assignment in the cluster."
+        ),
     ]
-    granted: Annotated[bool, described("It may run at once, without `starts`.")] = False
+    granted: Annotated[bool, described("It may run immediately, without `starts`.")] = False
     spec: Spec
     item: Annotated[str | None, described("What `{}` in the command stands for.")] = None
     count: Annotated[int, described("How many tasks the submission has.")] = 1
@@ -150,11 +153,10 @@ class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
 
 class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An attempt that has to end.
+    """An attempt that must stop.
 
-    `cancelled`: tell it (TERM, KILL ten seconds later), then report its end. Otherwise it belongs to another
-    node or to nobody: kill it at once and forget it, no report is needed. Of a cancelled one that it does not
-    know the agent reports the end all the same.
+    If `cancelled`, the agent sends TERM, then KILL after ten seconds, and reports the exit, even for an
+    unknown attempt. Otherwise the node no longer owns it: the agent kills it immediately and sends no report.
     """
 
     task: str
@@ -163,20 +165,20 @@ class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Errand(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A request for an agent that does not listen: it comes with the answer to a sync.
+    """A call to an agent without a listener, delivered in a sync response.
 
-    The agent does what the verb of a service says, and sends the outcome to the member that asks (`RETURN`).
-    It may come more than once, and is done once.
+    The agent runs the RPC and sends the result to the calling member (`RETURN`). A call may be delivered more
+    than once, but runs once.
     """
 
     id: str
-    verb: Annotated[str, described("The name of a verb about machines, such as `processes`.")]
+    verb: Annotated[str, described("The name of a node RPC, such as `processes`.")]
     body: Annotated[bytes, described("Its request, as msgpack.")]
     reply_to: Annotated[str, described("The URL of the member that waits for the outcome.")]
 
 
 class Return(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Bring back the outcome of an errand: an answer as msgpack, or an error."""
+    """Return the result of an agent call: a msgpack response or an error."""
 
     id: str
     body: bytes = b""
@@ -184,27 +186,25 @@ class Return(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 
 class Returned(msgspec.Struct, frozen=True):
-    """Whether somebody still waited for it."""
+    """Whether the caller was still waiting."""
 
     awaited: bool
 
 
 class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """The answer to an agent: its lease, new attempts, and those to stop."""
+    """The heartbeat response: its lease, new attempts, and those to stop."""
 
-    lease_ms: Annotated[
-        int, described("Counted from when this sync was sent; 0 if the answer covers nothing.")
-    ] = 0
+    lease_ms: Annotated[int, described("Counted from when this sync was sent; 0 if no lease is granted.")] = 0
     refused: Annotated[
-        str, described("Why the agent may not take part, such as a name that is taken; it asks again later.")
+        str, described("Why the agent was rejected, such as a duplicate name; it retries later.")
     ] = ""
-    introduce: Annotated[bool, described("The next sync has to say who the agent is (`about`).")] = False
+    introduce: Annotated[bool, described("The next sync must include `about`.")] = False
     assigned: tuple[Assigned, ...] = ()
     granted: tuple[Attempt, ...] = ()
     stop: tuple[Stop, ...] = ()
-    noted: Annotated[tuple[Attempt, ...], described("Ends that are recorded.")] = ()
+    noted: Annotated[tuple[Attempt, ...], described("Finished attempts that have been recorded.")] = ()
     errands: tuple[Errand, ...] = ()
-    next_ms: Annotated[int, described("When to sync again at the latest, counted from this answer.")] = 0
+    next_ms: Annotated[int, described("When to sync again at the latest, counted from this response.")] = 0
     level: Annotated[int, described("The feature level that the cluster has enabled.")] = TASKS_SINCE
 
     def brings_news(self) -> bool:
@@ -239,19 +239,22 @@ RETURN = Verb(name="agents.return", request=Return, answer=Returned)
 
 
 class Enroll(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Get a credential for one machine that runs tasks. It lasts until it is revoked.
+    """Get a credential for one agent, valid until it is revoked.
 
-    `conflict` while a machine of this id is alive, unless it shows its own token.
+    `conflict` while an agent with this id is alive, unless it presents its current token.
     """
 
     id: Annotated[
-        str, described("The agent's minted id: it may report for no other.", minLength=1, maxLength=64)
+        str,
+        described(
+            "The agent's generated id; the token is valid only for this id.", minLength=1, maxLength=64
+        ),
     ]
-    token: Annotated[str, described("The token that the machine has had until now, if any.")] = ""
+    token: Annotated[str, described("The agent's current token, if any.")] = ""
 
 
 class Enrolled(msgspec.Struct, frozen=True):
-    """The agent's own token, which nobody can show again, and the name of its cluster."""
+    """The agent's own token, shown only once, and the name of its cluster."""
 
     token: str
     cluster: str

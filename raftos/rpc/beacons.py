@@ -17,28 +17,26 @@ from raftos.state.command import described
 MAX_TTL_MS = 60_000
 MAX_TEXT_BYTES = 256
 
-Topic = Annotated[
-    str, described("What it is about, such as `chat/general`.", minLength=1, maxLength=MAX_TEXT_BYTES)
-]
+Topic = Annotated[str, described("The topic, such as `chat/general`.", minLength=1, maxLength=MAX_TEXT_BYTES)]
 
 
 class Announce(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Announce something for a while. Announced again under its name, it lives on in its new state.
+    """Publish a beacon with a TTL. Announcing the same name again refreshes it and updates its state.
 
-    To leave, announce for 1 ms. There may be 1 000 names in a topic and 10 000 beacons in all, those of the
-    last minute counted.
+    To withdraw it, use a TTL of 1 ms. The limits are 1,000 names per topic and 10,000 beacons in total,
+    including those of the last minute.
     """
 
     topic: Topic
-    name: Annotated[str, described("Whose it is.", minLength=1, maxLength=MAX_TEXT_BYTES)]
-    state: Annotated[str, described("What it says.", maxLength=MAX_TEXT_BYTES)]
+    name: Annotated[str, described("The name of the beacon's owner.", minLength=1, maxLength=MAX_TEXT_BYTES)]
+    state: Annotated[str, described("The state to publish.", maxLength=MAX_TEXT_BYTES)]
     ttl_ms: Annotated[
         int, described("How long it is shown unless it is announced again.", minimum=1, maximum=MAX_TTL_MS)
     ]
 
 
 class Announced(msgspec.Struct, frozen=True):
-    """The beacon that is shown from now on."""
+    """The published beacon."""
 
     topic: str
     name: str

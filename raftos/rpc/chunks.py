@@ -68,26 +68,28 @@ def check_hashes(hashes: list[bytes]) -> None:
 def check_contents(contents: list[bytes]) -> None:
     """Raises InvalidInput, TooLarge."""
     if len(contents) > MAX_CHUNKS or not all(contents):
-        raise InvalidInput(f"give up to {MAX_CHUNKS} chunks, and none without bytes")
+        raise InvalidInput(f"give up to {MAX_CHUNKS} chunks, none of them empty")
     if sum(map(len, contents)) > MAX_TOGETHER_BYTES:
-        raise TooLarge(f"chunks sent together may have {MAX_TOGETHER_BYTES} bytes; send longer ones alone")
+        raise TooLarge(
+            f"chunks sent together are limited to {MAX_TOGETHER_BYTES} bytes; send larger ones individually"
+        )
 
 
 class ChooseGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Say which group an upload to a path goes to, by the policy of its folder and by who is there."""
+    """Choose the placement group for an upload, from the folder's policy and the available members."""
 
     path: Annotated[str, described("The path that the file will have.", minLength=1)]
 
 
 class Chosen(msgspec.Struct, frozen=True):
-    """A group for `files.claim`, and the copies it has."""
+    """A group for `files.claim`, and its replication factor."""
 
     group: int
     copies: int
 
 
 class FindLacking(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Find the chunks of a group that a majority of its holders does not have now: these are to be sent."""
+    """Find the chunks to upload: those that are not on a majority of the group's replicas."""
 
     group: Group
     hashes: Hashes
@@ -98,7 +100,7 @@ class Lacking(msgspec.Struct, frozen=True):
 
 
 class Store(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Store short chunks on a majority of the holders of their group."""
+    """Store small chunks on a majority of the replicas of their group."""
 
     group: Group
     contents: Contents
@@ -111,7 +113,7 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 class FindReplicas(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Find the members that have the whole of a file now; each looks at its disk."""
+    """Find the members whose disks have a complete copy of a file."""
 
     path: Annotated[str, described("The path of the file.", minLength=1)]
 
@@ -123,7 +125,7 @@ class Replicas(msgspec.Struct, frozen=True):
 
 
 class CheckFiles(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Have all members compare what they are to hold with what their disks have, and fetch what they lack."""
+    """Check every member's disk for its assigned chunks, and fetch the missing ones."""
 
 
 class LostVersion(msgspec.Struct, frozen=True):
@@ -193,36 +195,36 @@ class Has(msgspec.Struct, frozen=True):
 
 
 class Keep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Store short chunks on the disk of the member that is asked."""
+    """Store small chunks on this member's disk."""
 
     contents: Contents
 
 
 class ReadStore(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Read chunks from the disk of the member that is asked: the first of them, up to 3 MiB together."""
+    """Read chunks from this member's disk, in order, up to 3 MiB in total."""
 
     hashes: Hashes
 
 
 class Contained(msgspec.Struct, frozen=True):
-    """The contents of those that are there; which is which, their hashes tell."""
+    """The contents of the chunks that were found; identify them by their hashes."""
 
     contents: list[bytes]
 
 
 class Inspect(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Have a member look whether its disk has what it is to hold, and fetch what it lacks."""
+    """Check this member's disk for its assigned chunks, and fetch the missing ones."""
 
 
 class Lack(msgspec.Struct, frozen=True):
-    """Chunks of a group that the member was to have."""
+    """Chunks of a group that are missing on the member."""
 
     group: int
     hashes: list[bytes]
 
 
 class Inspected(msgspec.Struct, frozen=True):
-    """The chunks that a member lacks, and the number of those whose copy was found damaged."""
+    """A member's missing chunks, and the number of damaged ones."""
 
     lacking: list[Lack]
     damaged: int

@@ -40,7 +40,7 @@ Target = Annotated[str, described("A name or an id.", minLength=1)]
 class ShowStatus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The leader, and every member with its role, state and load.
 
-    A member that cannot be reached is listed, with null for what it did not say.
+    A member that cannot be reached is listed, with null for unknown values.
     """
 
 
@@ -52,15 +52,15 @@ class StateHash(msgspec.Struct, frozen=True):
 
 
 class Alarm(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Something an operator has to do."""
+    """A condition that needs an operator's attention."""
 
     alarm: Annotated[str, described("Its stable name, such as NOSPACE.")]
-    message: Annotated[str, described("A sentence: what is wrong, and what to do.")]
-    node: Annotated[str | None, described("The name of the member that it is about, if it is one.")] = None
+    message: Annotated[str, described("The problem and its remedy.")]
+    node: Annotated[str | None, described("The name of the affected member, if any.")] = None
 
 
 class Node(msgspec.Struct, frozen=True):
-    """One node. What an unreachable one did not say is None."""
+    """One node. Unknown values of an unreachable node are null."""
 
     id: str
     name: str
@@ -78,15 +78,15 @@ class Node(msgspec.Struct, frozen=True):
         Mapping[str, int | float] | None,
         described("`tasks_running`, `cpu_percent`, `memory_percent` and others."),
     ] = None
-    trouble: Annotated[str | None, described("A sentence, if something is wrong with it.")] = None
+    trouble: Annotated[str | None, described("An error message, if the node is unhealthy.")] = None
     state_hash: StateHash | None = None
 
 
 class Status(msgspec.Struct, frozen=True):
-    """The whole cluster, as the member that was asked sees it."""
+    """The cluster's status, as seen by the responding member."""
 
     cluster: str
-    leader: Annotated[str | None, described("The leader's name; null while nobody leads.")]
+    leader: Annotated[str | None, described("The leader's name; null if there is no leader.")]
     term: int
     commit_index: int
     nodes: list[Node]
@@ -105,7 +105,7 @@ class ShowLeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Leader(msgspec.Struct, frozen=True):
-    """The member that leads: its name, id and endpoint, and the term it leads in."""
+    """The leader's name, id, endpoint and term."""
 
     leader: str
     id: str
@@ -114,7 +114,7 @@ class Leader(msgspec.Struct, frozen=True):
 
 
 class Transfer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Hand leadership to a member. Writes wait during the transfer; none is lost."""
+    """Transfer leadership to a member. Writes wait during the transfer; none is lost."""
 
     target: Annotated[str | None, described("A name or an id; without one the best follower takes over.")] = (
         None
@@ -122,7 +122,7 @@ class Transfer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Transferred(msgspec.Struct, frozen=True):
-    """The name of the member that leads now."""
+    """The name of the new leader."""
 
     leader: str
 
@@ -143,12 +143,12 @@ TRANSFER = Verb(
 class ShowMembers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The members of the cluster, with their votes and addresses.
 
-    As agreed; whether each answers now is `/v1/status`.
+    This is the committed membership; for liveness, see `/v1/status`.
     """
 
 
 class Known(msgspec.Struct, frozen=True):
-    """One member, as it is agreed."""
+    """One member of the committed membership."""
 
     id: str
     name: str
@@ -168,7 +168,7 @@ class Known(msgspec.Struct, frozen=True):
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """The members of the cluster, by name, with its own name and minted id."""
+    """The members of the cluster, by name, with its own name and generated id."""
 
     cluster: str
     cluster_id: str
@@ -176,16 +176,16 @@ class Membership(msgspec.Struct, frozen=True):
 
 
 class Joined(Membership, frozen=True):
-    """The members, and what a new one needs to speak to them: whoever has it can do everything."""
+    """The members and the cluster's secret, which grants full access."""
 
     secret: Annotated[str, described("The cluster's secret, as a member's `secret_file` has it.")]
 
 
 class Join(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Let a new member in. It is sent the log once its daemon runs, and votes once it has caught up.
+    """Add a member. It receives the log once its daemon runs, and votes once it has caught up.
 
-    The answer says where the others are. Asked again, it answers again. `conflict`: the name is taken, or the
-    id was removed. `raftos start --join` does all of it.
+    Idempotent. The response lists the members' addresses. `conflict`: the name is taken, or the id was
+    removed. `raftos start --join` performs the whole procedure.
     """
 
     id: Annotated[
@@ -194,26 +194,25 @@ class Join(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: Annotated[str, described("Its name, which no other member has.", minLength=1)]
     peer_address: Annotated[str, described("host:port that the others dial.")]
     endpoint: Annotated[str, described("The URL of its API.")]
-    role: Annotated[Literal["voter", "learner"], described("What it is to become.")] = "voter"
+    role: Annotated[Literal["voter", "learner"], described("The role to join as.")] = "voter"
 
 
 class Promote(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Let a learner vote. Asked again, it changes nothing."""
+    """Promote a learner to voter. Idempotent."""
 
     target: Target
 
 
 class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Send a member away for good, once others have its files. The leader hands over first.
+    """Remove a member permanently, after moving its files. A leader transfers leadership first.
 
-    `conflict` where it would leave no majority that can be reached, `moving` while files are still copied:
-    ask again, it goes on. Asked again later, it changes nothing. The machine may join again under a new id,
-    also with the same name.
+    Idempotent. `conflict` if no reachable quorum would remain; `moving` while files are still being copied,
+    so retry later. The host may rejoin under a new id, even with the same name.
     """
 
     target: Target
     force: Annotated[
-        bool, described("At once, also if no other member could fail then, or its files are lost.")
+        bool, described("Remove immediately, even if files are lost or no fault tolerance remains.")
     ] = False
 
 
@@ -227,14 +226,14 @@ class Changed(msgspec.Struct, frozen=True):
 
 
 class ShowSeed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How far this member has come: it waits for a cluster, or belongs to one.
+    """Get this member's bootstrap state: waiting for a cluster, or part of one.
 
-    Asked by members that look for a cluster. It is answered without a leader.
+    Used by members during discovery. It works without a leader.
     """
 
 
 class Founder(msgspec.Struct, frozen=True):
-    """One of those that a cluster began with."""
+    """An initial member of the cluster."""
 
     id: str
     name: str
@@ -243,7 +242,7 @@ class Founder(msgspec.Struct, frozen=True):
 
 
 class Seed(msgspec.Struct, frozen=True, kw_only=True):
-    """One member, as others that look for a cluster see it."""
+    """A member's bootstrap state."""
 
     state: Annotated[
         Literal["waiting", "member", "removed"],
@@ -259,7 +258,7 @@ class Seed(msgspec.Struct, frozen=True, kw_only=True):
     cluster: Annotated[str, described("The name of its cluster.")] = ""
     cluster_id: str = ""
     founders: Annotated[
-        tuple[Founder, ...], described("Those its cluster began with, if it is one of them.")
+        tuple[Founder, ...], described("The cluster's initial members, if this is one of them.")
     ] = ()
 
 

@@ -19,17 +19,15 @@ Numbers = list[int]
 
 
 class ShowHistory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The load of each node in the last 15 minutes, who led, and who was silent."""
+    """The load, role and liveness of each node over the last 15 minutes."""
 
-    since_ms: Annotated[int, described("Only what is later; cluster time.", minimum=0)] = 0
+    since_ms: Annotated[int, described("Only samples after this cluster time.", minimum=0)] = 0
 
 
 class Lane(msgspec.Struct, frozen=True, kw_only=True):
-    """One node, with a number for each of the `times`; loads are 0 while it is silent."""
+    """One node, with a value for each of the `times`; loads are 0 while it is unresponsive."""
 
-    role: Annotated[
-        Numbers, described("-1: it was not there, 0: silent, 1: follows, 2: leads, 3: runs tasks only.")
-    ]
+    role: Annotated[Numbers, described("-1: absent, 0: unresponsive, 1: follower, 2: leader, 3: agent.")]
     cpu_percent: Numbers
     memory_percent: Numbers
     received_bytes_per_s: Numbers
@@ -38,7 +36,7 @@ class Lane(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class History(msgspec.Struct, frozen=True):
-    """What was, from old to new. Soft: it lies in memory alone, and a new cluster has none."""
+    """Load samples, oldest first. They are stored only in memory, and a new cluster has none."""
 
     step_ms: Annotated[int, described("The usual time from one sample to the next.")]
     times: Annotated[Numbers, described("Cluster time of each sample.")]

@@ -22,24 +22,22 @@ PAGE_BYTES = 1024 * 1024
 PATIENCE_S = 3.0
 """The asked member may first have to wait for another one that does not answer."""
 
-Machine = Annotated[str, described("The name of the machine.", minLength=1)]
-After = Annotated[int, described("The position after which to read: `next` of the page before.", minimum=0)]
-Wait = Annotated[
-    int, described("How long an empty page may wait for something to come.", minimum=0, maximum=MAX_WAIT_MS)
-]
+Machine = Annotated[str, described("The name of the node.", minLength=1)]
+After = Annotated[int, described("The position after which to read: `next` of the previous page.", minimum=0)]
+Wait = Annotated[int, described("How long to wait for new output.", minimum=0, maximum=MAX_WAIT_MS)]
 
 
 class Relayable(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """A request that may be passed on, once."""
 
-    relayed: Annotated[bool, described("Set by the member that passes it on.")] = False
-    by_admin: Annotated[bool, described("Set by that member as well: an admin asks.")] = False
+    relayed: Annotated[bool, described("Set by the forwarding member.")] = False
+    by_admin: Annotated[bool, described("Set by the forwarding member if the caller is an admin.")] = False
 
 
 class Piece(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Some output, as it came. `gap` stands for output that was not kept."""
+    """A piece of output. `gap` marks discarded output."""
 
-    time_ms: Annotated[int, described("When it came, by the machine's own clock.")]
+    time_ms: Annotated[int, described("When it was written, by the node's clock.")]
     stream: Literal["stdout", "stderr", "gap"]
     data: bytes = b""
     missing_bytes: Annotated[int, described("The length of a gap.")] = 0
@@ -49,7 +47,7 @@ class Output(msgspec.Struct, frozen=True, kw_only=True):
     """A page of output."""
 
     pieces: list[Piece]
-    next: Annotated[int, described("The position to go on from.")]
+    next: Annotated[int, described("The position to resume from.")]
     ended: Annotated[bool, described("The command has ended, and this was the last of its output.")]
 
 
@@ -59,18 +57,18 @@ class Output(msgspec.Struct, frozen=True, kw_only=True):
 class ReadLogs(Relayable, frozen=True, kw_only=True):
     """Read the output of a task: of its latest attempt, or of the one named.
 
-    It is kept on the machine where that ran: `unavailable` while that cannot be reached. The first MiB and
-    the last 15 stay, or as much as the spec asks for; a `gap` stands for output that was not kept.
+    It is kept on the node where that ran: `unavailable` while that cannot be reached. The first MiB and the
+    last 15 stay, or as much as the spec asks for; a `gap` stands for output that was not kept.
     """
 
     id: Annotated[str, described("The task: `812`, or `812.17` of an array.", minLength=1)]
-    attempt: Annotated[int | None, described("From 1; the latest one without it.", minimum=1)] = None
+    attempt: Annotated[int | None, described("From 1; the latest one by default.", minimum=1)] = None
     after: After = 0
-    tail: Annotated[
-        int | None, described("Begin with the last so many lines, instead of `after`.", minimum=0)
-    ] = None
+    tail: Annotated[int | None, described("Start with the last N lines, instead of `after`.", minimum=0)] = (
+        None
+    )
     wait_ms: Wait = 0
-    node: Annotated[str | None, described("The machine that has it, if that is known.")] = None
+    node: Annotated[str | None, described("The node that has it, if that is known.")] = None
 
 
 class Logs(Output, frozen=True, kw_only=True):
@@ -89,23 +87,22 @@ LOGS = Verb(
 
 
 class Execute(Relayable, frozen=True, kw_only=True):
-    """Start a command on one machine, with its input and output at hand.
+    """Start a command on one node, with access to its input and output.
 
-    It belongs to nobody but who reads it: unread for 30 s it is ended. It is no task, so it is not placed,
-    not run again, and not kept.
+    It is stopped if its output is not read for 30 s. Unlike a task, it is not scheduled, retried or recorded.
     """
 
     node: Machine
     argv: Annotated[tuple[str, ...], described("The command and its arguments.", minItems=1)]
     env: Annotated[dict[str, str], described("Added to its environment.")] = {}
-    cwd: Annotated[str | None, described("The folder it runs in; by default `/`.")] = None
+    cwd: Annotated[str | None, described("The working directory; `/` by default.")] = None
     session: Annotated[
-        str | None, described("A random name for it, so that the request may be sent again.", maxLength=64)
+        str | None, described("A random session name that makes retries idempotent.", maxLength=64)
     ] = None
 
 
 class Session(msgspec.Struct, frozen=True):
-    """A command that was started, by the name to read and write it by."""
+    """The session name of a started command, for reads and writes."""
 
     node: str
     session: str
@@ -116,19 +113,19 @@ class Write(Relayable, frozen=True, kw_only=True):
 
     node: Machine
     session: str
-    at: Annotated[int, described("The position of `data` in all that is written.", minimum=0)]
+    at: Annotated[int, described("The offset of `data` in the input stream.", minimum=0)]
     data: bytes = b""
     end: Annotated[bool, described("Close the input after this.")] = False
 
 
 class Written(msgspec.Struct, frozen=True):
-    """How much of its input a command has been given; the rest has to be written again."""
+    """How much input the command has accepted; resend the rest."""
 
     next: int
 
 
 class Read(Relayable, frozen=True, kw_only=True):
-    """Read the output of a command; what comes before `after` is forgotten."""
+    """Read a command's output, and discard the output before `after`."""
 
     node: Machine
     session: str
@@ -137,14 +134,14 @@ class Read(Relayable, frozen=True, kw_only=True):
 
 
 class Execution(Output, frozen=True, kw_only=True):
-    """A page of output, and once it has `ended` how: as a shell says it, 128 + N after signal N."""
+    """A page of output and, once `ended`, the exit code: 128 + N after signal N."""
 
     exit_code: int | None = None
-    reason: Annotated[str, described("A sentence, if it could not be run.")] = ""
+    reason: Annotated[str, described("An error message, if it could not be run.")] = ""
 
 
 class Stop(Relayable, frozen=True, kw_only=True):
-    """End a command, whose input and output are closed."""
+    """Stop a command and close its input and output."""
 
     node: Machine
     session: str
@@ -171,11 +168,13 @@ STOP = Verb(
 
 
 class ListProcesses(Relayable, frozen=True, kw_only=True):
-    """List the processes of one machine, or of all of them."""
+    """List the processes of one node, or of all of them."""
 
-    node: Annotated[str | None, described("Only those of this machine.")] = None
-    sort: Annotated[Literal["cpu", "memory", "pid"], described("The largest first, but for `pid`.")] = "cpu"
-    limit: Annotated[int, described("The most of each machine.", minimum=1, maximum=10_000)] = 1_000
+    node: Annotated[str | None, described("Only those of this node.")] = None
+    sort: Annotated[
+        Literal["cpu", "memory", "pid"], described("The sort key; descending, except for `pid`.")
+    ] = "cpu"
+    limit: Annotated[int, described("The maximum number per node.", minimum=1, maximum=10_000)] = 1_000
 
 
 class Process(msgspec.Struct, frozen=True):
@@ -191,7 +190,7 @@ class Process(msgspec.Struct, frozen=True):
 
 
 class Processes(msgspec.Struct, frozen=True, kw_only=True):
-    """Processes, and the machines that did not answer."""
+    """Processes, and the nodes that did not respond."""
 
     items: list[Process]
     silent: list[str] = []

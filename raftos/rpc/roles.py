@@ -125,5 +125,5 @@ def missing(name: str, role: Role) -> str:
     """Why a role may not do something, as a sentence."""
     needed = NEEDED.get(name, "admin")
     return (
-        f"{name} is for the role {needed}, and this token has the role {role}; ask an admin for another one"
+        f"{name} requires the role {needed}, and this token has the role {role}; ask an admin for another one"
     )

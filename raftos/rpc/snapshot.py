@@ -14,17 +14,17 @@ from raftos.state.command import described
 class Save(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The whole state of this member as one file. The contents of files are not in it, only their names.
 
-    Up to 4 may be read from one member at once.
+    Up to 4 may be read from one member concurrently.
 
     `Raftos-Snapshot-Index` is the last log index in it. A connection that ends before its `Content-Length`
-    was cut off. `raftos snapshot save` writes the file safely and checks it.
+    was truncated. `raftos snapshot save` writes the file safely and checks it.
     """
 
     consistency: Annotated[
         Literal["linearizable", "stale"],
         described(
-            "`linearizable` has everything that was acknowledged before; `stale` what this member has, also "
-            "without a quorum."
+            "`linearizable` includes every acknowledged write; `stale` is this member's state and needs no "
+            "quorum."
         ),
     ] = "linearizable"
 

@@ -164,8 +164,8 @@ class HeartbeatTracker:
         if wanted is not None and wanted.tasks and not is_same:
             # Whoever had the name may still run them; the newcomer would be told to do the same once more.
             self._refused[agent_id] = (
-                f"the machine that was called {about.name!r} may still run its tasks; it is let in "
-                "once they are given up"
+                f"the previous node named {about.name!r} may still be running its tasks; this node is "
+                "admitted once they are marked lost"
             )
             return []
         fields = msgspec.structs.asdict(about)

@@ -115,7 +115,7 @@ class SchedulerTerm:
     async def _begin(self) -> None:
         member = self._member
         if member.machine.level < tasks.Submit.since:
-            raise NotReady("tasks run once every member knows them")
+            raise NotReady("tasks need feature level 2; upgrade all members")
         await member.submit_own(agents.Lead(self._term), self._deadline())
         # After the claim is applied: what earlier leaders had agreed on is in the tables.
         self._early = []
@@ -237,7 +237,7 @@ class SchedulerTerm:
         """The answers to what agents say. Raises Unavailable where this member does not lead, or not yet."""
         known = self._agents
         if known is None:
-            raise NotReady("this member has just begun to lead")
+            raise NotReady("this member has just become the leader")
         level = self._member.machine.level
         # One field above the level would get a command rejected that also carries other agents' reports.
         too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
@@ -264,7 +264,7 @@ class SchedulerTerm:
         """Send an errand to an agent. Raises Unavailable if nobody has heard of it."""
         via = self._agents.via(agent_id) if self._agents else None
         if via is None:
-            raise Unavailable("the machine has not been heard of since this leader leads")
+            raise Unavailable("the node has not contacted the current leader yet")
         told = [(agent_id, Told(errands=(errand,)))]
         if via == self._member.config.member_id:
             self._member.agent_relay.notify(told)
@@ -277,7 +277,7 @@ class SchedulerTerm:
         await consensus.read_barrier(self._deadline())
         status = consensus.status()
         if status.role != Role.LEADER or status.term != self._term:
-            raise Conflict("another member leads now")
+            raise Conflict("another member is now the leader")
 
     def _notify_soon(self) -> None:
         if not self._notifying:
@@ -361,7 +361,7 @@ class Scheduler:
 
     async def _answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
         if self._current is None:
-            raise NotReady("this member does not lead")
+            raise NotReady("this member is not the leader")
         return await self._current.answer(syncs, via)
 
     def _machines(self) -> Machines:
@@ -369,5 +369,5 @@ class Scheduler:
 
     async def _pass_on(self, agent_id: str, errand: Errand) -> None:
         if self._current is None:
-            raise NotReady("this member does not lead")
+            raise NotReady("this member is not the leader")
         await self._current.pass_on(agent_id, errand)

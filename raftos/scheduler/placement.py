@@ -389,11 +389,11 @@ def _obstacle(cache: SchedulerCache, demand: Demand) -> str:
     """The need that no node meets, and which comes nearest; empty if one meets all."""
     alive = [node for node in cache.nodes.values() if node.alive and not node.draining]
     if not alive:
-        return "a machine that takes tasks; none is there now"
+        return "a node that accepts tasks; none is available"
     matching = [node for node in alive if _has_labels(node, demand)]
     if not matching:
         labels = ", ".join(f"{label}={value}" for label, value in sorted(demand.where.items()))
-        return f"a machine with {labels}; none that takes tasks has that"
+        return f"a node with {labels}; no schedulable node matches"
     outdated = [node for node in matching if node.level < demand.level and fits(node.capacity, demand)]
     current = [node for node in matching if node.level >= demand.level]
     if outdated and sum(room_of(node, demand) for node in current) < (demand.together or 1):
@@ -405,11 +405,15 @@ def _obstacle(cache: SchedulerCache, demand: Demand) -> str:
         )
     if room := sum(room_of(node, demand) for node in matching):
         together = demand.together or 1
-        return "" if room >= together else f"room for {together} of them at once; there is some for {room}"
+        return (
+            ""
+            if room >= together
+            else (f"capacity for {together} tasks together; there is capacity for {room}")
+        )
     nearest = min(matching, key=lambda node: (_excess(node, demand)[0], node.name))
     _, name = _excess(nearest, demand)
     wanted, most = demand.needs[name], nearest.capacity.get(name, 0)
-    return f"{amount_of(name, wanted)}; {nearest.name} comes nearest with {amount_of(name, most)}"
+    return f"{amount_of(name, wanted)}; {nearest.name} is closest with {amount_of(name, most)}"
 
 
 def _excess(node: Node, demand: Demand) -> tuple[float, str]:

@@ -109,13 +109,13 @@ class Acceptor:
             async with asyncio.timeout(self._patience_s):
                 reason = await self._begin(arrived)
         except asyncio.CancelledError:
-            reason = "too many connections began at the same time"
+            reason = "too many concurrent handshakes"
         except TimeoutError:
-            reason = "it did not begin in time"
+            reason = "the handshake timed out"
         except ssl.SSLError as error:
             reason = tls.why(error)
         except OSError:
-            reason = "it closed the connection before it began"
+            reason = "it closed the connection before the handshake"
         if reason:
             arrived.close()
             self._turned_away(remote, reason)
@@ -132,7 +132,7 @@ class Acceptor:
             await loop.connect_accepted_socket(self._make, arrived, ssl=self._context)
         else:
             await _explain(arrived, self._plain)
-            return "it does not speak TLS"
+            return "it does not use TLS"
         return ""
 
 

@@ -19,12 +19,12 @@ from typing import NamedTuple
 _IGNORE_DATES = ssl.VerifyFlags(0x200000)
 """X509_V_FLAG_NO_CHECK_TIME of OpenSSL, which Python has no name for."""
 _SENTENCES = {
-    "CERTIFICATE_VERIFY_FAILED": "its certificate is not of this cluster",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it showed no certificate",
-    "WRONG_VERSION_NUMBER": "it does not speak TLS",
-    "HTTP_REQUEST": "it does not speak TLS",
-    "TLSV1_ALERT_UNKNOWN_CA": "it knows the cluster by another certificate",
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it wants a certificate, as on the port for peers",
+    "CERTIFICATE_VERIFY_FAILED": "its certificate was not issued by this cluster",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it presented no certificate",
+    "WRONG_VERSION_NUMBER": "it does not use TLS",
+    "HTTP_REQUEST": "it does not use TLS",
+    "TLSV1_ALERT_UNKNOWN_CA": "it trusts a different cluster CA",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it requires a client certificate, as the peer port does",
 }
 
 
@@ -75,5 +75,5 @@ def _believing(context: ssl.SSLContext, authority_pem: str) -> ssl.SSLContext:
 
 def why(error: ssl.SSLError) -> str:
     """Why there was no TLS, as a few words about "it" that are the same every time."""
-    reason = error.reason or "it broke off"
+    reason = error.reason or "the connection was interrupted"
     return _SENTENCES.get(reason, f"TLS failed: {reason.lower().replace('_', ' ')}")

@@ -218,8 +218,8 @@ class Machine:
             if is_own_trouble(error):
                 self._note_lost_sync(error)
                 raise CannotApply(
-                    f"cannot apply log entry {self.applied_index + 1}: {error}; "
-                    "this member tries again until its disk allows it"
+                    f"cannot apply log entry {self.applied_index + 1}: {error}; this member retries until "
+                    "its disk is writable"
                 ) from error
             raise
         self._memory.commit()

@@ -107,7 +107,7 @@ class Reader:
             page = events.page(self._db, after_revision, most_bytes)
             return events.with_contents(page, content, most_bytes) if wants else page
         except sqlite3.Error as error:
-            raise NotReady(f"this member cannot read its events: {error}; ask another member") from error
+            raise NotReady(f"this member cannot read its events: {error}; try another member") from error
 
     def at_once(self, read: Callable[[sqlite3.Connection], Seen]) -> tuple[int, Seen]:
         """Read several things from one state; the result has its revision. Raises NotReady.
@@ -150,8 +150,8 @@ class Reader:
     def _sentence(self, query: Query, error: sqlite3.Error) -> RaftosError:
         tag = type(query).__struct_config__.tag
         if self._ticks > MOST_TICKS:
-            return InvalidInput(f"{tag} searches too many rows; ask for less at once")
-        return NotReady(f"this member cannot read its state: {error}; ask another member")
+            return InvalidInput(f"{tag} searches too many rows; narrow the query")
+        return NotReady(f"this member cannot read its state: {error}; try another member")
 
     def _tick(self) -> bool:
         self._ticks += 1

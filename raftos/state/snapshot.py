@@ -108,7 +108,7 @@ def restore_file(pieces: Iterable[bytes], folder: Path, *, index: int, state_has
 def _compare(found: Copied, index: int, state_hash: bytes) -> None:
     if (found.applied_index, found.state_hash) != (index, state_hash):
         raise StartupError(
-            f"the state in the snapshot of index {index} stands at {found.applied_index} with hash "
+            f"the state in the snapshot of index {index} is at index {found.applied_index} with hash "
             f"{found.state_hash.hex()}, its header says {state_hash.hex()}; use another snapshot"
         )
 
@@ -141,7 +141,7 @@ def refuse_unfit(path: Path, cluster_id: str, newer_than: int = -1) -> Copied:
         )
     if found.applied_index <= newer_than:
         raise StartupError(
-            f"the state in {path} stands at {found.applied_index}, this member has applied {newer_than}; "
+            f"the state in {path} is at index {found.applied_index}, this member has applied {newer_than}; "
             "it is kept, nothing was changed"
         )
     return found
@@ -192,7 +192,7 @@ def adopt(path: Path, cluster_id: str) -> None:
         _sync(path)
     except (sqlite3.Error, OSError) as error:
         raise StartupError(
-            f"cannot give the state in {path} to another cluster: {error}; extract it again"
+            f"cannot assign the state in {path} to another cluster: {error}; extract it again"
         ) from error
 
 

@@ -147,7 +147,7 @@ def startup_sentences(path: Path) -> Iterator[None]:
         if isinstance(error, sqlite3.Error) and is_damage(error) and db_files.generation(path):
             raise _incomplete(path, str(error)) from error
         raise StartupError(
-            f"cannot open the state in {path}: {error}; check the disk and its rights"
+            f"cannot open the state in {path}: {error}; check the disk and its permissions"
         ) from error
 
 
@@ -263,8 +263,8 @@ def damage(path: Path, table: str) -> str | None:
 
 def _incomplete(path: Path, reason: str) -> StateIncomplete:
     return StateIncomplete(
-        f"the state in {path} came from a snapshot and is not whole: {reason}; remove the folder it is in, "
-        "and the newest snapshot is extracted anew at the next start"
+        f"the state in {path} came from a snapshot and is incomplete: {reason}; remove its directory, and "
+        "the newest snapshot is extracted again at the next start"
     )
 
 

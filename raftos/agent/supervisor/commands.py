@@ -212,7 +212,7 @@ def make_scratch(folder: str, of: User) -> None:
     with suppress(FileExistsError):
         os.mkdir(around, 0o711)
     if not is_own_folder(around):
-        raise PermissionError(errno.EPERM, f"{around} belongs to somebody else; remove it")
+        raise PermissionError(errno.EPERM, f"{around} belongs to another user; remove it")
     os.mkdir(folder, 0o700)
     if of.uid != os.geteuid():
         os.chown(folder, of.uid, of.gid)
@@ -236,5 +236,5 @@ def lost(now_ms: int) -> dict[str, Any]:
     """The end of a command whose keeper ended before it."""
     return {
         "reason": "lost", "exit_code": None, "ended_ms": now_ms,
-        "message": "the process that kept it ended, so it was killed",
+        "message": "it was killed because its supervisor exited",
     }  # fmt: skip

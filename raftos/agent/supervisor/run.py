@@ -262,7 +262,7 @@ def check_result(value: Any, levels: int = MAX_RESULT_LEVELS) -> None:
     if isinstance(value, str):
         value.encode()
     elif isinstance(value, float) and not math.isfinite(value):
-        raise ValueError("it is no number")
+        raise ValueError("it is not a number")
     elif isinstance(value, dict | list):
         if not levels:
             raise ValueError("it is nested too deeply")

@@ -179,7 +179,7 @@ def launch(
 def _verdict(error: OSError | ValueError, command: str, folder: str, search_path: str, of: User) -> Exception:
     """The error as a sentence, if the fault lies in the order and not in this machine."""
     if isinstance(error, ValueError):
-        return CannotRun(NOT_EXECUTABLE, "a zero byte can be no part of a command")
+        return CannotRun(NOT_EXECUTABLE, "a command cannot contain a NUL byte")
     if error.errno is None or error.errno in NODE_FAULTS:
         return error
     if error.filename == folder:
@@ -187,7 +187,7 @@ def _verdict(error: OSError | ValueError, command: str, folder: str, search_path
     if error.filename != command:  # For example a cgroup file.
         return error
     if error.errno == errno.E2BIG:
-        return CannotRun(NOT_EXECUTABLE, "its arguments and environment are longer than this system takes")
+        return CannotRun(NOT_EXECUTABLE, "its arguments and environment exceed the system's size limit")
     with acting_as(of):
         message = diagnosis.explain(command, diagnosis.locate(command, folder, search_path), error.errno)
     return CannotRun(NOT_FOUND if error.errno == errno.ENOENT else NOT_EXECUTABLE, message)

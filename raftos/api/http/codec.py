@@ -53,7 +53,7 @@ def parameters(query: str) -> dict[str, Any]:
         name, _, text = pair.partition("=")
         found[_unquoted(name)] = _unquoted(text)
     if len(found) != len(pairs) or len(pairs) > MAX_PARAMETERS:
-        raise InvalidInput(f"a parameter is given twice, or more than {MAX_PARAMETERS} are")
+        raise InvalidInput(f"a parameter is given twice, or there are more than {MAX_PARAMETERS}")
     return found
 
 

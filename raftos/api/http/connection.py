@@ -156,7 +156,7 @@ class Connection(asyncio.Protocol):
         if self._intake is not None and self._intake.size_bytes is not None and not self._ending:
             self._hand_over(self._intake)  # The rest of its body is still to come.
         if self._silent_bytes > MAX_HEAD_BYTES:
-            self._refuse(TooLarge(f"the head of a request may have {MAX_HEAD_BYTES} bytes"))
+            self._refuse(TooLarge(f"the request headers exceed the limit of {MAX_HEAD_BYTES} bytes"))
 
     def _is_taken(self, data: bytes, shortcut: Shortcut) -> bool:
         """Offer a POST that came in one piece to the shortcut, if nothing is before it."""
@@ -222,7 +222,7 @@ class Connection(asyncio.Protocol):
     def on_header(self, name: bytes, value: bytes) -> None:
         name = name.lower()
         if name in self._headers and name == b"host":
-            self._refuse(InvalidInput("a request names one Host"))
+            self._refuse(InvalidInput("a request must have exactly one Host header"))
         self._headers[name] = value
 
     def on_headers_complete(self) -> None:
@@ -310,7 +310,7 @@ class Connection(asyncio.Protocol):
             if stood_s > IDLE_S:
                 self._transport.close()
         elif stood_s > (BODY_S if self._in_body else HEAD_S):
-            self._refuse(TookTooLong("the request took too long to arrive; send it at once"))
+            self._refuse(TookTooLong("timed out reading the request"))
 
     # Serving.
 
@@ -448,11 +448,11 @@ class _Body(Outlet):
                 await self._writable.wait()
         except TimeoutError as error:
             self._transport.abort()
-            raise ConnectionResetError("the reader of a stream takes nothing") from error
+            raise ConnectionResetError("the client stopped reading the stream") from error
 
 
 _log = structlog.get_logger(__name__)
-_BODY_TOO_LARGE = TooLarge(f"a body may have {MAX_BODY_BYTES} bytes")
+_BODY_TOO_LARGE = TooLarge(f"the request body exceeds the limit of {MAX_BODY_BYTES} bytes")
 _REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 

@@ -63,7 +63,7 @@ class Intake:
             async with asyncio.timeout(PATIENCE_S):
                 await self._change.wait()
         except TimeoutError as error:
-            raise ConnectionResetError(f"nothing more came for {PATIENCE_S:g} s") from error
+            raise ConnectionResetError(f"no data received for {PATIENCE_S:g} s") from error
 
     @property
     def is_read(self) -> bool:

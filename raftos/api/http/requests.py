@@ -41,5 +41,5 @@ def timeout_ms(request: Request, default_ms: int) -> int:
 def checked_timeout_ms(given_ms: int) -> int:
     """The timeout itself. Raises InvalidInput when it is out of range."""
     if not 1 <= given_ms <= MAX_TIMEOUT_MS:
-        raise InvalidInput(f"a timeout is between 1 and {MAX_TIMEOUT_MS} milliseconds")
+        raise InvalidInput(f"the timeout must be between 1 and {MAX_TIMEOUT_MS} milliseconds")
     return given_ms

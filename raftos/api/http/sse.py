@@ -95,7 +95,7 @@ def topics_of(text: str) -> frozenset[str]:
         if not kinds:
             known = ", ".join(sorted(_DOMAINS))
             raise InvalidInput(
-                f"there are no events {topic!r}; topics are {known}, or one type such as kv.written"
+                f"unknown event topic {topic!r}; topics are {known}, or one type such as kv.written"
             )
         found |= kinds
     return frozenset(found)

@@ -43,13 +43,13 @@ from raftos.state.domain import Domain
 from raftos.state.domains.table import DOMAINS
 
 DESCRIPTION = """\
-Any member answers any request. Every request but the health checks and this description carries the cluster's
-secret, `raftos token show`: press **Authorize** and paste it.
+Any member serves any request. All routes except health checks, login, public keys and this description need a
+token (`raftos token show`): press **Authorize** and paste it.
 
 **Bytes.** A field of type bytes, say `value`, is text under `value` where it is UTF-8, and base64 under
-`value_base64` where it is not, both ways. In msgpack it is bytes.
+`value_base64` where it is not, in both directions. In msgpack it is bytes.
 
-**Request ids.** Sent again with the same `request_id` within 10 minutes, a command is not applied again and
+**Request ids.** When retried with the same `request_id` within 10 minutes, a command is not applied again and
 returns its first result.
 
 **Errors** have one shape: `{"error": {"code", "message", "retryable", "leader"}}`.
@@ -99,7 +99,7 @@ def document(routes: Routes, open_routes: Collection[str], version: str) -> Sche
             "description": DESCRIPTION,
             "license": {"name": "MIT", "identifier": "MIT"},
         },
-        "servers": [{"url": "/", "description": "The member that served this."}],
+        "servers": [{"url": "/", "description": "The member that served this document."}],
         "security": [{"secret": []}],
         "tags": [tag for tag in _tags() if tag["name"] in used],
         "paths": paths,
@@ -130,7 +130,7 @@ def _stamp(event: Schema) -> None:
 def _components(catalogue: Catalogue) -> Schema:
     error = {"type": "object", "required": ["error"], "properties": {"error": catalogue[ErrorBody]}}
     events = {"oneOf": [catalogue[event] for domain in DOMAINS for event in domain.events]}
-    secret = {"type": "http", "scheme": "bearer", "description": "The cluster's secret: `raftos token show`."}
+    secret = {"type": "http", "scheme": "bearer", "description": "An access token: `raftos token show`."}
     return {
         "schemas": {**catalogue.schemas, "Error": error, "Event": events},
         "responses": error_responses(),

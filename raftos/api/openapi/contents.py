@@ -23,24 +23,24 @@ def operations() -> dict[tuple[str, str], Schema]:
 def _contents() -> dict[tuple[str, str], Schema]:
     path = _parameter("path", "path", "The path of the file, without its first `/`.", {"type": "string"})
     version = _parameter("version", "query", "This version instead of the newest.", {"type": "integer"})
-    span = _parameter("Range", "header", "`bytes=FIRST-LAST`: a part, with the status 206.")
-    if_match = _parameter("If-Match", "header", "The ETag that the file has to have, else 412.")
+    span = _parameter("Range", "header", "`bytes=FIRST-LAST`: return this range, with status 206.")
+    if_match = _parameter("If-Match", "header", "The ETag that the file must have; otherwise 412.")
     if_none = _parameter("If-None-Match", "header", "`*`: only if there is no such file, else 412.")
-    digest = _parameter("Content-Digest", "header", "`sha-256=:BASE64:`, compared with what comes.")
+    digest = _parameter("Content-Digest", "header", "`sha-256=:BASE64:`, verified against the body.")
     sent = {"path": "string", "version": "integer", "size_bytes": "integer", "sha256": "string"}
     written = _object({**sent, "sent_bytes": "integer"})
     removed = _object({"path": "string", "files": "integer", "size_bytes": "integer"})
     reading: dict[str, Any] = {"parameters": [path, version, span, TIMEOUT]}
     downloads = {
-        "206": {**answered(_BYTES, media=OCTETS), "description": "The part that `Range` names."},
+        "206": {**answered(_BYTES, media=OCTETS), "description": "The requested range."},
         "304": {"description": "The file has the ETag that `If-None-Match` names."},
     }
     described = {
         ("GET", ROUTE): operation(
             "files",
             "read_content",
-            "The bytes of a file. `ETag` names the version; a download that was cut off goes on with `Range` "
-            "and `version`, at any member.",
+            "Download a file. `ETag` identifies the version; resume an interrupted download at any member "
+            "with `Range` and `version`.",
             answered(_BYTES, media=OCTETS),
             _READ_ERRORS,
             **reading,
@@ -56,8 +56,8 @@ def _contents() -> dict[tuple[str, str], Schema]:
         ("PUT", ROUTE): operation(
             "files",
             "write_content",
-            "Make a file of the body, or its next version. It is judged before the body is sent, and "
-            "answered once a majority of the members that keep the file has synced it.",
+            "Upload the body as a new file or version. The request is validated before the body is sent, "
+            "and succeeds once a majority of the file's replicas have synced it.",
             answered(written),
             _WRITE_ERRORS,
             parameters=[path, if_match, if_none, digest],
@@ -66,7 +66,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
         ("DELETE", ROUTE): operation(
             "files",
             "delete_content",
-            "Delete a file; `files.restore` brings it back.",
+            "Delete a file; `files.restore` restores it.",
             answered(removed),
             (400, 401, 403, 404, 409, 412, 413, 429, 500, 503, 504),
             parameters=[path, if_match],
@@ -79,13 +79,13 @@ def _contents() -> dict[tuple[str, str], Schema]:
 
 def _chunks() -> dict[tuple[str, str], Schema]:
     name = _parameter("hash", "path", "The BLAKE3 hash of the chunk, as 64 hexadecimal digits.")
-    group = _parameter("group", "query", "The group of the chunk.", {"type": "integer"}, required=True)
+    group = _parameter("group", "query", "The chunk's placement group.", {"type": "integer"}, required=True)
     stored = answered(_object({"stored": "integer"}))
     return {
         ("PUT", CHUNK): operation(
             "chunks",
             "send_chunk",
-            "Store a chunk on a majority of the holders of its group. Claim it before (`files.claim`).",
+            "Store a chunk on a majority of its group's replicas. Claim it first (`files.claim`).",
             stored,
             _WRITE_ERRORS,
             parameters=[name, group],
@@ -94,7 +94,7 @@ def _chunks() -> dict[tuple[str, str], Schema]:
         ("PUT", STORE): operation(
             "chunks",
             "keep_chunk",
-            "Store a chunk on the disk of the member that is asked. Members do this.",
+            "Store a chunk on this member's disk. Used between members.",
             stored,
             _WRITE_ERRORS,
             parameters=[name],
@@ -103,7 +103,7 @@ def _chunks() -> dict[tuple[str, str], Schema]:
         ("GET", STORE): operation(
             "chunks",
             "read_chunk",
-            "Read a chunk from the disk of the member that is asked. Members do this.",
+            "Read a chunk from this member's disk. Used between members.",
             answered(_BYTES, media=OCTETS),
             _READ_ERRORS,
             parameters=[

@@ -24,9 +24,9 @@ EVENT_STREAM = "text/event-stream"
 
 TAGS = {
     "batch": "Many commands and queries in one request.",
-    "events": "What changes, as it changes.",
-    "health": "Whether a member lives, serves, and how it does. Health checks need no secret.",
-    "documentation": "This description. It needs no secret.",
+    "events": "A stream of state changes.",
+    "health": "Liveness, readiness and metrics. Health checks need no token.",
+    "documentation": "The API description. It needs no token.",
 }
 
 
@@ -51,9 +51,9 @@ def _batch() -> dict[tuple[str, str], Schema]:
         ("POST", "/v1/batch"): operation(
             "batch",
             "batch",
-            "Up to 2000 commands and queries at once. Independent, in order, not atomic, one result each; "
-            "the queries run after the commands have been answered. The answer has the content type of the "
-            "request. Several keys all or nothing: `kv.txn`.",
+            "Run up to 2000 commands and queries in one request. Items are independent, ordered and not "
+            "atomic, with one result each; queries run after the commands complete. The response has the "
+            "request's content type. To write several keys atomically, use `kv.txn`.",
             answered(_object({"results": {"type": "array", "items": result}})),
             (400, 401, 403, 413, 415, 429, 500),
             parameters=[TIMEOUT],
@@ -101,9 +101,9 @@ def _events() -> dict[tuple[str, str], Schema]:
         ("GET", "/v1/events"): operation(
             "events",
             "events",
-            "Follow what changes. Each message is one event; `id` stands on the last event of a revision, "
-            "so that resuming after it splits none. A `bookmark` says how far the stream is when nothing "
-            "else is said, an `end` why it ends. It does not end by itself: use a client that can stream.",
+            "Watch for changes. Each message is one event; only the last event of a revision has an `id`, "
+            "so resuming never splits a revision. A `bookmark` reports the position of an idle stream, and "
+            "`end` reports why a stream closes. The stream stays open: use a streaming client.",
             answer,
             (400, 401, 403, 410, 429, 500, 503),
             parameters=_event_parameters(),
@@ -122,7 +122,7 @@ def _event_parameters() -> list[Schema]:
         _query("subject", "Only those whose subject is this.", text),
         _query(
             "values",
-            "Tell the values of written keys too, as `value` or `value_base64`; null if changed since.",
+            "Include the values of written keys, as `value` or `value_base64`; null if changed since.",
             {"type": "boolean"},
         ),
         CONSISTENCY,
@@ -141,37 +141,37 @@ def _health() -> dict[tuple[str, str], Schema]:
         ("GET", "/authority.pem"): operation(
             "health",
             "authority",
-            "The certificate to know the cluster by, as PEM; `not_found` without TLS. Whoever answers may "
-            "send one: compare its fingerprint with the pin in a token.",
+            "The cluster's CA certificate, as PEM; `not_found` without TLS. The response is "
+            "unauthenticated: compare its fingerprint with the pin in a token.",
             answered({"type": "string"}, media=PEM),
             (*OPEN_ERRORS, 404),
         ),
         ("GET", "/.well-known/jwks.json"): operation(
             "health",
             "jwks",
-            "The keys with which other programs check JWTs of this cluster (RFC 7517).",
+            "The public keys that verify this cluster's JWTs (RFC 7517).",
             answered(_object({"keys": {"type": "array", "items": {"type": "object"}}})),
             OPEN_ERRORS,
         ),
         ("GET", "/livez"): operation(
             "health",
             "livez",
-            "Whether the process answers.",
+            "Liveness: whether the process responds.",
             answered(_object({"alive": {"const": True}}), {"alive": True}),
             OPEN_ERRORS,
         ),
         ("GET", "/readyz"): operation(
             "health",
             "readyz",
-            "Whether a request sent here now would be served. A leader is known, this member has applied "
-            "close to what is committed, and its disk takes writes.",
+            "Readiness: whether this member can serve requests. A leader is known, the applied index is "
+            "close to the commit index, and the disk is writable.",
             answered(_object({"ready": {"const": True}}), {"ready": True}),
             (*OPEN_ERRORS, 503),
         ),
         ("GET", "/metrics"): operation(
             "health",
             "metrics",
-            "Figures in Prometheus' text format.",
+            "Metrics in the Prometheus text format.",
             text,
             (401, 403, 429, 500),
         ),
@@ -180,7 +180,10 @@ def _health() -> dict[tuple[str, str], Schema]:
 
 def _documentation() -> dict[tuple[str, str], Schema]:
     page = answered({"type": "string"}, media="text/html")
-    file = {"description": "A file of the page.", "content": {"*/*": {"schema": {"type": "string"}}}}
+    file = {
+        "description": "A static file of the dashboard.",
+        "content": {"*/*": {"schema": {"type": "string"}}},
+    }
     name = {"name": "file", "in": "path", "required": True, "schema": {"type": "string"}}
     return {
         ("GET", "/openapi.json"): operation(
@@ -191,12 +194,12 @@ def _documentation() -> dict[tuple[str, str], Schema]:
             OPEN_ERRORS,
         ),
         ("GET", "/docs"): operation(
-            "documentation", "docs", "The API as a page to try out.", page, OPEN_ERRORS
+            "documentation", "docs", "Interactive API documentation.", page, OPEN_ERRORS
         ),
         ("GET", "/docs/{file}"): operation(
             "documentation",
             "docs_file",
-            "What the page is made of.",
+            "A static file of the API documentation.",
             file,
             (*OPEN_ERRORS, 404),
             parameters=[name],

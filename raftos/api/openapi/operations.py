@@ -16,22 +16,24 @@ from raftos.api.openapi.schemas import FOLDER, Schema
 from raftos.errors import BY_CODE
 
 SAID = {
-    400: "The request is wrong and stays wrong.",
-    401: "No credential, or a wrong one.",
+    400: "The request is invalid; do not retry it.",
+    401: "The credential is missing or invalid.",
     403: "The Host, the Origin or the credential is not allowed.",
-    404: "What is named does not exist.",
+    404: "The resource does not exist.",
     409: "Version, existence or request id does not match.",
-    410: "The events asked for are no longer kept.",
-    412: "The file has another ETag, or is there.",
+    410: "The requested events were compacted.",
+    412: "The ETag does not match, or the file already exists.",
     413: "A stated limit is exceeded.",
-    415: "The content type of the body is another one.",
-    416: "The file ends before the part that is wanted.",
-    429: "There are as many of these as there may be, or too many wrong credentials came from there: then "
-    "`Retry-After` says when to come back. A right one is never told so.",
+    415: "The body's content type is not supported.",
+    416: "The requested range is beyond the end of the file.",
+    429: (
+        "A limit was reached, or this address failed to authenticate too often; in that case `Retry-After` "
+        "gives the delay. Valid credentials are never throttled."
+    ),
     500: "A bug in raftos, rolled back and reported.",
-    503: "The cluster or this member cannot answer now: try again, here or elsewhere.",
-    504: "May be applied: send it again with the same request id.",
-    507: "The state is full: reads and deletes go on.",
+    503: "The cluster or this member is unavailable: retry here or at another member.",
+    504: "The outcome is unknown: retry with the same request id.",
+    507: "The state is full: reads and deletes still work.",
 }
 
 OPEN_ERRORS = (403, 500)
@@ -51,29 +53,31 @@ PARAMETERS: Schema = {
     "timeout": {
         "name": "Raftos-Timeout-Ms",
         "in": "header",
-        "description": "How long to wait for agreement; without it the member's `request_timeout_ms`.",
+        "description": "How long to wait for the commit; defaults to the member's `request_timeout_ms`.",
         "schema": {"type": "integer", "minimum": 1, "maximum": MAX_TIMEOUT_MS},
     },
     "consistency": {
         "name": "consistency",
         "in": "query",
-        "description": "`linearizable` sees every write acknowledged before the request began; `stale` is "
-        "this member's own state, also without a quorum, and says in `Raftos-Age-Ms` how old it may be.",
+        "description": (
+            "`linearizable` sees every write acknowledged before the request began; `stale` is this "
+            "member's own state, works without a quorum, and reports its maximum age in `Raftos-Age-Ms`."
+        ),
         "schema": {"enum": ["linearizable", "stale"], "default": "linearizable"},
     },
 }
 
 HEADERS: Schema = {
     "time": {
-        "description": "Cluster time in milliseconds, from which clients mint request ids.",
+        "description": "Cluster time in milliseconds, from which clients generate request ids.",
         "schema": {"type": "integer"},
     },
     "ahead": {
-        "description": "How far wall clocks are ahead of cluster time, in milliseconds; left out at 0.",
+        "description": "How far wall clocks are ahead of cluster time, in milliseconds; omitted if 0.",
         "schema": {"type": "integer"},
     },
     "age": {
-        "description": "On a stale read: how old the answer may be, in milliseconds.",
+        "description": "On a stale read: the maximum age of the result, in milliseconds.",
         "schema": {"type": "integer"},
     },
 }
@@ -81,9 +85,10 @@ HEADERS: Schema = {
 REQUEST_ID: Schema = {
     "type": ["string", "null"],
     "format": "uuid",
-    "description": "A version 7 UUID whose time is cluster time. Sent again with the same id within 10 "
-    "minutes, a command is not applied again and returns its first result. Without one the member mints "
-    "an id.",
+    "description": (
+        "A version 7 UUID whose time is cluster time. When retried with the same id within 10 minutes, a "
+        "command is not applied again and returns its first result. Without one the member generates an id."
+    ),
 }
 
 _TIME = {

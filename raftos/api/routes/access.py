@@ -22,7 +22,7 @@ class AuthorityRoute:
 
     async def __call__(self, _request: Request) -> Response:
         if not self._authority:
-            raise NotFound("this cluster has no certificate, as it speaks without TLS")
+            raise NotFound("this cluster has no certificate because TLS is disabled")
         return Response(200, self._authority.encode(), PEM)
 
 

@@ -74,7 +74,7 @@ class BatchRoute:
         kind = content_type(request, JSON, MSGPACK)
         items, given_ms = _read(request.body, kind)
         if len(items) > MAX_ITEMS:
-            raise TooLarge(f"a batch may have {MAX_ITEMS} items; send the rest in another one")
+            raise TooLarge(f"a batch is limited to {MAX_ITEMS} items; send the rest in another one")
         default_ms = self._member.config.request_timeout_ms
         wait_ms = timeout_ms(request, default_ms) if given_ms is None else checked_timeout_ms(given_ms)
         until = time.monotonic() + wait_ms / 1000
@@ -91,7 +91,7 @@ class BatchRoute:
             if isinstance(item, RaftosError):
                 continue
             if (item.command is None) == (item.query is None):
-                outcomes[place] = InvalidInput("an item has either a `command` or a `query`")
+                outcomes[place] = InvalidInput("an item must have either a `command` or a `query`")
             elif item.query is not None:
                 queries[item.consistency][place] = item.query
             elif item.command is not None:

@@ -20,7 +20,7 @@ class BeaconService:
 
     async def _announce(self, wanted: Announce, _who: Identity, _deadline: float) -> Announced:
         if wanted.topic.startswith(OWN):
-            raise InvalidInput(f"topics that begin with {OWN} are for members alone; choose another one")
+            raise InvalidInput(f"topics that begin with {OWN} are reserved for members; choose another one")
         self._member.beacons.announce(wanted.topic, wanted.name, wanted.state, wanted.ttl_ms)
         return Announced(wanted.topic, wanted.name)
 

@@ -40,7 +40,7 @@ def name_in(request: Request) -> bytes:
         name = b""
     if len(name) != NAME_BYTES:
         raise InvalidInput(
-            f"the path ends with the BLAKE3 hash of the chunk, {2 * NAME_BYTES} hexadecimal digits"
+            f"the path must end with the BLAKE3 hash of the chunk, {2 * NAME_BYTES} hexadecimal digits"
         )
     return name
 
@@ -55,7 +55,7 @@ class ChunkRoutes:
         with closing(Loan(self._files.store.from_clients)) as loan:
             size_bytes = await self._receive(request, loan)
             if await self._files.store.name_of(loan.buffer[:size_bytes]) != name:
-                raise Mistaken(f"what came is not chunk {name.hex()}; send it again")
+                raise Mistaken(f"the received data does not match chunk {name.hex()}; retry the upload")
             await self._files.quorum_writer.keep(group, name, loan.buffer, size_bytes)
         return json_answer(Stored(1))
 
@@ -71,7 +71,7 @@ class ChunkRoutes:
         intake = request.intake
         assert intake is not None
         if intake.size_bytes is None or not 0 < intake.size_bytes <= CHUNK_BYTES:
-            raise TooLarge(f"a chunk has from 1 to {CHUNK_BYTES} bytes, and a Content-Length")
+            raise TooLarge(f"a chunk must have 1 to {CHUNK_BYTES} bytes, and a Content-Length")
         return await Receiver(self._files.store, intake.fill, intake.inflow).receive(loan)
 
     async def read(self, request: Request) -> Response:

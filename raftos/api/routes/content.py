@@ -75,7 +75,7 @@ def path_in(request: Request) -> str:
     try:
         return "/" + unquote_to_bytes(request.path.removeprefix(PREFIX)).decode()
     except UnicodeDecodeError:
-        raise InvalidInput("the path of a file is UTF-8, percent-encoded") from None
+        raise InvalidInput("a file path must be percent-encoded UTF-8") from None
 
 
 class ContentRoutes:
@@ -148,7 +148,7 @@ class ContentRoutes:
             opened = await self._open(request)
         except NotFound:
             if request.header(b"if-match") is not None:
-                raise PreconditionFailed("there is no such file, and If-Match names one") from None
+                raise PreconditionFailed("If-Match was given, but the file does not exist") from None
             return 0
         _require(request, opened.etag)
         if _names(request.header(b"if-none-match"), opened.etag):
@@ -164,7 +164,7 @@ def _names(condition: str | None, etag: str) -> bool:
 def _require(request: Request, etag: str) -> None:
     condition = request.header(b"if-match")
     if condition is not None and not _names(condition, etag):
-        raise PreconditionFailed(f"the file is {etag} now, not {condition}; read it again")
+        raise PreconditionFailed(f"the file's ETag is {etag}, not {condition}; read it again")
 
 
 def _range(request: Request, size_bytes: int, etag: str) -> tuple[int, int] | None:
@@ -174,7 +174,7 @@ def _range(request: Request, size_bytes: int, etag: str) -> tuple[int, int] | No
         return None
     start, stop = wanted
     if start >= stop:
-        raise OutOfRange(f"the file has {size_bytes} bytes; ask for some of these")
+        raise OutOfRange(f"the range is not satisfiable: the file has {size_bytes} bytes")
     return start, stop
 
 
@@ -184,4 +184,4 @@ def _digest(request: Request) -> str | None:
     try:
         return b64decode(said[1], validate=True).hex() if said else None
     except ValueError:
-        raise InvalidInput("Content-Digest is `sha-256=:BASE64:`") from None
+        raise InvalidInput("Content-Digest must be `sha-256=:BASE64:`") from None

@@ -53,7 +53,7 @@ def consistency_of(value: Any) -> Consistency:
         return "linearizable"
     if value == "stale":
         return "stale"
-    raise InvalidInput("`consistency` is `linearizable` or `stale`")
+    raise InvalidInput("`consistency` must be `linearizable` or `stale`")
 
 
 def _command_handler(member: Member, kind: type[Command]) -> Handler:

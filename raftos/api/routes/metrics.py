@@ -78,19 +78,19 @@ class Metrics(Collector):
         yield from self._transfer_metrics()
         yield self._alarm_metric()
         faults = CounterMetricFamily(
-            "raftos_faults", "Commands that ended in a bug of raftos since the start."
+            "raftos_faults", "Commands that failed with an internal error since startup."
         )
         faults.add_metric([], self._member.machine.faults)
         yield faults
         refused = CounterMetricFamily(
             "raftos_refused",
-            "Strangers, and requests that were not allowed, since the start.",
+            "Unauthenticated connections and denied requests since startup.",
             labels=["kind"],
         )
         for kind, count in self._refusals.counts.items():
             refused.add_metric([kind], count)
         yield refused
-        cut = CounterMetricFamily("raftos_watchers_cut", "Watchers cut off for being slow, since the start.")
+        cut = CounterMetricFamily("raftos_watchers_cut", "Slow watchers disconnected since startup.")
         cut.add_metric([], self._streams.cut)
         yield cut
 
@@ -120,7 +120,7 @@ class Metrics(Collector):
     def _alarm_metric(self) -> Metric:
         family = GaugeMetricFamily(
             "raftos_alarm",
-            "1 while there is reason for it; on a leader of the whole cluster, else of this member.",
+            "1 while the alarm is active; cluster-wide on the leader, otherwise for this member.",
             labels=["alarm"],
         )
         raised = {alarm.alarm for alarm in self._member.alarms()}
@@ -130,8 +130,8 @@ class Metrics(Collector):
 
     def _tally_metrics(self) -> Iterator[Metric]:
         machine = self._member.machine
-        tally = GaugeMetricFamily("raftos_tally", "How much there is of what has a quota.", labels=["name"])
-        limit = GaugeMetricFamily("raftos_tally_limit", "How much there may be: the quota.", labels=["name"])
+        tally = GaugeMetricFamily("raftos_tally", "Current usage of each quota.", labels=["name"])
+        limit = GaugeMetricFamily("raftos_tally_limit", "The limit of each quota.", labels=["name"])
         for name, most in machine.limits.items():
             if most < UNLIMITED:
                 tally.add_metric([name], machine.tallies[name])
@@ -142,17 +142,17 @@ class Metrics(Collector):
         status = self._member.consensus.status()
         gauges = {
             "raftos_is_leader": ("1 on the leader.", status.role == Role.LEADER),
-            "raftos_has_quorum": ("1 while a leader is known and heard.", status.has_quorum),
+            "raftos_has_quorum": ("1 while this member is in contact with a leader.", status.has_quorum),
             "raftos_in_trouble": ("1 while this member cannot write or apply.", status.trouble is not None),
-            "raftos_ready": ("1 while /readyz says yes.", self._member.not_ready() is None),
-            "raftos_peers_connected": ("Voters this member is linked with.", len(status.connected)),
+            "raftos_ready": ("1 while /readyz succeeds.", self._member.not_ready() is None),
+            "raftos_peers_connected": ("Voters connected to this member.", len(status.connected)),
             "raftos_term": ("The current term.", status.term),
-            "raftos_commit_index": ("The last log index known to be agreed.", status.commit_index),
+            "raftos_commit_index": ("The last log index known to be committed.", status.commit_index),
             "raftos_applied_index": ("The last log index applied.", status.applied_index),
             "raftos_synced_index": ("The last log index durable here.", status.synced_index),
             "raftos_watchers": ("Open streams of events.", len(self._streams)),
             "raftos_beacons": (
-                "Beacons this member knows, faded ones of the last minute too.",
+                "Beacons on this member, including those that expired in the last minute.",
                 len(self._member.beacons),
             ),
             "raftos_level": ("The feature level that is enabled.", self._member.machine.level),

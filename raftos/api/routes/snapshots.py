@@ -33,7 +33,7 @@ class SnapshotService:
 
     async def _save(self, wanted: Save, _who: Identity, deadline: float) -> StreamAnswer:
         if self._readers >= MAX_READERS:
-            raise LimitReached(f"{MAX_READERS} snapshots of this member are being read; ask another member")
+            raise LimitReached(f"{MAX_READERS} snapshots of this member are being read; try another member")
         self._readers += 1
         try:
             return await self._begin(wanted.consistency, deadline)
@@ -68,7 +68,7 @@ async def _send(snapshot: Snapshot, outlet: Outlet) -> None:
             _log.error("a snapshot was not sent to its end", reason=error.message)
             raise ConnectionResetError("the snapshot cannot be read") from error
         if not piece:
-            raise ConnectionResetError("the snapshot is shorter than it was")
+            raise ConnectionResetError("the snapshot was truncated")
         outlet.write(piece)
         sent += len(piece)
         await outlet.drained()

@@ -146,7 +146,7 @@ class Streams:
         """This member went on from a snapshot: live watchers were not told what lies between."""
         for group in self._groups.values():
             for watcher in group.watchers:
-                watcher.end(NotReady("this member went on from a snapshot; resume from the last id"))
+                watcher.end(NotReady("this member installed a snapshot; resume from the last id"))
 
     def close(self) -> None:
         """Send every watcher to another member."""
@@ -157,11 +157,11 @@ class Streams:
 
     def _admit(self, identity: Identity) -> None:
         if len(self._watchers) >= MAX_WATCHERS:
-            raise LimitReached(f"this member has {MAX_WATCHERS} watchers; ask another member")
+            raise LimitReached(f"this member has {MAX_WATCHERS} watchers; try another member")
         if self._identities[identity] >= self._most_per_identity:
             raise LimitReached(
-                f"this credential has {self._most_per_identity} watchers here, as many as it may have; "
-                "share one, or ask another member"
+                f"this credential has {self._most_per_identity} watchers here, which is the limit; share "
+                "one, or try another member"
             )
 
     # One watcher.
@@ -226,7 +226,7 @@ class Streams:
         if not self._identities[watcher.identity]:
             del self._identities[watcher.identity]
         self._retire(watcher)
-        watcher.end(NotReady("the watcher left"))
+        watcher.end(NotReady("the watcher disconnected"))
         if not self._watchers and self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
@@ -374,11 +374,11 @@ def read_wish(request: Request) -> WatchOptions:
     prefix, subject = fields.pop("prefix", ""), fields.pop("subject", None)
     values = fields.pop("values", "false")
     if values not in {"true", "false"}:
-        raise InvalidInput(f"`values` is {values!r}; write true, or leave it out")
+        raise InvalidInput(f"`values` is {values!r}; use true, or omit it")
     if fields:
         raise InvalidInput(
-            f"unknown parameter {next(iter(fields))!r}; there are since, topic, prefix, subject, values, "
-            "consistency"
+            f"unknown parameter {next(iter(fields))!r}; valid parameters are since, topic, prefix, subject, "
+            "values, consistency"
         )
     return WatchOptions(
         sse.Filter(None if topics is None else sse.topics_of(topics), prefix, subject, values == "true"),
@@ -413,7 +413,7 @@ def start_of(wish: WatchOptions, machine: Machine) -> int:
 def compacted(since: int, dropped: int) -> Compacted:
     """What is not kept any more cannot be told."""
     return Compacted(
-        f"the events after revision {since} are no longer all kept; read anew, or resume from {dropped}, the "
-        "oldest there is",
+        f"the events after revision {since} were compacted; read the state again, or resume from {dropped}, "
+        "the oldest available revision",
         oldest_revision=dropped,
     )

@@ -15,8 +15,8 @@ class CorruptJournal(StartupError):
     def __init__(self, name: str, offset: int, what: str) -> None:
         super().__init__(
             f"the journal is damaged ({name}, byte {offset}: {what}); nothing was changed, but this member "
-            "must not go on with forgotten votes, so remove it from the cluster and let it join again under "
-            "a new id with an empty data directory"
+            "must not run after losing its votes, so remove it from the cluster and let it join again "
+            "under a new id with an empty data directory"
         )
         self.name = name
         self.offset = offset

@@ -100,7 +100,7 @@ class Journal:
         try:
             recovered.run()
         except OSError as error:
-            raise StartupError(f"the journal cannot be opened: {error}; mend that and start again") from error
+            raise StartupError(f"the journal cannot be opened: {error}; fix that and start again") from error
         return cls(storage, identity, recovered, segment_bytes)
 
     # The log, what is not durable yet included.

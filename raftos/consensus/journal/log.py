@@ -213,4 +213,4 @@ class Log:
             found = split_body(head, raw[HEAD_BYTES:])
             if found:
                 return found[0]
-        raise JournalFailed(f"entry {index} fails its check in {name} at byte {offset}")
+        raise JournalFailed(f"entry {index} fails its checksum in {name} at byte {offset}")

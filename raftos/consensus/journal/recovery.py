@@ -105,7 +105,7 @@ class Recovery:
             return False
         header = decode_segment_header(record.payload) if record.kind == SEGMENT else None
         if header is None:
-            raise reader.damage("the segment's header is not one", PREAMBLE_BYTES)
+            raise reader.damage("the segment's header is invalid", PREAMBLE_BYTES)
         self._check_identity(header)
         if not self.segment and number > 1:
             self._begin(header)
@@ -180,7 +180,7 @@ class Recovery:
             raise self._disorder(reader) from error
 
     def _disorder(self, reader: SegmentReader) -> CorruptJournal:
-        return reader.damage("the record ending here does not follow from those before it")
+        return reader.damage("the record ending here is inconsistent with those before it")
 
     def _repair(self, reader: SegmentReader, *, is_header_torn: bool) -> None:
         if is_header_torn:

@@ -79,7 +79,7 @@ class SegmentReader:
         """The segment's format version; None where it is torn. Raises CorruptJournal."""
         version = decode_preamble(self._at(0, PREAMBLE_BYTES))
         if version is None:
-            self._end_at(PREAMBLE_BYTES, "the preamble fails its check")
+            self._end_at(PREAMBLE_BYTES, "the preamble fails its checksum")
             return None
         self.end = PREAMBLE_BYTES
         return version
@@ -88,13 +88,13 @@ class SegmentReader:
         """The next record; None at the end of the segment. Raises CorruptJournal."""
         head = decode_head(self._at(self.end, HEAD_BYTES))
         if head is None:
-            self._end_at(self.end + HEAD_BYTES, "a record's header fails its check")
+            self._end_at(self.end + HEAD_BYTES, "a record's header fails its checksum")
             return None
         body = self._at(self.end + HEAD_BYTES, head.length + TAIL_BYTES)
         found = split_body(head, body)
         end = self.end + record_bytes(head.length)
         if found is None:
-            self._end_at(end - len(END), "a record's payload fails its check")
+            self._end_at(end - len(END), "a record's payload fails its checksum")
             return None
         payload, mark = found
         if mark != END:

@@ -61,8 +61,8 @@ class Writer:
         except OSError as error:
             if error.errno in _FULL:
                 raise DiskFull(
-                    f"the journal cannot be written: {error.strerror}; free some space on its disk, "
-                    "and this member goes on by itself"
+                    f"the journal cannot be written: {error.strerror}; free some space on its disk, and "
+                    "this member resumes automatically"
                 ) from error
             raise self._fail("written", error) from error
         try:

@@ -155,7 +155,7 @@ def checked_identity(member_id: str, cluster_id: str, secrets: tuple[bytes, ...]
         msgspec.convert([about.level, about.build, about.address], About)
     except msgspec.ValidationError as error:
         raise StartupError(
-            f"this member cannot tell its peers {about!r}: a level is 1 to 65535, a build at most "
+            f"this member cannot advertise {about!r}: a level is 1 to 65535, a build at most "
             f"{MAX_BUILD_LENGTH} and an address, as host:port, at most {MAX_ADDRESS_LENGTH} ASCII characters"
         ) from error
     return Identity(member_id, cluster_id, secrets, about)
@@ -247,17 +247,17 @@ class Accepting:
     def _check(self, hello: Hello) -> int:
         """The last generation with the dialler, once everything it says of itself is right."""
         if hello.version != PROTOCOL_VERSION:
-            raise Refused(f"it speaks another version of the peer protocol than {PROTOCOL_VERSION}")
+            raise Refused(f"it does not use version {PROTOCOL_VERSION} of the peer protocol")
         if hello.cluster_id != self._identity.cluster_id:
             raise Refused("it belongs to another cluster")
         if hello.acceptor != self._identity.member_id:
-            raise Refused("it looks for another member at this address")
+            raise Refused("it expects another member at this address")
         if hello.dialler == self._identity.member_id:
             raise Refused("it claims the id of this member; no two members may run under one id")
         self._identity.check_peer(hello.about)
         last = self._last(hello.dialler)
         if last is None:
-            raise Refused("its id is not among the peers, and there is no room for more such links")
+            raise Refused("its id is not among the peers, and the limit of such links is reached")
         return last
 
 
@@ -280,13 +280,13 @@ def _proved(mac: bytes, secrets: tuple[bytes, ...], role: str, hello: bytes, cha
     for secret in secrets:
         if hmac.compare_digest(mac, _mac(secret, role, hello, challenge)):
             return secret
-    raise Refused("its proof is wrong: the two cluster secrets differ")
+    raise Refused("authentication failed: the two cluster secrets differ")
 
 
 def _still_rising(last: LastGeneration, peer: str, generation: int) -> int:
     newest = last(peer)
     if newest is None:
-        raise Refused("the peer was dropped, or the room for it taken, during the handshake")
+        raise Refused("the peer was dropped, or the link limit reached, during the handshake")
     if generation <= newest:
         raise Refused(SUPERSEDED)
     return generation

@@ -126,7 +126,7 @@ class FrameReader:
     def _length_at(self, data: bytes, start: int) -> int:
         length_bytes: int = _length.unpack_from(data, start)[0]
         if length_bytes >> 8 == _TLS_HANDSHAKE:
-            raise Refused("it speaks TLS and this member does not: `tls` is to be the same for all")
+            raise Refused("it uses TLS and this member does not: `tls` must be the same on all members")
         if length_bytes > self.limit_bytes:
             raise Refused(f"it sent a frame longer than {self.limit_bytes} bytes")
         return length_bytes
@@ -226,7 +226,7 @@ class Link(asyncio.Protocol):
         """
         self._heard_at_s = min(now_s, self._heard_at_s + paused_s)
         if now_s - self._heard_at_s >= self._settings.silent_after_s:
-            self.close(f"it was silent for {self._settings.silent_after_s:g} s")
+            self.close(f"it sent nothing for {self._settings.silent_after_s:g} s")
         elif now_s - self._sent_at_s >= self._settings.ping_after_s:
             self._write(_PING)
 

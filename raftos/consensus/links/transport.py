@@ -369,7 +369,7 @@ class _Links:
     def opened(self, link: Link) -> None:
         self._open[link] = None
         if self._muted:
-            link.close("this member stops")
+            link.close("this member is shutting down")
         elif len(self._open) - len(self.current) > MAX_HANDSHAKES:
             oldest = next(each for each in self._open if not (each.generation or each.closed))
             oldest.close("too many connections are waiting for their handshake")
@@ -443,7 +443,7 @@ class _Links:
     async def close_all(self) -> None:
         links = list(self._open)
         for link in links:
-            link.close("this member stops")
+            link.close("this member is shutting down")
         await asyncio.gather(*(link.ended.wait() for link in links))
 
     def _unlink(self, link: Link) -> None:
@@ -477,7 +477,9 @@ def _cause(error: OSError | UnicodeError) -> str:
     number = error.errno if isinstance(error, OSError) else None
     if number is not None and number > 0:
         return os.strerror(number)
-    return "no answer in time" if isinstance(error, TimeoutError) else str(error) or "it broke off"
+    return (
+        "timed out" if isinstance(error, TimeoutError) else str(error) or ("the connection was interrupted")
+    )
 
 
 def _why_not_listening(address: str, error: OSError) -> str:

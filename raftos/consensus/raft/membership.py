@@ -66,7 +66,7 @@ class Changes:
         """Append the configuration that the change leads to; the index of the one that is then in force."""
         core = self._core
         if not core.is_leader:
-            raise NoQuorum("this member does not lead (any more); try again")
+            raise NoQuorum("this member is not the leader; try again")
         after = changed(core.configuration, change)
         if after == core.configuration:
             return core.configuration_index
@@ -83,7 +83,7 @@ class Changes:
         if self.is_paused:
             raise Busy("leadership is being transferred; try again in a moment")
         if core.rules.one_change_at_a_time and not core.is_configuration_agreed:
-            raise Busy("another change of the members is under way; try again when it has ended")
+            raise Busy("another membership change is in progress; retry when it has finished")
         if not self._has_own_entry:
             raise Busy("this leader has just been elected; try again in a moment")
 
@@ -93,7 +93,9 @@ class Changes:
 
     def _require_allowed(self, change: Change, after: Configuration) -> None:
         if isinstance(change, Remove) and change.id == self._core.member_id:
-            raise Conflict("the leader is not removed; transfer leadership first: `raftos leader transfer`")
+            raise Conflict(
+                "the leader cannot be removed; transfer leadership first: `raftos leader transfer`"
+            )
         if isinstance(change, Promote):
             self._require_caught_up(change.id)
         self._require_majority(after)
@@ -101,13 +103,14 @@ class Changes:
     def _require_caught_up(self, peer: str) -> None:
         journal, matched = self._core.journal, self._replication.matched(peer)
         if not self._is_heard(peer):
-            raise Conflict(f"{peer} does not answer, so it is not promoted; see `raftos status`")
+            raise Conflict(f"{peer} is not responding, so it is not promoted; see `raftos status`")
         if matched < journal.first_index - 1:
             raise Conflict(f"{peer} has not caught up yet, it needs a snapshot first; try again later")
         lacks, size_bytes = journal.last_index - matched, journal.bytes_since(matched)
         if lacks > NEARLY_ENTRIES or size_bytes > NEARLY_BYTES:
             raise Conflict(
-                f"{peer} has not caught up yet, it lacks {lacks} entries, {size_bytes} bytes; try again later"
+                f"{peer} has not caught up yet, it is missing {lacks} entries, {size_bytes} bytes; try "
+                "again later"
             )
 
     def _require_majority(self, after: Configuration) -> None:
@@ -118,8 +121,9 @@ class Changes:
         needed = len(after.voters) // 2 + 1
         if len(heard) < needed:
             raise Conflict(
-                f"the cluster would stand still: of its then {len(after.voters)} voters {needed} are needed "
-                f"and {len(heard)} answer; bring members back first, or see the how-to about a lost quorum"
+                f"the cluster would lose its quorum: {needed} of the resulting {len(after.voters)} voters "
+                f"are needed and {len(heard)} respond; bring members back first, or see the disaster "
+                "recovery guide"
             )
 
     def _is_heard(self, peer: str) -> bool:
@@ -169,6 +173,4 @@ class Changes:
 
 
 def _unknown() -> OutcomeUnknown:
-    return OutcomeUnknown(
-        "the change of the members may or may not be made; ask again, which makes it once at most"
-    )
+    return OutcomeUnknown("the membership change may or may not be applied; it is safe to retry")

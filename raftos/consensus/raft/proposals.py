@@ -74,7 +74,7 @@ class Proposals:
     def propose(self, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
         size = sum(map(len, requests))
         if size > MAX_PROPOSAL_BYTES:
-            self._core.finish(token, TooLarge(f"one write may have {MAX_PROPOSAL_BYTES} bytes; split it"))
+            self._core.finish(token, TooLarge(f"a write is limited to {MAX_PROPOSAL_BYTES} bytes; split it"))
             return
         if self._pending_bytes + size > MAX_PENDING_BYTES:
             self._core.finish(
@@ -270,9 +270,9 @@ _NOBODY = object()
 
 def _late(proposal: _Proposal) -> NoQuorum | OutcomeUnknown:
     if proposal.sent:
-        return OutcomeUnknown("the write may or may not be applied; send it again with the same request id")
+        return OutcomeUnknown("the write may or may not be applied; retry with the same request id")
     return NoQuorum(
-        "no leader took the write in time, so it was not applied; check the members with `raftos status`"
+        "no leader accepted the write in time, so it was not applied; check the members with `raftos status`"
     )
 
 

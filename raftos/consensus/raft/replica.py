@@ -397,8 +397,8 @@ class Replica:
 
     def _expel(self, index: int) -> None:
         self.core.expelled = (
-            f"this member was removed from the cluster (log entry {index}); its data is of no use any more: "
-            "to bring the machine back, let it join under a new id with an empty data directory"
+            f"this member was removed from the cluster (log entry {index}); its data is obsolete: to bring "
+            "the machine back, let it join under a new id with an empty data directory"
         )
 
     def _resigned(self, peer: str) -> None:

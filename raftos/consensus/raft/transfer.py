@@ -55,11 +55,11 @@ class Transfer:
     def _refusal(self, target: str | None) -> RaftosError | None:
         core = self._core
         if not core.is_leader:
-            return NoQuorum("this member does not lead (any more); try again")
+            return NoQuorum("this member is not the leader; try again")
         if self._under_way is not None:
-            return Busy("another transfer is under way; wait for it to end")
+            return Busy("another transfer is in progress; wait for it to finish")
         if target is None and not any(voter in core.links for voter in core.others):
-            return Conflict("no other voter is connected, so there is nobody to transfer to")
+            return Conflict("no other voter is connected, so leadership cannot be transferred")
         if target is not None and target not in core.others:
             return InvalidInput(f"member {target!r} is not a voter of this cluster")
         if target is not None and target not in core.links:

@@ -129,7 +129,8 @@ def encoded(header: Header, pieces: Iterable[bytes]) -> Iterator[bytes]:
         chunks += 1
     if raw_bytes != header.raw_bytes:
         raise SnapshotFailed(
-            f"the state has not the {header.raw_bytes} bytes that its snapshot announces; make it anew"
+            f"the state does not have the {header.raw_bytes} bytes that the snapshot header declares; "
+            "create the snapshot again"
         )
     yield _record(TRAILER, chunks, raw_bytes, digest.digest(), seed)
 
@@ -166,7 +167,7 @@ class Decoder:
         while True:
             kind, found, size, packed = self._read_record()
             if found != number:
-                self._refuse(f"record {found} stands where {number} is due")
+                self._refuse(f"found record {found}, expected {number}")
             if kind == TRAILER:
                 break
             chunk = self._unpacked(kind, size, packed)
@@ -175,20 +176,20 @@ class Decoder:
             number += 1
             yield chunk
         if size != raw_bytes or raw_bytes != self.header.raw_bytes or packed != digest.digest():
-            self._refuse("its content is not what its header and its trailer say")
+            self._refuse("its content does not match its header and trailer")
         if self._source.read(1):
-            self._refuse("it goes on behind its trailer")
+            self._refuse("there is data after its trailer")
         self.summary = Summary(self.header, number, raw_bytes, self._position, packed.hex())
 
     def _read_header(self) -> tuple[Header, int]:
         preamble = self._read_exactly(_PREAMBLE.size)
         magic, version = _PREAMBLE.unpack(preamble)
         if magic != _MAGIC:
-            raise CorruptSnapshot("this is no snapshot of raftos: it does not begin as one does")
+            raise CorruptSnapshot("this is not a raftos snapshot: the file signature is wrong")
         seed = self._checked_sum(preamble, 0)
         if version > FORMAT:
             raise NewerSnapshot(
-                f"the snapshot has format {version}, this version knows {FORMAT}; use the newer version "
+                f"the snapshot has format {version}, this version supports {FORMAT}; use the newer version "
                 "of raftos that wrote it"
             )
         length = self._read_exactly(_INTEGER.size)
@@ -199,9 +200,9 @@ class Decoder:
         try:
             header = msgspec.msgpack.decode(payload, type=Header)
         except UNDECODABLE:
-            self._refuse("its header is none")
+            self._refuse("its header is invalid")
         if not 0 < header.raw_bytes <= MAX_RAW_BYTES:
-            self._refuse(f"it says that it holds {header.raw_bytes} bytes")
+            self._refuse(f"it declares a size of {header.raw_bytes} bytes")
         return header, seed
 
     def _read_record(self) -> tuple[int, int, int, bytes]:
@@ -233,7 +234,7 @@ class Decoder:
         """The checksum of what was read, which has to follow it."""
         checksum = crc32(content, seed)
         if self._read_exactly(_INTEGER.size) != _INTEGER.pack(checksum):
-            self._refuse("a checksum fails")
+            self._refuse("checksum mismatch")
         return checksum
 
     def _read_exactly(self, size: int) -> bytes:
@@ -242,7 +243,7 @@ class Decoder:
             more = self._source.read(size - len(content))
             if not more:
                 self._position += len(content)
-                self._refuse("it ends too early")
+                self._refuse("it is truncated")
             content += more
         self._position += size
         return content

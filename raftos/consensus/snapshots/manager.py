@@ -204,7 +204,7 @@ class SnapshotManager:
         """Call `done` with a snapshot that contains the applied entry `index`, or with why there is none."""
         trouble = self._replica.core.trouble
         if trouble is not None:
-            done(NotReady(f"this member makes no snapshot: {trouble}; ask another member"))
+            done(NotReady(f"this member cannot create a snapshot: {trouble}; try another member"))
             return  # What it has applied may be wrong, and would outlive it.
         newest = self._snapshots.newest
         if newest is not None and newest.header.index >= index:
@@ -243,7 +243,7 @@ class SnapshotManager:
         trouble = self._replica.core.trouble
         if trouble is not None:
             # Since the copy was begun: what is in it may be wrong.
-            copied = NotReady(f"no snapshot of a member in trouble: {trouble}")
+            copied = NotReady(f"cannot snapshot an unhealthy member: {trouble}")
         if isinstance(copied, RaftosError):
             self._world.work(self._remove_copy, lambda _: None)
             self._failed(copied)
@@ -255,7 +255,7 @@ class SnapshotManager:
             return
         configuration = self._configuration_at(copied.applied_index)
         if configuration is None:
-            why = NotReady("this member does not know the others yet; ask one of them")
+            why = NotReady("this member has not received the membership yet; try another member")
             self._world.work(self._remove_copy, lambda _: self._failed(why))
             return
         header = Header(
@@ -287,7 +287,7 @@ class SnapshotManager:
             self._failed(stored)
             return
         if self._distrust is not None:
-            why = NotReady(f"no snapshot of a member in trouble: {self._distrust}")
+            why = NotReady(f"cannot snapshot an unhealthy member: {self._distrust}")
             self._world.work(lambda: self._snapshots.discard(stored.name), lambda _: self._failed(why))
             return
         log.info("made a snapshot", index=stored.header.index, size_bytes=stored.size_bytes)

@@ -83,7 +83,7 @@ class SnapshotStore:
                 self._look_at(name)
         except OSError as error:
             raise StartupError(
-                f"cannot read the snapshots: {error}; check the disk and its rights"
+                f"cannot read the snapshots: {error}; check the disk and its permissions"
             ) from error
 
     def _look_at(self, name: str) -> None:
@@ -101,12 +101,12 @@ class SnapshotStore:
     def _refuse_foreign(self, name: str, header: Header) -> None:
         if header.cluster_id != self._cluster_id:
             raise ForeignSnapshot(
-                f"the snapshot {name} is of cluster {header.cluster_id!r}, not of {self._cluster_id!r}; "
-                "remove it from this data directory"
+                f"the snapshot {name} belongs to cluster {header.cluster_id!r}, not to "
+                f"{self._cluster_id!r}; remove it from this data directory"
             )
         if snapshot_name(header.index, header.term) != name:
             raise ForeignSnapshot(
-                f"the snapshot {name} is of index {header.index} in term {header.term}; use another copy"
+                f"the snapshot {name} has index {header.index} in term {header.term}; use another copy"
             )
 
     # What is kept.
@@ -131,7 +131,7 @@ class SnapshotStore:
         """Have a snapshot stay until the pin is released. Raises SnapshotFailed when it is not kept."""
         with self._lock:
             if name not in self._kept:
-                raise SnapshotFailed(f"the snapshot {name} is not kept any more; take the newest one")
+                raise SnapshotFailed(f"the snapshot {name} was deleted; use the newest one")
             self._pins[name] += 1
             return Pin(self, self._kept[name])
 
@@ -184,9 +184,7 @@ class SnapshotStore:
         try:
             self._storage.sync_directory()
         except OSError as error:
-            raise SnapshotFailed(
-                f"cannot sync the folder of the snapshots: {error}; check the disk"
-            ) from error
+            raise SnapshotFailed(f"cannot sync the snapshot directory: {error}; check the disk") from error
 
     # Reading.
 
@@ -366,8 +364,8 @@ class Incoming:
         with self._or_nothing():
             if offset + len(data) > self.size_bytes:
                 raise CorruptSnapshot(
-                    f"more came of the snapshot {self.name} than the {self.size_bytes} bytes that were "
-                    "announced; receive it again"
+                    f"the snapshot {self.name} exceeds the announced {self.size_bytes} bytes; retry the "
+                    "transfer"
                 )
             fresh = data[self.received - offset :] if 0 <= offset <= self.received else b""
             if fresh:
@@ -381,8 +379,8 @@ class Incoming:
         with self._or_nothing():
             if self.received != self.size_bytes:
                 raise CorruptSnapshot(
-                    f"only {self.received} of the {self.size_bytes} bytes of the snapshot {self.name} came; "
-                    "receive it again"
+                    f"received only {self.received} of the {self.size_bytes} bytes of the snapshot "
+                    f"{self.name}; retry the transfer"
                 )
             stored = self._store.admit(self)
         self.ended = True
@@ -397,7 +395,7 @@ class Incoming:
 
     def _refuse_ended(self) -> None:
         if self.ended:
-            raise SnapshotFailed(f"receiving the snapshot {self.name} was given up; begin again")
+            raise SnapshotFailed(f"the transfer of the snapshot {self.name} was aborted; retry it")
 
     @contextmanager
     def _or_nothing(self) -> Iterator[None]:

@@ -339,7 +339,7 @@ class SnapshotTransfer:
         self._now = now
         fetch = self._fetch
         if fetch is not None and fetch.is_forsaken(now):
-            self._give_up(fetch, "nobody offers it any more")
+            self._give_up(fetch, "no member offers it any more")
         elif fetch is not None and fetch.incoming is not None and not fetch.is_whole:
             self._ask(fetch)
         for peer, serving in list(self._serving.items()):

@@ -42,7 +42,7 @@ BLOCK_BYTES = 64 * 1024
 _EMPTY = hashlib.sha256().hexdigest()
 _SHA256 = re.compile("[0-9a-f]{64}")
 _SIZE = re.compile("[0-9a-fA-F]{1,16}")
-_CUT_OFF = "the body ended before it was complete; send it again"
+_CUT_OFF = "the request body is incomplete; retry the upload"
 
 
 class Body:
@@ -59,7 +59,7 @@ class Body:
         self._fill: Fill = request.intake.fill
         if claim.payload.startswith(STREAMING):
             if claim.payload not in KINDS:
-                raise S3Error("NotImplemented", f"bodies are not taken as {claim.payload}", 501)
+                raise S3Error("NotImplemented", f"the payload type {claim.payload} is not supported", 501)
             said = self._headers.get("x-amz-decoded-content-length", "")
             if not said.isdecimal():
                 raise S3Error("MissingContentLength", "x-amz-decoded-content-length is missing", 411)
@@ -67,7 +67,9 @@ class Body:
             self._chunks = Chunks(request.intake.fill, claim, key, run)
             self._fill = self._chunks.fill
         elif claim.payload != UNSIGNED and not _SHA256.fullmatch(claim.payload):
-            raise S3Error("InvalidArgument", "x-amz-content-sha256 is the SHA-256 of the body, or its kind")
+            raise S3Error(
+                "InvalidArgument", "x-amz-content-sha256 must be the SHA-256 of the body, or a payload type"
+            )
         self._md5 = hashlib.md5(usedforsecurity=False)
         trailer = self._headers.get("x-amz-trailer", "").strip().lower().removeprefix(checksums.PREFIX)
         wanted = checksums.wanted(self._headers)
@@ -94,19 +96,17 @@ class Body:
     def check(self, stored: Stored) -> None:
         """Raises S3Error if the body is not what the client says."""
         if self.size_bytes not in {None, stored.size_bytes}:
-            raise S3Error(
-                "IncompleteBody", f"{stored.size_bytes} bytes came, and {self.size_bytes} were said"
-            )
+            raise S3Error("IncompleteBody", f"received {stored.size_bytes} bytes, expected {self.size_bytes}")
         if self.needs_sha256 and self._payload != stored.sha256:
-            raise S3Error("XAmzContentSHA256Mismatch", "the body has another SHA-256 than was signed")
+            raise S3Error("XAmzContentSHA256Mismatch", "the body does not match the signed SHA-256")
         if (said := self._headers.get("content-md5")) is not None and _decoded(said) != self._md5.digest():
-            raise S3Error("BadDigest", "the body has another MD5 than Content-MD5 says")
+            raise S3Error("BadDigest", "the body does not match Content-MD5")
         trailers = self._chunks.trailers if self._chunks else {}
         if self._headers.get("x-amz-trailer", "").strip().lower() not in {"", *trailers}:
-            raise S3Error("MalformedTrailerError", "the checksum that was to come after the body is missing")
+            raise S3Error("MalformedTrailerError", "the trailing checksum is missing")
         wanted = checksums.wanted({**self._headers, **trailers})
         if wanted and self.checksum.get(checksums.PREFIX + wanted[0]) != wanted[1]:
-            raise S3Error("BadDigest", f"the body has another {wanted[0]} than was said")
+            raise S3Error("BadDigest", f"the body does not match the declared {wanted[0]}")
 
     @property
     def etag(self) -> str:
@@ -124,7 +124,7 @@ def _decoded(text: str) -> bytes:
     except ValueError:
         found = b""
     if len(found) != hashlib.md5(usedforsecurity=False).digest_size:
-        raise S3Error("InvalidDigest", "Content-MD5 is the base64 of 16 bytes")
+        raise S3Error("InvalidDigest", "Content-MD5 must be the base64 of 16 bytes")
     return found
 
 
@@ -171,7 +171,7 @@ class Chunks:
     async def _begin_chunk(self, pieces: list[memoryview | str]) -> None:
         size, _, self._signature = (await self._line()).partition(";chunk-signature=")
         if not _SIZE.fullmatch(size):  # `int` takes signs too, and nobody reads to the end of -1 bytes.
-            raise S3Error("InvalidRequest", "the body is not in chunks as its headers say")
+            raise S3Error("InvalidRequest", "the chunked encoding of the body is invalid")
         self._left_bytes = int(size, 16)
         if not self._left_bytes:
             self._ended = True
@@ -230,4 +230,4 @@ class Chunks:
             self._rest = self._rest[end or len(piece) :]
             if end:
                 return line.decode("latin-1").strip()
-        raise S3Error("InvalidRequest", "the body is not in chunks as its headers say")
+        raise S3Error("InvalidRequest", "the chunked encoding of the body is invalid")

@@ -125,16 +125,16 @@ class Call:
         names = [name.decode("latin-1") for name in self.request.headers]
         meta = {name: self.header(name) or "" for name in names if name.startswith(META)}
         if sum(len(name) - len(META) + len(value.encode()) for name, value in meta.items()) > MAX_META_BYTES:
-            raise S3Error("MetadataTooLarge", f"metadata may have {MAX_META_BYTES} bytes in all")
+            raise S3Error("MetadataTooLarge", f"metadata is limited to {MAX_META_BYTES} bytes in total")
         return found | meta
 
     def refuse_what_is_not_there(self) -> None:
         """Raises S3Error for headers that ask for more than there is, rather than leave it out in silence."""
         for name in (header.decode("latin-1") for header in self.request.headers):
             if name.startswith(_ABSENT) and name != "x-amz-tagging-directive":  # There are none to copy.
-                raise S3Error("NotImplemented", f"{name} asks for what is not there", 501)
+                raise S3Error("NotImplemented", f"{name} requests an unsupported feature", 501)
         if self.header("x-amz-storage-class") not in {None, "STANDARD"}:
-            raise S3Error("InvalidStorageClass", "there is one storage class, STANDARD")
+            raise S3Error("InvalidStorageClass", "only the storage class STANDARD is supported")
 
 
 _ABSENT = (
@@ -164,7 +164,7 @@ def document(root: str, children: list[Element], headers: str = "", status: int 
 def told(value: str) -> str:
     """The value of a header, as bytes of UTF-8. Raises S3Error if it would end its line."""
     if "\r" in value or "\n" in value or "\0" in value:
-        raise S3Error("InvalidArgument", "a header has no line ends")
+        raise S3Error("InvalidArgument", "a header cannot contain line breaks")
     return value.encode().decode("latin-1")
 
 

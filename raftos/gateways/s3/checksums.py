@@ -72,7 +72,7 @@ def wanted(headers: Mapping[str, str]) -> tuple[str, str] | None:
     if len(found) > 1:
         raise S3Error("InvalidRequest", "give one checksum, not several")
     if found and found[0][0] not in NAMES:
-        raise S3Error("NotImplemented", f"the checksums are {', '.join(NAMES)}", 501)
+        raise S3Error("NotImplemented", f"the supported checksums are {', '.join(NAMES)}", 501)
     return found[0] if found else None
 
 
@@ -82,7 +82,7 @@ def agreed(headers: Mapping[str, str]) -> dict[str, str]:
     if not name:
         return {}
     if name not in NAMES:
-        raise S3Error("InvalidRequest", f"the checksums are {', '.join(NAMES)}")
+        raise S3Error("InvalidRequest", f"the supported checksums are {', '.join(NAMES)}")
     kind = headers.get(TYPE, FULL if name == "crc64nvme" else COMPOSITE).upper()
     if (
         kind not in {FULL, COMPOSITE}

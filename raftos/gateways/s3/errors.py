@@ -31,7 +31,7 @@ class S3Error(RaftosError):
 
 def not_there(what: str) -> S3Error:
     """Say that this part of S3 is not spoken here."""
-    return S3Error("NotImplemented", f"{what}; the how-to about S3 lists what differs", 501)
+    return S3Error("NotImplemented", f"{what}; the S3 guide lists the differences", 501)
 
 
 def precondition(message: str) -> S3Error:

@@ -45,7 +45,9 @@ async def create_bucket(call: Call) -> Response:
     if (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true":
         raise not_there("objects cannot be locked")
     if not _BUCKET.fullmatch(call.bucket):
-        raise S3Error("InvalidBucketName", "a bucket has 3 to 63 small letters, digits, dots and hyphens")
+        raise S3Error(
+            "InvalidBucketName", "a bucket name must have 3 to 63 lowercase letters, digits, dots and hyphens"
+        )
     if call.request.intake is not None:  # It may name a region; any will do.
         await call.request.intake.fill(memoryview(bytearray(MAX_DOCUMENT_BYTES)))
     try:
@@ -164,7 +166,7 @@ class Gateway:
 
     async def _answer(self, request: Request) -> Response:
         if request.method == "OPTIONS":
-            raise S3Error("BadRequest", "pages of other origins may not read objects")
+            raise S3Error("BadRequest", "cross-origin reads of objects are not allowed")
         pairs = sigv4.pairs_in(request.query)
         parameters = dict(pairs)
         claim = sigv4.read(request, parameters)
@@ -176,7 +178,7 @@ class Gateway:
             raise
         sigv4.check_time(claim, time.time())
         if request.intake is None and claim.payload not in {sigv4.UNSIGNED, _sha256(request.body)}:
-            raise S3Error("XAmzContentSHA256Mismatch", "the body has another SHA-256 than was signed")
+            raise S3Error("XAmzContentSHA256Mismatch", "the body does not match the signed SHA-256")
         request.who = msgspec.structs.replace(who, address=request.remote)
         request.headers |= sigv4.headers_in(parameters)
         call = Call(self._space, request, parameters, claim, signing_key)
@@ -200,5 +202,5 @@ def _handler_of(call: Call) -> Handler:
     if handler is not None:
         return handler
     if method == "GET" and part in UNSET:
-        raise S3Error(UNSET[part], "this was never set, and cannot be", 404)
-    raise not_there(f"{method} of {part or 'this'} is not spoken here")
+        raise S3Error(UNSET[part], "this configuration does not exist and cannot be set", 404)
+    raise not_there(f"{method} of {part or 'this'} is not supported")

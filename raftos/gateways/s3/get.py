@@ -27,7 +27,7 @@ EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
 async def read(call: Call) -> Response:
     """GET and HEAD of an object."""
     if call.parameters.get("versionId", "null") != "null":
-        raise S3Error("NoSuchVersion", "there is one version of each object here, `null`", 404)
+        raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
     if call.key.endswith("/"):
         return await _read_folder(call)
     opened = await call.open()
@@ -74,7 +74,7 @@ def check_conditions(call: Call, etag: str, modified_ms: int, prefix: str = "") 
         if not names(wanted, etag):
             raise precondition(f"the object has the ETag {etag} now")
     elif (since := _moment(call.header(f"{prefix}if-unmodified-since"))) and modified_ms // 1000 > since:
-        raise precondition("the object was changed since")
+        raise precondition("the object was modified after the given time")
     if (known := call.header(f"{prefix}if-none-match")) is not None:
         return not names(known, etag)
     since = _moment(call.header(f"{prefix}if-modified-since"))
@@ -127,7 +127,7 @@ def span(wanted: str, size_bytes: int) -> tuple[int, int] | None:
         return None
     start, stop = found
     if start >= stop:
-        raise S3Error("InvalidRange", f"the object has {size_bytes} bytes; ask for some of these", 416)
+        raise S3Error("InvalidRange", f"the range is not satisfiable: the object has {size_bytes} bytes", 416)
     return start, stop
 
 

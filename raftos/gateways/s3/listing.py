@@ -146,7 +146,7 @@ def number_in(call: Call, name: str, most: int) -> int:
     """A parameter that says how many; `most` without it. Raises S3Error."""
     text = call.parameters.get(name) or str(most)
     if not text.isdecimal():
-        raise S3Error("InvalidArgument", f"{name} is a number from 0 to {most}")
+        raise S3Error("InvalidArgument", f"{name} must be a number from 0 to {most}")
     return min(int(text), most)
 
 
@@ -191,7 +191,7 @@ def _read_token(call: Call, token: str) -> str:
     except ValueError:
         bucket = name = ""
     if not name or bucket != call.bucket:
-        raise S3Error("InvalidArgument", "the continuation token is none of this bucket")
+        raise S3Error("InvalidArgument", "the continuation token is not valid for this bucket")
     return name
 
 

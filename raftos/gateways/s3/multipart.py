@@ -47,7 +47,7 @@ _AGREED = (checksums.ALGORITHM, checksums.TYPE)
 
 def _unknown() -> S3Error:
     return S3Error(
-        "NoSuchUpload", "there is no such upload; it was completed, given up, or is a week old", 404
+        "NoSuchUpload", "there is no such upload; it was completed, aborted, or is a week old", 404
     )
 
 
@@ -69,7 +69,7 @@ async def _begun(call: Call) -> files.BegunFile:
 def _number(call: Call) -> int:
     text = call.parameters.get("partNumber", "")
     if not text.isdecimal() or not 1 <= int(text) <= files.MAX_PARTS:
-        raise S3Error("InvalidArgument", f"partNumber is from 1 to {files.MAX_PARTS}")
+        raise S3Error("InvalidArgument", f"partNumber must be from 1 to {files.MAX_PARTS}")
     return int(text)
 
 
@@ -114,7 +114,9 @@ async def copy_part(call: Call) -> Response:
         found = span(wanted, source.size_bytes)
         last = wanted.rpartition("-")[2]
         if found is None or not last.isdecimal() or int(last) >= source.size_bytes:
-            raise S3Error("InvalidRange", f"the object has {source.size_bytes} bytes; copy some of these")
+            raise S3Error(
+                "InvalidRange", f"the copy range is invalid: the object has {source.size_bytes} bytes"
+            )
         start, stop = found
     md5 = hashlib.md5(usedforsecurity=False)
     name = begun.headers.get(checksums.ALGORITHM, "").lower()
@@ -151,11 +153,11 @@ def _read_list(body: bytes) -> list[dict[str, str]]:
         wanted = Document(body, "CompleteMultipartUpload").items
         numbers = [int(each["PartNumber"]) for each in wanted]
     except (Malformed, KeyError, ValueError) as error:
-        raise S3Error("MalformedXML", f"this is no list of parts: {error}") from None
+        raise S3Error("MalformedXML", f"invalid list of parts: {error}") from None
     if not wanted:
         raise S3Error("MalformedXML", "name at least one part")
     if sorted(set(numbers)) != numbers:
-        raise S3Error("InvalidPartOrder", "the parts have to be in the order of their numbers")
+        raise S3Error("InvalidPartOrder", "the parts must be in ascending order")
     return wanted
 
 
@@ -174,19 +176,19 @@ async def complete(call: Call) -> Response:
     for each in wanted:
         part = there.get(int(each["PartNumber"]))
         if part is None or each.get("ETag", "").strip('"') != part.headers["etag"]:
-            raise S3Error("InvalidPart", f"part {each['PartNumber']} is not there with this ETag")
+            raise S3Error("InvalidPart", f"part {each['PartNumber']} does not exist with this ETag")
         if any(each.get(name, value) != value for name, value in _checksums(part.headers)):
-            raise S3Error("InvalidPart", f"part {each['PartNumber']} has another checksum than is said")
+            raise S3Error("InvalidPart", f"part {each['PartNumber']} does not match the declared checksum")
         parts.append(part)
     if any(part.size_bytes < LEAST_BYTES for part in parts[:-1]):
-        raise S3Error("EntityTooSmall", f"all parts but the last have at least {LEAST_BYTES} bytes")
+        raise S3Error("EntityTooSmall", f"all parts but the last must have at least {LEAST_BYTES} bytes")
     size_bytes = sum(part.size_bytes for part in parts)
     if call.header("x-amz-mp-object-size") not in {None, str(size_bytes)}:
-        raise S3Error("InvalidRequest", f"the parts have {size_bytes} bytes together; another size was said")
+        raise S3Error("InvalidRequest", f"the parts total {size_bytes} bytes, which is not the declared size")
     checksum = checksums.together(begun.headers, [(part.size_bytes, part.headers) for part in parts])
     said = checksums.wanted({name: call.header(name) or "" for name in _SAID if call.header(name)})
     if said and checksum.get(checksums.PREFIX + said[0]) != said[1]:
-        raise S3Error("BadDigest", f"the object has another {said[0]} than was said")
+        raise S3Error("BadDigest", f"the object does not match the declared {said[0]}")
     md5s = b"".join(bytes.fromhex(part.headers["etag"]) for part in parts)
     etag = f"{hashlib.md5(md5s, usedforsecurity=False).hexdigest()}-{len(parts)}"
     kept = {name: value for name, value in begun.headers.items() if name not in _AGREED}
@@ -281,7 +283,7 @@ async def uploads(call: Call) -> Response:
     """ListMultipartUploads. The marker of an upload is the number of its contents."""
     await call.require_bucket()
     if call.parameters.get("delimiter"):
-        raise S3Error("NotImplemented", "uploads are not grouped by a delimiter", 501)
+        raise S3Error("NotImplemented", "listing uploads with a delimiter is not supported", 501)
     limit = number_in(call, "max-uploads", MAX_ROWS - 1)
     start = f"/{call.bucket}/"
     key, marker = call.parameters.get("key-marker", ""), call.parameters.get("upload-id-marker", "")

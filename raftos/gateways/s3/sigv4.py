@@ -78,7 +78,7 @@ def decoded(text: str) -> str:
     try:
         return unquote_to_bytes(text.encode("latin-1")).decode()
     except UnicodeDecodeError:
-        raise S3Error("InvalidURI", "the address is not percent-encoded UTF-8") from None
+        raise S3Error("InvalidURI", "the URL is not percent-encoded UTF-8") from None
 
 
 def headers_in(parameters: Mapping[str, str]) -> dict[bytes, bytes]:
@@ -101,12 +101,14 @@ def read(request: Request, parameters: dict[str, str]) -> Claim:
     found = _HEADER.fullmatch(header)
     if found is None:
         raise S3Error(
-            "AuthorizationHeaderMalformed", f"sign with {ALGORITHM}; other signatures are not known"
+            "AuthorizationHeaderMalformed", f"sign with {ALGORITHM}; other signatures are not supported"
         )
     access_key, scope = _scope(found[1])
     payload = request.header(b"x-amz-content-sha256")
     if payload is None:
-        raise S3Error("InvalidRequest", "x-amz-content-sha256 is missing: the hash of the body, or its kind")
+        raise S3Error(
+            "InvalidRequest", "x-amz-content-sha256 is missing: the hash of the body, or a payload type"
+        )
     signed = tuple(found[2].lower().split(";"))
     return Claim(access_key, scope, signed, found[3], _moment(request), payload)
 
@@ -114,7 +116,7 @@ def read(request: Request, parameters: dict[str, str]) -> Claim:
 def _read_address(parameters: dict[str, str]) -> Claim:
     if "AWSAccessKeyId" in parameters:  # Some programs still make these unless told otherwise.
         raise S3Error(
-            "InvalidRequest", "the address is signed by version 2; make it with `signature_version=s3v4`"
+            "InvalidRequest", "the URL uses signature version 2; create it with `signature_version=s3v4`"
         )
     try:
         access_key, scope = _scope(parameters["X-Amz-Credential"])
@@ -131,7 +133,8 @@ def _read_address(parameters: dict[str, str]) -> Claim:
         )
     except (KeyError, ValueError):
         raise S3Error(
-            "AuthorizationQueryParametersError", "the address lacks a part of its signature; make it again"
+            "AuthorizationQueryParametersError",
+            "the presigned URL is missing a signature parameter; create it again",
         ) from None
 
 
@@ -139,7 +142,9 @@ def _scope(credential: str) -> tuple[str, str]:
     access_key, _, scope = credential.partition("/")
     day, _, rest = scope.partition("/")
     if not rest.endswith("/s3/aws4_request") or len(day) != len("20270101"):
-        raise S3Error("AuthorizationHeaderMalformed", "the credential is KEY/DAY/REGION/s3/aws4_request")
+        raise S3Error(
+            "AuthorizationHeaderMalformed", "the credential must have the form KEY/DAY/REGION/s3/aws4_request"
+        )
     return access_key, scope
 
 
@@ -159,21 +164,22 @@ def check_time(claim: Claim, now_s: float) -> None:
         signed_s = timegm(time.strptime(claim.moment, _MOMENT))
     except ValueError:
         raise S3Error(
-            "AccessDenied", "the time of the signature is written like 20270131T235959Z", 403
+            "AccessDenied", "the time of the signature must have the form 20270131T235959Z", 403
         ) from None
     if not claim.scope.startswith(claim.moment[:8]):
-        raise S3Error("SignatureDoesNotMatch", "the signature has two dates", 403)
+        raise S3Error("SignatureDoesNotMatch", "the credential's date does not match the request's date", 403)
     if claim.lasts_s is None:
         if abs(now_s - signed_s) > SKEW_S:
             raise S3Error(
                 "RequestTimeTooSkewed",
-                "the request was signed more than 15 minutes from now; set the clock of one of the machines",
+                "the request was signed more than 15 minutes from now; synchronize the client and server "
+                "clocks",
                 403,
             )
     elif not 0 < claim.lasts_s <= LONGEST_S:
-        raise S3Error("AccessDenied", "an address is good for a second to 7 days", 403)
+        raise S3Error("AccessDenied", "a presigned URL must expire in 1 second to 7 days", 403)
     elif not signed_s - SKEW_S <= now_s <= signed_s + claim.lasts_s:
-        raise S3Error("AccessDenied", "the address has expired; ask for another one", 403)
+        raise S3Error("AccessDenied", "the presigned URL has expired; request a new one", 403)
 
 
 @lru_cache(maxsize=4096)
@@ -199,7 +205,7 @@ def check(request: Request, pairs: Sequence[tuple[str, str]], claim: Claim, secr
         key = key_of(secret, claim.scope)
         if hmac.compare_digest(signature(key, text).encode(), claim.signature.encode()):
             return key
-    raise S3Error("SignatureDoesNotMatch", "the signature is none of this request and this key", 403)
+    raise S3Error("SignatureDoesNotMatch", "the signature does not match this request and key", 403)
 
 
 def signature(key: bytes, text: str) -> str:

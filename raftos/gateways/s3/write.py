@@ -82,10 +82,10 @@ def lost(error: Conflict, *, with_condition: bool) -> S3Error:
 async def _make_folder(call: Call) -> Response:
     """A key that ends in `/`, as many programs put them to have empty folders."""
     if call.header("if-match") or call.header("if-none-match"):
-        raise not_there("a folder is made whether there is one or not, so it takes no condition")
+        raise not_there("conditional writes are not supported for folders")
     body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
     if await body.fill(memoryview(bytearray(1))):
-        raise S3Error("InvalidArgument", "a key that ends in `/` is a folder, and has no bytes")
+        raise S3Error("InvalidArgument", "a key that ends in `/` is a folder, and must have an empty body")
     await call.do(files.Mkdir(call.path.removesuffix("/")), files.Status)
     return Response(200, b"", headers=lines({"ETag": f'"{EMPTY_MD5}"'}))
 
@@ -117,14 +117,16 @@ async def source_of(call: Call) -> files.Opened:
     text, _, version = (call.request.header(b"x-amz-copy-source") or "").partition("?versionId=")
     bucket, _, key = decoded(text).removeprefix("/").partition("/")
     if not bucket or not key:
-        raise S3Error("InvalidArgument", "x-amz-copy-source is BUCKET/KEY")
+        raise S3Error("InvalidArgument", "x-amz-copy-source must be BUCKET/KEY")
     if version not in {"", "null"}:
-        raise S3Error("NoSuchVersion", "there is one version of each object here, `null`", 404)
+        raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
     opened = await call.open(bucket, key)
     if not check_conditions(
         call, etag_of(opened.headers, opened.sha256), opened.modified_ms, "x-amz-copy-source-"
     ):
-        raise precondition("the object to copy is the one that is not wanted, or was not changed since")
+        raise precondition(
+            "the copy source matches the excluded ETag, or was not modified after the given time"
+        )
     return opened
 
 
@@ -139,7 +141,7 @@ async def copy(call: Call) -> Response:
     for turn in range(COPY_TRIES):
         source = await source_of(call)
         if source.path == call.path and not replaces:
-            raise S3Error("InvalidRequest", "a copy to itself needs other metadata")
+            raise S3Error("InvalidRequest", "copying an object to itself requires new metadata")
         etag = etag_of(source.headers, source.sha256)
         kept = {name: value for name, value in source.headers.items() if name in {"etag", "parts"}}
         kept |= {name: value for name, value in source.headers.items() if name.startswith("x-amz-checksum-")}
@@ -185,7 +187,7 @@ async def delete(call: Call) -> Response:
     """DeleteObject: fine as well if there is none."""
     call.refuse_what_is_not_there()
     if call.parameters.get("versionId", "null") != "null":
-        raise S3Error("NoSuchVersion", "there is one version of each object here, `null`", 404)
+        raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
     await call.require_bucket()
     expected = await expected_version(call)
     try:
@@ -222,7 +224,7 @@ async def delete_many(call: Call) -> Response:
     try:
         wanted = Document(call.request.body, "Delete")
     except Malformed as error:
-        raise S3Error("MalformedXML", f"this is no list of objects: {error}") from None
+        raise S3Error("MalformedXML", f"invalid list of objects: {error}") from None
     if not 0 < len(wanted.items) <= MOST_DELETED or not all(item.get("Key") for item in wanted.items):
         raise S3Error("MalformedXML", f"name 1 to {MOST_DELETED} objects")
     await call.require_bucket()
@@ -236,9 +238,9 @@ async def _delete_item(call: Call, item: dict[str, str]) -> Element:
     named: list[Element] = [(name, item[name]) for name in ("Key", "VersionId") if name in item]
     try:
         if item.get("VersionId", "null") != "null":
-            raise S3Error("NoSuchVersion", "there is one version of each object here, `null`", 404)
+            raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
         if item.keys() - {"Key", "VersionId"}:
-            raise S3Error("NotImplemented", "deletions with conditions go one by one", 501)
+            raise S3Error("NotImplemented", "conditional deletes must be sent individually", 501)
         await _delete(call, item["Key"])
     except RaftosError as error:
         found = s3_error(error)

@@ -66,7 +66,7 @@ def decide(own: Seed, answers: Answers) -> Step:
     members = {host: each for host, each in found.items() if each.state == "member"}
     if len({each.cluster_id for each in members.values()}) > 1:
         names = ", ".join(sorted(f"{each.name} to {each.cluster_id}" for each in members.values()))
-        return Wait(f"its seeds belong to different clusters ({names}); stop those that are to go")
+        return Wait(f"its seeds belong to different clusters ({names}); stop the unwanted ones")
     for each in members.values():
         if any(founder.id == own.id for founder in each.founders):
             return Follow(each)
@@ -95,21 +95,23 @@ def _together(own: Seed, answers: Answers) -> Step:
         why = missing[named[0]]
         assert isinstance(why, RaftosError)
         return Wait(
-            f"a cluster begins once all its seeds are here and empty; missing: {', '.join(named)} "
+            f"bootstrap requires all seeds to be reachable and empty; missing: {', '.join(named)} "
             f"({why.message})"
         )
     here = [each for each in answers.values() if isinstance(each, Seed)]
     for each in here:
         if each.state == "removed":
-            return Wait(f"{each.name} was removed from a cluster, which may still be there; empty its folder")
+            return Wait(f"{each.name} was removed from a cluster, which may still exist; empty its directory")
         if each.seeds != own.seeds:
             return Wait(f"{each.name} was started with other seeds than {own.name}; give all the same ones")
     seeds = [each for host, each in answers.items() if host in own.seeds and isinstance(each, Seed)]
     for attribute in ("id", "name"):
         if len({getattr(each, attribute) for each in seeds}) != len(seeds):
-            return Wait(f"two of the seeds are one machine, or share the name {own.name}; each has its own")
+            return Wait(
+                f"two of the seeds are one machine, or share the name {own.name}; each needs a unique name"
+            )
     first = answers[own.seeds[0]]
     assert isinstance(first, Seed)
     if first.id != own.id:
-        return Wait(f"{first.name} begins the cluster in a moment")
+        return Wait(f"{first.name} is about to bootstrap the cluster")
     return Begin(tuple(Founder(each.id, each.name, each.peer_address, each.endpoint) for each in seeds))

@@ -121,7 +121,7 @@ class Bootstrapper:
     """Looks for the cluster of an empty folder; `reason` says what it waits for."""
 
     def __init__(self, start: Start, folder: Folder, access: Target) -> None:
-        self.reason = "it looks for its cluster"
+        self.reason = "it is discovering its cluster"
         self._start = start
         self._folder = folder
         self._access = access
@@ -152,8 +152,8 @@ class Bootstrapper:
             self._folder.forget()
             return
         self._wait(
-            f"{self._start.name} was removed from the cluster; it joins anew once it is started with another "
-            "--incarnation, as in a new pod, or with an empty folder"
+            f"{self._start.name} was removed from the cluster; it rejoins once it is started with another "
+            "--incarnation, as in a new pod, or with an empty directory"
         )
         await asyncio.Event().wait()
 
@@ -219,7 +219,7 @@ class Bootstrapper:
         except StartupError:
             raise
         except RaftosError as error:
-            self._wait(f"the cluster does not let {self._start.name} in yet: {error.message}")
+            self._wait(f"the cluster has not admitted {self._start.name} yet: {error.message}")
             return None
         finally:
             await core.close()
@@ -248,8 +248,8 @@ class Bootstrapper:
         else:
             self._silent_since.pop(other.id, None)
         self._wait(
-            f"the cluster knows {name} by another id, and that may still run; this one takes its place "
-            "once it has been silent for some seconds"
+            f"{name} is registered under another id that may still be running; this member replaces it once "
+            "it has been unresponsive for a few seconds"
         )
         return False
 

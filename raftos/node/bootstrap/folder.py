@@ -56,7 +56,7 @@ class Folder:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                raise StartupError(f"another start is at work in {self._path}; stop it first") from None
+                raise StartupError(f"another `raftos start` is using {self._path}; stop it first") from None
             yield
         finally:
             os.close(lock)
@@ -72,7 +72,7 @@ class Folder:
         if (self._data / "identity.json").exists() or (self._data / "journal").exists():
             raise StartupError(
                 f"{self._data} holds data, but there is no {self.config_file.name} beside it; restore that "
-                "file, or empty the folder, and this member joins its cluster anew"
+                "file, or empty the directory, and this member rejoins its cluster"
             )
         return None
 
@@ -108,7 +108,7 @@ class Folder:
         except FileNotFoundError:
             return self.mint()
         except (OSError, KeyError, msgspec.MsgspecError) as error:
-            raise StartupError(f"cannot read {file}: {error}; remove it, and another id is made") from error
+            raise StartupError(f"cannot read {file}: {error}; remove it to generate a new id") from error
 
     def mint(self) -> str:
         """Another id, for a folder without data."""
@@ -181,6 +181,6 @@ class Folder:
             yield
         except OSError as error:
             raise StartupError(
-                f"cannot write to {self._path}: {error.strerror}; a member keeps everything there, so free "
-                "some space, or give it a folder that it may write to"
+                f"cannot write to {self._path}: {error.strerror}; a member stores all its data there, so "
+                "free some space, or choose a writable directory"
             ) from error

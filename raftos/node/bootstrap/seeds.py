@@ -51,8 +51,8 @@ class SeedClient:
             async with asyncio.timeout(ANSWER_S):
                 found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         except (OSError, TimeoutError) as error:
-            why = getattr(error, "strerror", None) or "nobody answered in time"
-            return {self._start.service: Unreachable(f"{host} cannot be looked up: {why}")}
+            why = getattr(error, "strerror", None) or "the lookup timed out"
+            return {self._start.service: Unreachable(f"{host} cannot be resolved: {why}")}
         addresses = sorted({str(address[0]) for *_, address in found})
         hosts = [f"[{each}]:{port}" if ":" in each else f"{each}:{port}" for each in addresses]
         return dict(zip(hosts, await asyncio.gather(*map(self._ask, hosts)), strict=True))
@@ -68,7 +68,7 @@ class SeedClient:
             return error
         except msgspec.MsgspecError:
             return Unreachable(
-                f"{host} runs another version of raftos, whose answer makes no sense to this one"
+                f"{host} runs another version of raftos, whose response this version cannot decode"
             )
 
     async def close(self) -> None:

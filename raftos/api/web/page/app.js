@@ -37,7 +37,7 @@ function Frame() {
   useEffect(followTasks, []);
   useEffect(() => { document.title = `${is && is.level !== "ok" ? "● " : ""}${title} · ${now?.cluster ?? "raftos"}`; });
   return html`
-    <a class="skip" href="#main" onClick=${(event) => { event.preventDefault(); document.getElementById("main").focus(); }}>To the content</a>
+    <a class="skip" href="#main" onClick=${(event) => { event.preventDefault(); document.getElementById("main").focus(); }}>Skip to content</a>
     <nav aria-label="Pages">
       <a class="brand" href="#/overview"><img src="/page/icon.svg" alt="" width="26" height="26" /><span>${now?.cluster ?? "raftos"}</span></a>
       ${shown.map(([each, { title: label }]) => html`
@@ -45,10 +45,10 @@ function Frame() {
       <span class="grow"></span>
       <button class="quiet" onClick=${() => { palette.value = true; }}><${Icon} name="search" /><span>Go to <kbd>Ctrl K</kbd></span></button>
       <button class="quiet" onClick=${signOut} title=${me.value ? `${me.value.name}, ${me.value.role}` : ""}><${Icon} name="out" /><span>Sign out</span></button>
-      <p class=${`link ${trouble.value ? "bad" : streaming.value ? "ok" : ""}`}><i></i><span>${trouble.value ? "waiting" : `live, by way of ${via.value}`}</span></p>
+      <p class=${`link ${trouble.value ? "bad" : streaming.value ? "ok" : ""}`}><i></i><span>${trouble.value ? "waiting" : `live, via ${via.value}`}</span></p>
     </nav>
     <main id="main" tabindex="-1">
-      ${trouble.value && html`<p class="banner" role="alert"><${Icon} name="warn" />${trouble.value}. What you see may be old; it goes on by itself.</p>`}
+      ${trouble.value && html`<p class="banner" role="alert"><${Icon} name="warn" />${trouble.value}. The data may be stale; reconnecting automatically.</p>`}
       ${is?.level === "bad" && name !== "overview" && !trouble.value && html`
         <a class="banner bad" href="#/overview" role="alert"><${Icon} name="warn" /><span><strong>${is.title}.</strong> ${is.text}</span></a>`}
       <${View} rest=${rest} own=${OWN} />
@@ -165,7 +165,7 @@ if (code !== undefined) {
 try {
   if (code) await useCode(code);
 } catch { // Whoever is signed in stays so, all others are asked.
-  late = "This address was good once, for a minute: run the command again, or sign in.";
+  late = "This link was already used or has expired: run the command again, or sign in.";
 }
 if (me.value !== null) start();
 render(html`<${App} />`, document.getElementById("app"));

@@ -94,7 +94,7 @@ export const Empty = ({ title, children }) => html`
 
 export const Command = ({ children }) => html`<code class="command">${children}</code>`;
 
-export const Loading = () => html`<div class="loading">Asking the cluster …</div>`;
+export const Loading = () => html`<div class="loading">Loading …</div>`;
 
 /** What was said to somebody who did something: that it was done, or why not. */
 export const Said = ({ said }) =>

@@ -32,7 +32,7 @@ export const may = (role) => LADDER.indexOf(me.value?.role) >= LADDER.indexOf(ro
 
 export class Refused extends Error {
   constructor(error, status) {
-    super(error?.message ?? `the member answered with status ${status}`);
+    super(error?.message ?? `the member responded with status ${status}`);
     Object.assign(this, error, { status });
   }
 }
@@ -168,7 +168,7 @@ async function poll(aborted) {
       if (aborted.aborted || error.status === 401) return;
       misses += 1;
       if (misses >= 2) {
-        trouble.value = `${via.value} does not answer`;
+        trouble.value = `${via.value} is not responding`;
         await moveOn();
       }
     }
@@ -216,7 +216,7 @@ async function moveOn() {
     }));
     location.replace(`${next}/#enter=${code ?? ""}${location.hash.replace(/^#/, "")}`);
   } catch {
-    trouble.value = "No member answers";
+    trouble.value = "No member is responding";
   }
 }
 

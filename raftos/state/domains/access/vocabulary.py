@@ -56,9 +56,7 @@ Name = Annotated[
     str,
     described("Visible ASCII, without spaces.", minLength=1, maxLength=MAX_NAME_BYTES),
 ]
-TokenId = Annotated[
-    str, described("The part of a token that is no secret.", minLength=1, maxLength=MAX_ID_BYTES)
-]
+TokenId = Annotated[str, described("The public part of a token.", minLength=1, maxLength=MAX_ID_BYTES)]
 
 
 def _check_user(request: PutUser | RemoveUser) -> None:
@@ -71,7 +69,7 @@ def _check_user(request: PutUser | RemoveUser) -> None:
 
 
 class PutUser(Command, frozen=True, tag="access.put_user"):
-    """Add a user, or give one another role or password.
+    """Create a user, or change a user's role or password.
 
     Rejected with `limit_reached` when there are too many.
     """
@@ -79,10 +77,10 @@ class PutUser(Command, frozen=True, tag="access.put_user"):
     since: ClassVar[int] = ACCESS_SINCE
 
     name: Name
-    role: Annotated[UserRole, described("What the user may do.")]
+    role: Annotated[UserRole, described("The user's role.")]
     password: Annotated[
         str | None,
-        described("Its hash, as Argon2id writes it (`$argon2id$...`); null leaves it as it is."),
+        described("The Argon2id password hash (`$argon2id$...`); null leaves it unchanged."),
     ] = None
 
     def validate(self) -> None:
@@ -104,7 +102,7 @@ class RemoveUser(Command, frozen=True, tag="access.remove_user"):
 
 
 class CreateToken(Command, frozen=True, tag="access.create_token"):
-    """Let a credential in from now on. Whoever makes it keeps it; the cluster is given its hash.
+    """Create a token. The client generates the secret and sends only its hash.
 
     Rejected with `conflict` when the id is taken, `not_found` without this user, `limit_reached` when there
     are too many.
@@ -115,17 +113,13 @@ class CreateToken(Command, frozen=True, tag="access.create_token"):
     id: TokenId
     hash: Annotated[str, described("The SHA-256 of its secret part, as 64 hexadecimal digits.")]
     name: Annotated[
-        str, described("Whom it is for, as people are told.", minLength=1, maxLength=MAX_NAME_BYTES)
+        str, described("The display name of the token's owner.", minLength=1, maxLength=MAX_NAME_BYTES)
     ]
-    role: Annotated[Role, described("What it may do.")] = "viewer"
-    user: Annotated[
-        str | None, described("The user whose login it is: then it may do what that one may.")
-    ] = None
-    ttl_ms: Annotated[int | None, described("How long it lasts; null: until it is revoked.", minimum=1)] = (
-        None
-    )
+    role: Annotated[Role, described("The token's role.")] = "viewer"
+    user: Annotated[str | None, described("For a login token: the user whose permissions it has.")] = None
+    ttl_ms: Annotated[int | None, described("The lifetime; null: until it is revoked.", minimum=1)] = None
     uses: Annotated[
-        int | None, described("How many may use it; null: any number.", minimum=1, maximum=MAX_USES)
+        int | None, described("The maximum number of uses; null: unlimited.", minimum=1, maximum=MAX_USES)
     ] = None
 
     def validate(self) -> None:
@@ -140,10 +134,10 @@ class CreateToken(Command, frozen=True, tag="access.create_token"):
 
 
 class DeriveToken(Command, frozen=True, tag="access.derive_token"):
-    """Let in whoever has a new credential as if it were the one it is derived from.
+    """Create a token with the identity and permissions of a parent token.
 
-    Rejected with `conflict` when the id is taken, `denied` when the other has ended, `limit_reached` when
-    there are too many.
+    Rejected with `conflict` when the id is taken, `denied` when the parent is no longer valid,
+    `limit_reached` when there are too many.
     """
 
     since: ClassVar[int] = ACCESS_SINCE
@@ -152,7 +146,7 @@ class DeriveToken(Command, frozen=True, tag="access.derive_token"):
     id: TokenId
     hash: Annotated[str, described("The SHA-256 of its secret part, as 64 hexadecimal digits.")]
     source: Annotated[str, described("The id of the token that it is derived from.")]
-    ttl_ms: Annotated[int, described("How long it lasts, if the other does.", minimum=1)]
+    ttl_ms: Annotated[int, described("The lifetime, limited by that of the parent token.", minimum=1)]
 
     def validate(self) -> None:
         check_name("id", self.id, MAX_ID_BYTES)
@@ -161,7 +155,7 @@ class DeriveToken(Command, frozen=True, tag="access.derive_token"):
 
 
 class RevokeToken(Command, frozen=True, tag="access.revoke_token"):
-    """Let a credential in no more, nor any derived from it. Rejected with `not_found`."""
+    """Revoke a token and all tokens derived from it. Rejected with `not_found`."""
 
     since: ClassVar[int] = ACCESS_SINCE
 
@@ -172,25 +166,25 @@ class RevokeToken(Command, frozen=True, tag="access.revoke_token"):
 
 
 class RevokeAgent(Command, frozen=True, tag="access.revoke_agent"):
-    """Let in no more a machine that runs tasks, whatever tokens were made for it."""
+    """Revoke all tokens of an agent."""
 
     since: ClassVar[int] = ACCESS_SINCE
     internal: ClassVar[bool] = True
 
-    agent: Annotated[str, described("The minted id of its agent.")]
+    agent: Annotated[str, described("The generated id of its agent.")]
 
     def validate(self) -> None:
         check_name("agent", self.agent, MAX_NAME_BYTES)
 
 
 class Use(Command, frozen=True, tag="access.use"):
-    """Count one use of a token. Rejected with `denied` when it is used up, expired, or not there any more."""
+    """Count one use of a token. Rejected with `denied` when it is used up, expired, or deleted."""
 
     since: ClassVar[int] = ACCESS_SINCE
     internal: ClassVar[bool] = True
 
     id: TokenId
-    by: Annotated[str, described("Who uses it; the same again counts once.")]
+    by: Annotated[str, described("The token's user; repeated uses by one user count once.")]
 
     def validate(self) -> None:
         check_name("id", self.id, MAX_ID_BYTES)
@@ -198,12 +192,12 @@ class Use(Command, frozen=True, tag="access.use"):
 
 
 class Expire(Command, frozen=True, tag="access.expire"):
-    """Forget tokens whose time is over; others stay."""
+    """Delete expired tokens."""
 
     since: ClassVar[int] = ACCESS_SINCE
     internal: ClassVar[bool] = True
 
-    ids: Annotated[tuple[str, ...], described("Those that were seen to have expired.")]
+    ids: Annotated[tuple[str, ...], described("The tokens observed to have expired.")]
 
     def validate(self) -> None:
         check_count("tokens", len(self.ids), 1, MAX_EXPIRING)
@@ -224,7 +218,7 @@ class ListUsers(Query, frozen=True, tag="access.users"):
 
 
 class Token(msgspec.Struct, frozen=True):
-    """A token, as far as the cluster knows it. Null: it does not expire, or has any number of uses."""
+    """A token's metadata. Null means no expiry, or unlimited uses."""
 
     id: str
     name: str
@@ -241,7 +235,7 @@ class Tokens(msgspec.Struct, frozen=True):
 
 
 class User(msgspec.Struct, frozen=True):
-    """A user. Without a password, only tokens of that name open anything."""
+    """A user. Without a password, the user can authenticate only with tokens."""
 
     name: str
     role: UserRole
@@ -253,7 +247,7 @@ class Users(msgspec.Struct, frozen=True):
 
 
 class Credential(msgspec.Struct, frozen=True):
-    """All that is needed to let somebody in; for members alone."""
+    """The data needed to authenticate a client; internal to members."""
 
     hash: str
     name: str
@@ -268,7 +262,7 @@ class Revoked(msgspec.Struct, frozen=True):
 
 
 class Expired(msgspec.Struct, frozen=True):
-    """How many tokens were forgotten."""
+    """How many tokens were deleted."""
 
     expired: int
 

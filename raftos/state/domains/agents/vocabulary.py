@@ -40,7 +40,7 @@ the daemon's files, the cluster's secret among them: so only an admin's tasks ru
 
 State = Literal["alive", "down"]
 Term = Annotated[int, described("The term of the leader that proposes it.", minimum=1)]
-Name = Annotated[str, described("The name of the machine; unique.", minLength=1, maxLength=MAX_TEXT_BYTES)]
+Name = Annotated[str, described("The name of the node; unique.", minLength=1, maxLength=MAX_TEXT_BYTES)]
 Level = Annotated[
     int | msgspec.UnsetType,
     described("The feature level of the tasks it can run; 2 if absent."),
@@ -68,24 +68,24 @@ class Lead(Command, frozen=True, tag="agents.lead"):
 
 
 class Register(Command, frozen=True, tag="agents.register"):
-    """Say who an agent is and what its machine has; it counts as alive from now on.
+    """Register an agent and its capacity, and mark it alive.
 
     Rejected with `conflict` when another agent that is alive has the name, or when the id has another name,
-    and with `limit_reached` when too many are known.
+    and with `limit_reached` when there are too many agents.
     """
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
 
     term: Term
-    id: Annotated[str, described("The minted id, which never changes.")]
+    id: Annotated[str, described("The generated id, which never changes.")]
     name: Name
     endpoint: Annotated[str, described("The URL of its API; empty if it does not listen.")] = ""
     version: Annotated[str, described("The version of raftos it runs.")] = ""
-    capacity: Annotated[dict[str, int], described("What there is for tasks, by name.")] = msgspec.field(
-        default_factory=dict
+    capacity: Annotated[dict[str, int], described("The resources available to tasks, by name.")] = (
+        msgspec.field(default_factory=dict)
     )
-    labels: Annotated[dict[str, str], described("What tasks may ask for.")] = msgspec.field(
+    labels: Annotated[dict[str, str], described("The labels that tasks can select.")] = msgspec.field(
         default_factory=dict
     )
     level: Level = msgspec.UNSET
@@ -116,20 +116,23 @@ class Register(Command, frozen=True, tag="agents.register"):
 
 
 class Mark(Command, frozen=True, tag="agents.mark"):
-    """Record that an agent went down or came back. Rejected with `conflict` when it is so already."""
+    """Record that an agent went down or came back.
+
+    Rejected with `conflict` when it is already in that state.
+    """
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
 
     term: Term
     name: Name
-    state: Annotated[State, described("The state it has from now on.")]
+    state: Annotated[State, described("The new state.")]
 
     validate = _check_name
 
 
 class Drain(Command, frozen=True, tag="agents.drain"):
-    """Give a machine no new tasks; what runs there goes on to its end."""
+    """Stop assigning tasks to a node; running tasks continue."""
 
     since: ClassVar[int] = TASKS_SINCE
 
@@ -139,7 +142,7 @@ class Drain(Command, frozen=True, tag="agents.drain"):
 
 
 class Undrain(Command, frozen=True, tag="agents.undrain"):
-    """Let a machine have tasks again."""
+    """Resume assigning tasks to a node."""
 
     since: ClassVar[int] = TASKS_SINCE
 
@@ -149,7 +152,7 @@ class Undrain(Command, frozen=True, tag="agents.undrain"):
 
 
 class Forget(Command, frozen=True, tag="agents.forget"):
-    """Forget a machine that is gone for good, and its token. Rejected with `conflict` while it is alive."""
+    """Remove a node and its token permanently. Rejected with `conflict` while it is alive."""
 
     since: ClassVar[int] = TASKS_SINCE
 
@@ -162,17 +165,17 @@ class Forget(Command, frozen=True, tag="agents.forget"):
 
 
 class List(Query, frozen=True, tag="agents.list"):
-    """The machines that run tasks, by name."""
+    """The nodes that run tasks, by name."""
 
-    after: Annotated[str, described("Only names after this one: the last of the page before.")] = ""
-    limit: Annotated[int, described("The most to list.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
+    after: Annotated[str, described("Only names after this one: the last of the previous page.")] = ""
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
 
     def validate(self) -> None:
         check_number("limit", self.limit, 1, MAX_ROWS)
 
 
 class Get(Query, frozen=True, tag="agents.get"):
-    """One machine. `not_found` when none has the name."""
+    """One node. `not_found` when none has the name."""
 
     point: ClassVar[bool] = True
 
@@ -189,7 +192,7 @@ class Leading(msgspec.Struct, frozen=True):
 
 
 class Agent(msgspec.Struct, frozen=True):
-    """A machine that runs tasks. `since_ms` is when it entered its state."""
+    """A node that runs tasks. `since_ms` is when it entered its state."""
 
     name: str
     id: str
@@ -216,7 +219,7 @@ class AgentName(msgspec.Struct, frozen=True):
 
 
 class AgentRegistered(Event, frozen=True, tag="agents.registered"):
-    """An agent said who it is and what it has."""
+    """An agent registered its name and capacity."""
 
     name: str
 
@@ -229,14 +232,14 @@ class AgentMarked(Event, frozen=True, tag="agents.marked"):
 
 
 class AgentDrained(Event, frozen=True, tag="agents.drained"):
-    """An agent takes no new tasks any more, or takes them again."""
+    """An agent was drained or undrained."""
 
     name: str
     draining: bool
 
 
 class AgentForgotten(Event, frozen=True, tag="agents.forgotten"):
-    """An agent is known no more."""
+    """An agent was removed."""
 
     name: str
 

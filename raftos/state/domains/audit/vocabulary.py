@@ -1,4 +1,4 @@
-"""The audit: who ran the cluster, from where, and how it ended.
+"""The audit log: administrative actions, their origin and their outcome.
 
 Every entry has a number without gaps, and a hash over itself and the one before it (SHA-256). So nobody takes
 one out, or changes one, without it being found: `check` recomputes the chain. Entries are kept for 90 days,
@@ -23,7 +23,7 @@ MAX_NOTED = 100
 
 
 class Noted(msgspec.Struct, frozen=True, array_like=True):
-    """What is to become an entry. None of it is secret."""
+    """An audit entry to append. It contains no secrets."""
 
     who: str
     address: str
@@ -33,7 +33,7 @@ class Noted(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Note(Command, frozen=True, tag="audit.note"):
-    """Write down what was done, in this order."""
+    """Append entries to the audit log, in order."""
 
     since: ClassVar[int] = ACCESS_SINCE
     internal: ClassVar[bool] = True
@@ -48,12 +48,12 @@ class Note(Command, frozen=True, tag="audit.note"):
 
 
 class Trim(Command, frozen=True, tag="audit.trim"):
-    """Forget the entries up to a number."""
+    """Delete the entries up to a number."""
 
     since: ClassVar[int] = ACCESS_SINCE
     internal: ClassVar[bool] = True
 
-    upto: Annotated[int, described("The number of the last one to forget.", minimum=1)]
+    upto: Annotated[int, described("The number of the last entry to delete.", minimum=1)]
 
     def validate(self) -> None:
         check_number("upto", self.upto, 1)
@@ -64,7 +64,7 @@ class List(Query, frozen=True, tag="audit.list"):
 
     after: Annotated[int, described("Only those after this number.", minimum=0)] = 0
     since_ms: Annotated[int, described("Only those since this cluster time.", minimum=0)] = 0
-    limit: Annotated[int, described("The most to list.", minimum=1, maximum=MAX_ROWS)] = 100
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
 
     def validate(self) -> None:
         check_number("after", self.after, 0)
@@ -73,7 +73,7 @@ class List(Query, frozen=True, tag="audit.list"):
 
 
 class Entry(msgspec.Struct, frozen=True, rename={"address": "from"}):
-    """Something that was done with the role `operator` or more, a login, or refusals of one minute."""
+    """An action that needs the role `operator` or higher, a login, or one minute of denied requests."""
 
     number: int
     at_ms: int
@@ -95,6 +95,6 @@ class Added(msgspec.Struct, frozen=True):
 
 
 class Trimmed(msgspec.Struct, frozen=True):
-    """How many entries were forgotten."""
+    """How many entries were deleted."""
 
     trimmed: int

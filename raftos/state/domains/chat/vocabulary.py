@@ -1,4 +1,4 @@
-"""Rooms full of messages: who said what, in one order that all members share.
+"""Chat rooms, with messages in the same order on all members.
 
 A room numbers its messages from 1, in the order in which they were committed, without gaps: a refused post
 takes no number. What somebody wrote, only that sender may edit or redact, and neither changes its number.
@@ -66,14 +66,14 @@ _KEEP_MESSAGES = {"minimum": 1, "maximum": MAX_KEEP_MESSAGES}
 _KEEP_MS = {"minimum": 1, "maximum": MAX_KEEP_MS}
 _NAME_LIMITS = {"minLength": 1, "maxLength": MAX_NAME_BYTES}
 Room = Annotated[str, described(f"The room: {_NAME}", **_NAME_LIMITS)]
-Sender = Annotated[str, described(f"Who says so: {_NAME}", **_NAME_LIMITS)]
+Sender = Annotated[str, described(f"The sender: {_NAME}", **_NAME_LIMITS)]
 Sequence = Annotated[int, described("The number of the message in its room.", minimum=1)]
 _TEXT = (
     f"The text: 1 to {MAX_TEXT_BYTES} bytes of UTF-8, one visible character at least; of control characters, "
     "tab and line feed only."
 )
 Text = Annotated[str, described(_TEXT, minLength=1, maxLength=MAX_TEXT_BYTES)]
-Limit = Annotated[int, described("The most to take at once.", minimum=1, maximum=MAX_ROWS)]
+Limit = Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)]
 
 
 _NUMBERS: dict[str, tuple[int, int]] = {
@@ -115,17 +115,21 @@ def _check_fields(request: Command | Query) -> None:
 
 
 class Create(Command, frozen=True, tag="chat.create"):
-    """Open a room. Rejected with `conflict` when there is one of this name, archived or not."""
+    """Create a room. Rejected with `conflict` when there is one of this name, archived or not."""
 
     room: Room
-    keep_messages: Annotated[int | None, described("Keep only the newest, so many.", **_KEEP_MESSAGES)] = None
-    keep_ms: Annotated[int | None, described("Keep none that is older, in milliseconds.", **_KEEP_MS)] = None
+    keep_messages: Annotated[
+        int | None, described("Retain only the newest N messages.", **_KEEP_MESSAGES)
+    ] = None
+    keep_ms: Annotated[
+        int | None, described("The maximum age of retained messages, in milliseconds.", **_KEEP_MS)
+    ] = None
 
     validate = _check_fields
 
 
 class Archive(Command, frozen=True, tag="chat.archive"):
-    """Close a room for good: nobody posts or edits any more, and its history stays readable.
+    """Archive a room, making it permanently read-only.
 
     Rejected with `not_found` when there is no such room, `conflict` when it is archived already.
     """
@@ -136,7 +140,7 @@ class Archive(Command, frozen=True, tag="chat.archive"):
 
 
 class Post(Command, frozen=True, tag="chat.post"):
-    """Say something in a room; it gets the room's next sequence.
+    """Post a message to a room; it gets the room's next sequence number.
 
     Rejected with `not_found` without this room, or message `reply_to` in it, `conflict` when it is archived.
     """
@@ -144,7 +148,7 @@ class Post(Command, frozen=True, tag="chat.post"):
     room: Room
     sender: Sender
     text: Text
-    reply_to: Annotated[int | None, described("The sequence of the message it answers.", minimum=1)] = None
+    reply_to: Annotated[int | None, described("The sequence of the message it replies to.", minimum=1)] = None
 
     def validate(self) -> None:
         check_name("room", self.room, MAX_NAME_BYTES)
@@ -155,10 +159,10 @@ class Post(Command, frozen=True, tag="chat.post"):
 
 
 class Edit(Command, frozen=True, tag="chat.edit"):
-    """Give a message a new text; its sequence and its time stay.
+    """Edit a message's text; its sequence number and time are unchanged.
 
-    Rejected with `not_found` when the message is not there or no longer, `denied` when somebody else sent it,
-    `conflict` when it is redacted or its room archived.
+    Rejected with `not_found` when the message does not exist, `denied` when another user sent it, `conflict`
+    when it is redacted or its room archived.
     """
 
     room: Room
@@ -170,9 +174,9 @@ class Edit(Command, frozen=True, tag="chat.edit"):
 
 
 class Redact(Command, frozen=True, tag="chat.redact"):
-    """Take the text of a message away for good; its sequence, sender and time stay.
+    """Permanently erase a message's text; its sequence number, sender and time remain.
 
-    Rejected with `not_found` when the message is not there or no longer, `denied` when somebody else sent it.
+    Rejected with `not_found` when the message does not exist, `denied` when another user sent it.
     """
 
     room: Room
@@ -183,14 +187,14 @@ class Redact(Command, frozen=True, tag="chat.redact"):
 
 
 class Mark(Command, frozen=True, tag="chat.mark"):
-    """Note how far somebody has read. A marker only moves forward; 0 takes it away.
+    """Set a read marker. A marker only moves forward; 0 removes it.
 
     Rejected with `not_found` without this room or message, `limit_reached` beyond 1 000 readers of a room.
     """
 
     room: Room
-    reader: Annotated[str, described(f"Who reads: {_NAME}", **_NAME_LIMITS)]
-    sequence: Annotated[int, described("The last message read; 0 forgets the reader.", minimum=0)]
+    reader: Annotated[str, described(f"The reader: {_NAME}", **_NAME_LIMITS)]
+    sequence: Annotated[int, described("The last message read; 0 removes the marker.", minimum=0)]
 
     def validate(self) -> None:
         check_name("room", self.room, MAX_NAME_BYTES)
@@ -199,7 +203,7 @@ class Mark(Command, frozen=True, tag="chat.mark"):
 
 
 class Trim(Command, frozen=True, tag="chat.trim"):
-    """Forget the oldest messages of a room, as far as its retention wants it: at most 500 in one step.
+    """Delete up to 500 of a room's oldest messages, according to its retention policy.
 
     The leader proposes it. Rejected with `conflict` if nothing is old enough.
     """
@@ -215,7 +219,7 @@ class Trim(Command, frozen=True, tag="chat.trim"):
 class Index(Command, frozen=True, tag="chat.index"):
     """Add messages to the index for searching: at most 500 in one step.
 
-    The leader proposes it. Rejected with `conflict` if the index is not there.
+    The leader proposes it. Rejected with `conflict` if the index does not exist.
     """
 
     internal: ClassVar[bool] = True
@@ -233,13 +237,13 @@ class Rooms(Query, frozen=True, tag="chat.rooms"):
     """The rooms by name, a page at a time."""
 
     limit: Limit = 100
-    cursor: Annotated[str | None, described("The `cursor` of the page before, for the next one.")] = None
+    cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
 
     validate = _check_fields
 
 
 class History(Query, frozen=True, tag="chat.history"):
-    """Messages of a room in their order: those that meet every condition given, from the first, or the last.
+    """List the messages of a room that match all filters, in order, from the start or the end.
 
     `not_found` when there is no such room.
     """
@@ -250,14 +254,14 @@ class History(Query, frozen=True, tag="chat.history"):
     since_ms: Annotated[int | None, described("Only those of this time or later (Unix, ms).", minimum=0)] = (
         None
     )
-    last: Annotated[int | None, described("Only the newest, so many.", minimum=1, maximum=MAX_ROWS)] = None
+    last: Annotated[int | None, described("Only the newest N messages.", minimum=1, maximum=MAX_ROWS)] = None
     limit: Limit = 100
 
     validate = _check_fields
 
 
 class Markers(Query, frozen=True, tag="chat.markers"):
-    """How far everybody has read in a room. `not_found` when there is no such room."""
+    """List the read markers of a room. `not_found` when there is no such room."""
 
     room: Room
 
@@ -265,9 +269,9 @@ class Markers(Query, frozen=True, tag="chat.markers"):
 
 
 class Search(Query, frozen=True, tag="chat.search"):
-    """Messages with certain words, the newest first.
+    """Search messages, newest first.
 
-    `invalid` when the text cannot be understood, `not_found` when there is no such room.
+    `invalid` when the text cannot be parsed, `not_found` when there is no such room.
     """
 
     text: Annotated[
@@ -275,7 +279,7 @@ class Search(Query, frozen=True, tag="chat.search"):
         described('All of these words, "phrases" and prefix*, and no -word.', maxLength=MAX_SEARCH_BYTES),
     ]
     room: Annotated[str | None, described("Only in this room.")] = None
-    limit: Annotated[int, described("The most to find.", minimum=1, maximum=MAX_FOUND)] = 20
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_FOUND)] = 20
 
     def validate(self) -> None:
         understood(self.text)
@@ -288,7 +292,7 @@ class Search(Query, frozen=True, tag="chat.search"):
 
 
 class RoomChanged(msgspec.Struct, frozen=True):
-    """A room that was opened or archived."""
+    """A room that was created or archived."""
 
     room: str
     revision: int
@@ -303,7 +307,7 @@ class Posted(msgspec.Struct, frozen=True, gc=False):
 
 
 class Marker(msgspec.Struct, frozen=True):
-    """How far somebody has read, and how many messages came since and are kept."""
+    """A read marker, and the number of retained unread messages."""
 
     reader: str
     sequence: int
@@ -311,7 +315,7 @@ class Marker(msgspec.Struct, frozen=True):
 
 
 class Marked(msgspec.Struct, frozen=True):
-    """Where somebody's marker is now; 0 when there is none."""
+    """The marker's new position; 0 if there is none."""
 
     room: str
     reader: str
@@ -319,7 +323,7 @@ class Marked(msgspec.Struct, frozen=True):
 
 
 class Trimmed(msgspec.Struct, frozen=True):
-    """How many messages were forgotten, and the oldest that is still kept."""
+    """How many messages were deleted, and the oldest that is still kept."""
 
     room: str
     trimmed: int
@@ -364,7 +368,8 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Messages(msgspec.Struct, frozen=True):
-    """Messages of a room, and what it holds. `more`: some that meet the conditions did not fit.
+    """Messages of a room, and its range of sequence numbers. `more`: some that meet the conditions did not
+    fit.
 
     They follow after the last item; where the newest were asked for, they are before the first.
     """
@@ -383,7 +388,7 @@ class Found(Message, frozen=True, omit_defaults=True, kw_only=True):
 
 
 class FoundPage(msgspec.Struct, frozen=True):
-    """What was found, the newest first; `more` says that there are older ones."""
+    """Search results, newest first; `more` is true if there are older ones."""
 
     items: list[Found]
     more: bool
@@ -401,19 +406,19 @@ class Readers(msgspec.Struct, frozen=True):
 
 
 class RoomCreated(Event, frozen=True, tag="chat.created"):
-    """There is a new room."""
+    """A room was created."""
 
     room: str
 
 
 class RoomArchived(Event, frozen=True, tag="chat.archived"):
-    """A room takes no more messages."""
+    """A room was archived."""
 
     room: str
 
 
 class MessagePosted(Event, frozen=True, tag="chat.posted"):
-    """There is a new message."""
+    """A message was posted."""
 
     room: str
     sequence: int
@@ -421,21 +426,21 @@ class MessagePosted(Event, frozen=True, tag="chat.posted"):
 
 
 class MessageEdited(Event, frozen=True, tag="chat.edited"):
-    """A message has a new text."""
+    """A message was edited."""
 
     room: str
     sequence: int
 
 
 class MessageRedacted(Event, frozen=True, tag="chat.redacted"):
-    """A message has no text any more."""
+    """A message was redacted."""
 
     room: str
     sequence: int
 
 
 class MarkerMoved(Event, frozen=True, tag="chat.marked"):
-    """Somebody has read this far."""
+    """A read marker moved."""
 
     room: str
     reader: str

@@ -34,10 +34,10 @@ MOST_NAMED = 5
 
 
 class Enable(Command, frozen=True, tag="cluster.enable"):
-    """Enable everything that came with a feature level; there is no way back.
+    """Enable a feature level; this cannot be undone.
 
-    The leader proposes it once every member runs a version that knows the level. Rejected with `not_enabled`
-    when one does not, and with `conflict` when the level is enabled already.
+    The leader proposes it once every member runs a version that supports the level. Rejected with
+    `not_enabled` when one does not, and with `conflict` when the level is enabled already.
     """
 
     internal: ClassVar[bool] = True
@@ -75,7 +75,7 @@ class Level(msgspec.Struct, frozen=True):
 
 
 class LevelEnabled(Event, frozen=True, tag="cluster.enabled"):
-    """Everything that came with this level can be used from now on. Its `name` is `cluster.level`."""
+    """A feature level was enabled. Its `name` is `cluster.level`."""
 
     name: str
     level: int

@@ -1,4 +1,4 @@
-"""The key space of etcd, version 3, for software that speaks its protocol.
+"""The etcd v3 key space, for etcd clients.
 
 Apart from `kv`: keys are bytes, every change is kept until it is compacted, and the domain counts its own
 revision: 1 at first, one more for each transaction that changes something. So a read at an old revision, and
@@ -55,9 +55,9 @@ IS_FUTURE = "etcdserver: mvcc: required revision is a future revision"
 Key = Annotated[bytes, described("Any bytes, at least one.")]
 RangeEnd = Annotated[
     bytes,
-    described("Without it one key; else the first one after the range; a NUL alone: all from `key` on."),
+    described("The exclusive end of the range. Omitted: one key. A single NUL: all keys from `key` on."),
 ]
-LeaseId = Annotated[int, described("As it was granted.")]
+LeaseId = Annotated[int, described("The lease id.")]
 Target = Literal["key", "version", "created", "mod", "value"]
 Order = Literal["none", "ascend", "descend"]
 
@@ -88,7 +88,7 @@ class Put(msgspec.Struct, frozen=True, tag_field="type", tag="put", omit_default
     key: Key
     value: bytes = b""
     lease: int = 0
-    prev: Annotated[bool, described("Answer with what the key was before.")] = False
+    prev: Annotated[bool, described("Return the previous key-value pair.")] = False
     keep_value: bool = False
     keep_lease: bool = False
 
@@ -102,7 +102,7 @@ class Remove(msgspec.Struct, frozen=True, tag_field="type", tag="remove", omit_d
 
 
 class Nested(msgspec.Struct, frozen=True, tag_field="type", tag="nested"):
-    """Another branch of the transaction, by its place."""
+    """Another branch of the transaction, by its index."""
 
     branch: int
 
@@ -133,12 +133,12 @@ class Branch(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Txn(Command, frozen=True, tag="etcd.txn"):
-    """Read and write several keys at once, all or nothing. It gets one revision if it changes anything."""
+    """Read and write several keys atomically. It gets one revision if it changes anything."""
 
     since: ClassVar[int] = ETCD_SINCE
 
-    branches: Annotated[tuple[Branch, ...], described("The first one is the whole.", minItems=1)]
-    alone: Annotated[bool, described("It is a plain put: then a lease is looked for before the key.")] = False
+    branches: Annotated[tuple[Branch, ...], described("The branches; the first is the root.", minItems=1)]
+    alone: Annotated[bool, described("True for a plain put, which checks the lease before the key.")] = False
 
     def validate(self) -> None:
         check_count("branches", len(self.branches), 1, MAX_STEPS)
@@ -226,11 +226,11 @@ def written(txn: Txn, steps: tuple[Step, ...], *, is_strict: bool) -> tuple[set[
 
 
 class Grant(Command, frozen=True, tag="etcd.grant"):
-    """Begin a lease: keys bound to it go when it ends."""
+    """Grant a lease. Attached keys are deleted when it expires."""
 
     since: ClassVar[int] = ETCD_SINCE
 
-    id: Annotated[int, described("Chosen by whoever asks; not 0.")]
+    id: Annotated[int, described("The lease id, chosen by the client; not 0.")]
     ttl_s: Annotated[int, described("How long it lasts unless it is renewed; at least 2.")]
 
     def validate(self) -> None:
@@ -242,7 +242,7 @@ class Grant(Command, frozen=True, tag="etcd.grant"):
 
 
 class Renew(Command, frozen=True, tag="etcd.renew"):
-    """Begin the time of a lease anew. One that is gone has a `ttl_s` of 0."""
+    """Renew a lease. A missing lease returns a `ttl_s` of 0."""
 
     since: ClassVar[int] = ETCD_SINCE
 
@@ -252,7 +252,7 @@ class Renew(Command, frozen=True, tag="etcd.renew"):
 
 
 class Revoke(Command, frozen=True, tag="etcd.revoke"):
-    """End a lease and delete its keys."""
+    """Revoke a lease and delete its keys."""
 
     since: ClassVar[int] = ETCD_SINCE
 
@@ -262,17 +262,17 @@ class Revoke(Command, frozen=True, tag="etcd.revoke"):
 
 
 class Compact(Command, frozen=True, tag="etcd.compact"):
-    """Forget what was superseded before a revision."""
+    """Compact the history before a revision."""
 
     since: ClassVar[int] = ETCD_SINCE
 
-    revision: Annotated[int, described("The oldest one that can still be read.")]
+    revision: Annotated[int, described("The oldest revision that can still be read.")]
 
     validate = check_integers
 
 
 class Ending(msgspec.Struct, frozen=True):
-    """A lease whose time was seen to be over."""
+    """A lease observed to have expired."""
 
     id: int
     expires_ms: int
@@ -280,12 +280,12 @@ class Ending(msgspec.Struct, frozen=True):
 
 
 class Expire(Command, frozen=True, tag="etcd.expire"):
-    """End leases, unless they were renewed since."""
+    """Expire leases, unless they were renewed since."""
 
     since: ClassVar[int] = ETCD_SINCE
     internal: ClassVar[bool] = True
 
-    leases: Annotated[tuple[Ending, ...], described("Those that were seen to be over.")]
+    leases: Annotated[tuple[Ending, ...], described("The leases observed to have expired.")]
 
     def validate(self) -> None:
         check_count("leases", len(self.leases), 1, MAX_ENDING)
@@ -306,14 +306,14 @@ class Range(Query, frozen=True, tag="etcd.range"):
 
     key: Key
     range_end: RangeEnd = b""
-    revision: Annotated[int, described("As of then; 0 for now.")] = 0
-    limit: Annotated[int, described("The most to answer with; 0 for all.")] = 0
-    sort_target: Annotated[Target, described("What they are sorted by.")] = "key"
+    revision: Annotated[int, described("The revision to read at; 0 for the latest.")] = 0
+    limit: Annotated[int, described("The maximum number of keys; 0 for all.")] = 0
+    sort_target: Annotated[Target, described("The field to sort by.")] = "key"
     sort_order: Annotated[
-        Order, described("Without one the first few by key are taken, and then sorted.")
+        Order, described("The sort order. If omitted, the limit is applied in key order before sorting.")
     ] = "none"
-    keys_only: Annotated[bool, described("Leave out the values.")] = False
-    count_only: Annotated[bool, described("Leave out all but the number of keys.")] = False
+    keys_only: Annotated[bool, described("Omit the values.")] = False
+    count_only: Annotated[bool, described("Return only the number of keys.")] = False
     min_mod: Annotated[int, described("Only those changed at this revision or later.")] = 0
     max_mod: Annotated[int, described("Only those changed at this revision or earlier.")] = 0
     min_created: Annotated[int, described("Only those created at this revision or later.")] = 0
@@ -329,9 +329,10 @@ class Changes(Query, frozen=True, tag="etcd.changes"):
     """Every change from a revision on, whole revisions at a time."""
 
     since: Annotated[int, described("The first revision wanted.", minimum=1)]
-    limit: Annotated[int, described("About how many; large ones are fewer.", minimum=1, maximum=MAX_PAGE)] = (
-        MAX_PAGE
-    )
+    limit: Annotated[
+        int,
+        described("The approximate number of changes; fewer if they are large.", minimum=1, maximum=MAX_PAGE),
+    ] = MAX_PAGE
 
     def validate(self) -> None:
         check_number("since", self.since, 1, NEWEST)
@@ -348,14 +349,14 @@ class ShowLease(Query, frozen=True, tag="etcd.lease"):
 
 
 class ListLeases(Query, frozen=True, tag="etcd.leases"):
-    """The ids of all leases, and the present revision."""
+    """The ids of all leases, and the current revision."""
 
 
 # Answers
 
 
 class Pair(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A key as it is, or was."""
+    """A key-value pair at some revision."""
 
     key: bytes
     created: int
@@ -394,14 +395,14 @@ class Taken(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The branches that were taken, the whole first."""
+    """The branches that were taken, the root first."""
 
     revision: int
     branches: list[Taken]
 
 
 class Lease(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A lease, and how long it lasts from now."""
+    """A lease and its remaining TTL."""
 
     id: int
     ttl_s: int
@@ -423,15 +424,17 @@ class Change(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """Changes up to `revision`, which is whole; go on from the one after it."""
+    """Changes up to and including `revision`; resume from the next revision."""
 
     changes: list[Change]
     revision: int
-    compacted: Annotated[int, described("What is wanted is older than this and gone, if it is not 0.")] = 0
+    compacted: Annotated[
+        int, described("If not 0, the requested revision is older than this and was compacted.")
+    ] = 0
 
 
 class Reached(msgspec.Struct, frozen=True):
-    """The present revision."""
+    """The current revision."""
 
     revision: int
 

@@ -46,7 +46,7 @@ def folders_above(path: str) -> tuple[str, int]:
 
 
 class ClaimMany(Command, frozen=True, tag="files.claim_many"):
-    """Claim the contents of many short files, each of them one chunk, before any is sent.
+    """Claim the contents of many small files, each of them one chunk, before any is sent.
 
     Rejected with `conflict` when there is an upload with this id.
     """
@@ -64,7 +64,7 @@ class ClaimMany(Command, frozen=True, tag="files.claim_many"):
     ]
     sizes: Annotated[
         tuple[int, ...],
-        described("The bytes of each.", minItems=1, maxItems=MAX_BUNDLED),
+        described("The size of each, in bytes.", minItems=1, maxItems=MAX_BUNDLED),
     ]
 
     def validate(self) -> None:
@@ -79,21 +79,21 @@ class ClaimMany(Command, frozen=True, tag="files.claim_many"):
 
 
 class Bundled(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A file of a bundle. `chunk` is the place of its content in the claim."""
+    """A file of a bundle. `chunk` is the index of its content in the claim."""
 
     path: Path
-    chunk: Annotated[int, described("The place of its content in the claim, from 0.", minimum=0)]
-    size_bytes: Annotated[int, described("The bytes of its content.", minimum=1, maximum=CHUNK_BYTES)]
+    chunk: Annotated[int, described("The index of its content in the claim, from 0.", minimum=0)]
+    size_bytes: Annotated[int, described("The size in bytes.", minimum=1, maximum=CHUNK_BYTES)]
     sha256: Sha256
     expect_version: ExpectVersion = None
     headers: Headers = msgspec.field(default_factory=dict)
 
 
 class CommitMany(Command, frozen=True, tag="files.commit_many"):
-    """Make files of a bundle whose chunks are synced by a majority of their holders, in this order.
+    """Commit the files of a bundle whose chunks are synced by a majority of their replicas, in this order.
 
-    No path and no chunk may be there twice. Each file is made or refused as by `files.commit`, and the upload
-    ends whatever becomes of them. Rejected with `not_found` without the upload.
+    Paths and chunks must be unique. Each file is committed or rejected as by `files.commit`, and the upload
+    ends in either case. Rejected with `not_found` without the upload.
     """
 
     since: ClassVar[int] = FILES_SINCE
@@ -129,9 +129,10 @@ class CommitMany(Command, frozen=True, tag="files.commit_many"):
 
 
 class ClaimedMany(msgspec.Struct, frozen=True):
-    """For each chunk the group it is in, and whether its holders are to have it already.
+    """Each chunk's placement group, and whether it is already stored.
 
-    One that is not stored has to be sent; of one that is, the holders may be asked whether they lack it.
+    Upload the chunks that are not stored. For the others, the client may check whether replicas are missing
+    them.
     """
 
     groups: list[int]
@@ -139,7 +140,7 @@ class ClaimedMany(msgspec.Struct, frozen=True):
 
 
 class Made(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The version that a file has now, or the reason why it was refused."""
+    """A file's new version, or the reason it was rejected."""
 
     version: int = 0
     code: str = ""
@@ -147,7 +148,7 @@ class Made(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class WrittenMany(msgspec.Struct, frozen=True):
-    """What became of each file, in order."""
+    """The result for each file, in order."""
 
     items: list[Made]
 

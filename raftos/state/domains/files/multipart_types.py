@@ -31,14 +31,14 @@ from raftos.state.domains.files.spec import (
 )
 from raftos.state.limits import check_count, check_number
 
-Limit = Annotated[int, described("The most to list.", minimum=1, maximum=MAX_ROWS)]
-Content = Annotated[int, described("The number of the contents.", minimum=0)]
+Limit = Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)]
+Content = Annotated[int, described("The content id.", minimum=0)]
 LAST_CONTENT = 2**53 - 1
 """After the number of any contents."""
 
 
 class Begin(Command, frozen=True, tag="files.begin"):
-    """Begin a file that will come in parts. Rejected with `conflict` when the upload's id is taken."""
+    """Start a multipart upload. Rejected with `conflict` when the upload's id is taken."""
 
     since: ClassVar[int] = FILES_SINCE
 
@@ -53,22 +53,22 @@ class Begin(Command, frozen=True, tag="files.begin"):
 
 
 class Part(Command, frozen=True, tag="files.part"):
-    """Make an upload whose chunks are synced a part of a file that was begun.
+    """Add an upload whose chunks are synced as one part of a multipart upload.
 
-    Rejected with `not_found` without either upload, with `conflict` when the size is another one.
+    Rejected with `not_found` without either upload, with `conflict` when the size does not match.
     """
 
     since: ClassVar[int] = FILES_SINCE
 
     whole: Annotated[
-        bytes, described("The id that `files.begin` had: 16 bytes.", examples=["0123456789abcdef"])
+        bytes, described("The id given to `files.begin`: 16 bytes.", examples=["0123456789abcdef"])
     ]
     number: Annotated[
-        int, described("Its place: parts are joined by their numbers.", minimum=1, maximum=MAX_PARTS)
+        int, described("The part number; parts are joined in this order.", minimum=1, maximum=MAX_PARTS)
     ]
     upload: Upload
     size_bytes: Annotated[int, described("The size of the part.", minimum=0)]
-    sha256: Annotated[str, described("The SHA-256 of the part, or nothing: it is not asked for.")] = ""
+    sha256: Annotated[str, described("The SHA-256 of the part; may be empty.")] = ""
     headers: Headers = msgspec.field(default_factory=dict)
 
     def validate(self) -> None:
@@ -82,9 +82,9 @@ class Part(Command, frozen=True, tag="files.part"):
 
 
 class Join(Command, frozen=True, tag="files.join"):
-    """Make a file of its parts.
+    """Complete a multipart upload.
 
-    Rejected with `not_found` without the upload, with `conflict` when a part is not there (any more), and as
+    Rejected with `not_found` without the upload, with `conflict` when a part does not exist, and as
     `files.commit`.
     """
 
@@ -94,7 +94,7 @@ class Join(Command, frozen=True, tag="files.join"):
     parts: Annotated[
         tuple[int, ...],
         described(
-            "The contents of the parts, as `files.parts` has them, in their order.",
+            "The content ids of the parts, in order, as listed by `files.parts`.",
             minItems=1,
             maxItems=MAX_PARTS,
         ),
@@ -113,7 +113,7 @@ class Join(Command, frozen=True, tag="files.join"):
 
 
 class Begun(Query, frozen=True, tag="files.begun"):
-    """A file that was begun and not joined yet. `not_found` when there is none."""
+    """Get an incomplete multipart upload. `not_found` when there is none."""
 
     point: ClassVar[bool] = True
 
@@ -124,10 +124,10 @@ class Begun(Query, frozen=True, tag="files.begun"):
 
 
 class Uploads(Query, frozen=True, tag="files.uploads"):
-    """The files that were begun and not joined yet, by path, and the older ones first."""
+    """List incomplete multipart uploads, by path and then oldest first."""
 
-    prefix: Annotated[str, described("How their paths begin.")] = "/"
-    after: Annotated[str, described("With `after_content` the last one of the page before.")] = ""
+    prefix: Annotated[str, described("The path prefix.")] = "/"
+    after: Annotated[str, described("With `after_content` the last one of the previous page.")] = ""
     after_content: Content = 0
     limit: Limit = MAX_ROWS
 
@@ -137,10 +137,10 @@ class Uploads(Query, frozen=True, tag="files.uploads"):
 
 
 class Parts(Query, frozen=True, tag="files.parts"):
-    """The parts of a content, by number. None for one that came as a whole."""
+    """List the parts of a content by number; empty unless it was a multipart upload."""
 
     content: Content
-    after: Annotated[int, described("The number of the last one of the page before.", minimum=0)] = 0
+    after: Annotated[int, described("The number of the last one of the previous page.", minimum=0)] = 0
     limit: Limit = MAX_ROWS
 
     def validate(self) -> None:
@@ -150,16 +150,16 @@ class Parts(Query, frozen=True, tag="files.parts"):
 
 
 class Walk(Query, frozen=True, tag="files.walk"):
-    """The files beneath a folder, by their paths from there on.
+    """List the files under a folder, by relative path.
 
-    Folders are among them, with a `/` at the end, if they stay without files; if it is not `deep`, all of
-    those that are next, and nothing that is in them.
+    Folders that persist when empty are included, with a trailing `/`. Without `deep`, all direct subfolders
+    are listed, but not their contents.
     """
 
     path: Path = "/"
-    prefix: Annotated[str, described("How the names begin.", examples=["logs/2027-"])] = ""
+    prefix: Annotated[str, described("The name prefix.", examples=["logs/2027-"])] = ""
     after: Annotated[str, described("Only names after this one.", examples=[""])] = ""
-    deep: Annotated[bool, described("Go into folders.")] = True
+    deep: Annotated[bool, described("Recurse into folders.")] = True
     limit: Limit = MAX_ROWS
 
     def validate(self) -> None:
@@ -177,7 +177,7 @@ class Written(msgspec.Struct, frozen=True):
 
 
 class BegunFile(msgspec.Struct, frozen=True):
-    """A file that comes in parts, and the number of the contents that it will have."""
+    """A multipart upload and its future content id."""
 
     upload: bytes
     path: str
@@ -193,7 +193,7 @@ class BegunFiles(msgspec.Struct, frozen=True):
 
 
 class FilePart(msgspec.Struct, frozen=True):
-    """A part, and the number of its own contents."""
+    """A part and its content id."""
 
     number: int
     content: int

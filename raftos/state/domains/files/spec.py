@@ -75,13 +75,13 @@ ExpectVersion = Annotated[
     int | None,
     described("The version the file must have now; 0: there must be none. Else `conflict`.", minimum=0),
 ]
-Author = Annotated[str, described("Who does it. The member that is asked fills it in, whatever was given.")]
+Author = Annotated[str, described("The caller. The member sets it and ignores any given value.")]
 Sha256 = Annotated[
     str, described("The SHA-256 of the whole file, as 64 hexadecimal digits.", examples=["0" * 64])
 ]
 Headers = Annotated[
     dict[str, str],
-    described(f"Whatever else is known of the file, by name: up to {MAX_HEADERS_BYTES} bytes in all."),
+    described(f"File metadata, by name: up to {MAX_HEADERS_BYTES} bytes in total."),
 ]
 
 

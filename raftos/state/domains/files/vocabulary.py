@@ -1,4 +1,4 @@
-"""Files: a tree of names, each file with its versions.
+"""A tree of folders and versioned files.
 
 The state has names, versions, and who needs which chunk (`chunk_types.py`); the bytes are on the members'
 disks.
@@ -45,7 +45,7 @@ from raftos.state.limits import check_number
 INHERITED = -1
 """Takes a folder's own word back, so that its parent's holds."""
 
-VersionNumber = Annotated[int | None, described("The version; the newest one without it.", minimum=1)]
+VersionNumber = Annotated[int | None, described("The version; the newest one by default.", minimum=1)]
 
 
 def _check_version(version: int | None) -> None:
@@ -61,11 +61,11 @@ def _check_path(request: Loosen | Stat | Policy) -> None:
 
 
 class Commit(Command, frozen=True, tag="files.commit"):
-    """Make a file of an upload whose chunks are synced by a majority of their holders.
+    """Create a file from an upload whose chunks are synced by a majority of their replicas.
 
-    Folders on the way are made. Rejected with `not_found` without the upload, and with `conflict` when the
-    file does not have `expect_version`, when the size is not that of the upload, or when a folder is in the
-    way; with `limit_reached` when a folder would have more than its quota.
+    Parent folders are created. Rejected with `not_found` without the upload, and with `conflict` when the
+    file does not have `expect_version`, when the size is not that of the upload, or when a folder blocks the
+    path; with `limit_reached` when a folder would exceed its quota.
     """
 
     since: ClassVar[int] = FILES_SINCE
@@ -88,9 +88,9 @@ class Commit(Command, frozen=True, tag="files.commit"):
 
 
 class Mkdir(Command, frozen=True, tag="files.mkdir"):
-    """Make a folder, with those above it; one that is there stays, from now on also without files.
+    """Create a folder and its parents. The folder, new or existing, then persists when empty.
 
-    Rejected with `conflict` when a file is in the way.
+    Rejected with `conflict` when a file blocks the path.
     """
 
     since: ClassVar[int] = FILES_SINCE
@@ -108,7 +108,7 @@ class Mkdir(Command, frozen=True, tag="files.mkdir"):
 
 
 class Loosen(Command, frozen=True, tag="files.loosen"):
-    """Let a folder go with the last file in it, at once if it is empty: the reverse of `files.mkdir`.
+    """Delete a folder as soon as it is empty: the reverse of `files.mkdir`.
 
     A folder with a policy of its own stays. Rejected with `not_found`.
     """
@@ -121,17 +121,18 @@ class Loosen(Command, frozen=True, tag="files.loosen"):
 
 
 class Move(Command, frozen=True, tag="files.move"):
-    """Give a file, or a folder with all that is in it, another path, at once.
+    """Move a file or folder atomically.
 
-    Rejected with `not_found`, and with `conflict` when something is at the new path (a file makes way if
-    `replace` is set, and counts as deleted) or when a folder would go into itself; `limit_reached` by quota.
+    Rejected with `not_found`, and with `conflict` when the new path exists (a file is overwritten if
+    `replace` is set, and counts as deleted) or when a folder would move into itself; `limit_reached` by
+    quota.
     """
 
     since: ClassVar[int] = FILES_SINCE
 
     path: Path
     to: Annotated[str, described("The new path.", examples=["/docs/b.txt"])]
-    replace: Annotated[bool, described("Let a file at the new path make way.")] = False
+    replace: Annotated[bool, described("Overwrite a file at the new path.")] = False
     author: Author = ""
 
     def validate(self) -> None:
@@ -140,7 +141,7 @@ class Move(Command, frozen=True, tag="files.move"):
 
 
 class Copy(Command, frozen=True, tag="files.copy"):
-    """Give one path the contents of another file, as its next version; no bytes move.
+    """Copy a file as the next version of another path, without copying its chunks.
 
     Rejected with `not_found`, with `conflict` as `files.commit`, and with `limit_reached` by quota.
     """
@@ -153,7 +154,7 @@ class Copy(Command, frozen=True, tag="files.copy"):
     expect_version: ExpectVersion = None
     author: Author = ""
     headers: Annotated[
-        dict[str, str] | None, described("The headers of the copy; those of the other file without any.")
+        dict[str, str] | None, described("The headers of the copy; defaults to those of the source.")
     ] = None
 
     def validate(self) -> None:
@@ -165,10 +166,10 @@ class Copy(Command, frozen=True, tag="files.copy"):
 
 
 class Remove(Command, frozen=True, tag="files.remove"):
-    """Delete a file, or an empty folder; with `recursive` a folder with all that is in it.
+    """Delete a file, or an empty folder; with `recursive` a folder with its contents.
 
-    What is deleted is kept for a while, and `files.restore` brings it back. Rejected with `not_found`, and
-    with `conflict` when the folder is not empty or the file not at `expect_version`.
+    `files.restore` can restore it during the retention period. Rejected with `not_found`, and with `conflict`
+    when the folder is not empty or the file not at `expect_version`.
     """
 
     since: ClassVar[int] = FILES_SINCE
@@ -177,7 +178,7 @@ class Remove(Command, frozen=True, tag="files.remove"):
     recursive: Annotated[bool, described("Delete folders that are not empty, too.")] = False
     expect_version: ExpectVersion = None
     author: Author = ""
-    only_file: Annotated[bool, described("Leave a folder alone: `not_found`.")] = False
+    only_file: Annotated[bool, described("Reject a folder with `not_found`.")] = False
 
     def validate(self) -> None:
         check_path(self.path)
@@ -185,16 +186,16 @@ class Remove(Command, frozen=True, tag="files.remove"):
 
 
 class Restore(Command, frozen=True, tag="files.restore"):
-    """Bring back what was deleted at a path last, or give a file the contents of one of its old versions.
+    """Restore the most recent deletion at a path, or an old version of a file.
 
-    Rejected with `not_found` when nothing is kept, with `conflict` when something is in the way.
+    Rejected with `not_found` when nothing is kept, with `conflict` when something blocks the path.
     """
 
     since: ClassVar[int] = FILES_SINCE
 
     path: Path
     version: VersionNumber = None
-    to: Annotated[str | None, described("Where to; to the same path without it.")] = None
+    to: Annotated[str | None, described("The destination; defaults to the same path.")] = None
     author: Author = ""
 
     def validate(self) -> None:
@@ -227,21 +228,20 @@ class Drop(Command, frozen=True, tag="files.drop"):
 
 
 class Set(Command, frozen=True, tag="files.set"):
-    """Set the policy of a folder; what is not given stays, and -1 leaves it to the folder above again.
+    """Set a folder's policy. Omitted fields are unchanged, and -1 inherits from the parent.
 
-    Copies count for what is written from then on, the time for what is deleted or replaced from then on.
+    The replication factor applies to later writes, and the retention period to later deletions and
+    overwrites.
     """
 
     since: ClassVar[int] = FILES_SINCE
 
     path: Path
-    copies: Annotated[int | None, described("On how many members each file is kept.", maximum=MAX_COPIES)] = (
-        None
-    )
+    copies: Annotated[int | None, described("The replication factor.", maximum=MAX_COPIES)] = None
     keep_ms: Annotated[
         int | None, described("How long old versions and deleted files are kept.", maximum=MAX_KEEP_MS)
     ] = None
-    quota_bytes: Annotated[int | None, described("The most bytes of files beneath it.")] = None
+    quota_bytes: Annotated[int | None, described("The quota for all files under it, in bytes.")] = None
 
     def validate(self) -> None:
         check_path(self.path)
@@ -270,8 +270,8 @@ class List(Query, frozen=True, tag="files.list"):
     """The entries of a folder by name, a page at a time; a folder's name counts with a `/` at its end."""
 
     path: Path = "/"
-    after: Annotated[str, described("The `next` of the page before.")] = ""
-    limit: Annotated[int, described("The most to list.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
+    after: Annotated[str, described("The `next` of the previous page.")] = ""
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
 
     def validate(self) -> None:
         check_path(self.path)
@@ -283,7 +283,7 @@ class Log(Query, frozen=True, tag="files.log"):
 
     path: Path
     before: Annotated[int | None, described("Only versions before this one.", minimum=1)] = None
-    limit: Annotated[int, described("The most to list.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
 
     def validate(self) -> None:
         check_path(self.path)
@@ -292,9 +292,9 @@ class Log(Query, frozen=True, tag="files.log"):
 
 
 class Policy(Query, frozen=True, tag="files.policy"):
-    """The policy that holds at a path, whether something is there or not.
+    """Get the effective policy of a path, which need not exist.
 
-    Fails with `conflict` where a file is in the way: whoever asks first need not send anything.
+    Fails with `conflict` if a file blocks the path, so a client can check before uploading.
     """
 
     point: ClassVar[bool] = True
@@ -305,7 +305,7 @@ class Policy(Query, frozen=True, tag="files.policy"):
 
 
 class Open(Query, frozen=True, tag="files.open"):
-    """A version of a file for reading: its contents' number, and the sizes of its segments."""
+    """A version of a file for reading: its content id, and the sizes of its segments."""
 
     point: ClassVar[bool] = True
 
@@ -323,7 +323,7 @@ Kind = Literal["file", "folder"]
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A file or a folder in its folder. A folder has the version 0, and all bytes beneath it."""
+    """A folder entry. A subfolder has version 0 and the total size of its contents."""
 
     name: str
     kind: Kind
@@ -333,7 +333,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class Entries(msgspec.Struct, frozen=True):
-    """A page; `next` is where the next one goes on, if there is one."""
+    """A page; `next` is the cursor of the next page, if any."""
 
     items: list[Entry]
     next: str | None = None
@@ -342,7 +342,7 @@ class Entries(msgspec.Struct, frozen=True):
 class Status(msgspec.Struct, frozen=True):
     """A file with the number of its chunks, or a folder with the number of files beneath it.
 
-    `copies` is how many are wanted. A folder's own policy is null where the folder above decides.
+    `copies` is the replication factor. A folder's own policy is null if it is inherited.
     """
 
     path: str
@@ -359,13 +359,13 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class Loosened(msgspec.Struct, frozen=True):
-    """The folder goes with its last file."""
+    """The folder will be deleted with its last file."""
 
     path: str
 
 
 class Moved(msgspec.Struct, frozen=True):
-    """Where it is now."""
+    """The new path."""
 
     path: str
     kind: Kind
@@ -395,7 +395,7 @@ class Versions(msgspec.Struct, frozen=True):
 
 
 class Policies(msgspec.Struct, frozen=True):
-    """`room_bytes` is what a file at the path may have before a quota says no; null without one."""
+    """The effective policy. `room_bytes` is the largest file that the quota allows; null without a quota."""
 
     copies: int
     keep_ms: int
@@ -413,7 +413,7 @@ class Piece(msgspec.Struct, frozen=True):
 class Opened(msgspec.Struct, frozen=True):
     """A version to read. `group` is where the file was written to; each chunk names its own.
 
-    The SHA-256 is empty for a file that came in parts: nobody has read it as a whole.
+    The SHA-256 is empty for a multipart upload.
     """
 
     path: str
@@ -436,7 +436,7 @@ class Opened(msgspec.Struct, frozen=True):
 
 
 class FileWritten(Event, frozen=True, tag="files.written"):
-    """A file has a new version: its first, another one, a copy or a restored one."""
+    """A file was created, overwritten, copied or restored."""
 
     path: str
     version: int
@@ -450,7 +450,7 @@ class FileRemoved(Event, frozen=True, tag="files.removed"):
 
 
 class FileMoved(Event, frozen=True, tag="files.moved"):
-    """A file or a folder has another path."""
+    """A file or a folder was moved."""
 
     path: str
     to: str
@@ -458,7 +458,7 @@ class FileMoved(Event, frozen=True, tag="files.moved"):
 
 
 class FolderMade(Event, frozen=True, tag="files.made"):
-    """A folder was made, or brought back."""
+    """A folder was created or restored."""
 
     path: str
 

@@ -1,4 +1,4 @@
-"""Small values under text keys: configuration, coordination, whatever has no domain of its own.
+"""A key-value store for small values, with transactions, TTLs and locks.
 
 A key is 1 to 1024 bytes of UTF-8 without control characters; keys are ordered by their bytes. A value
 is up to 1 MiB of bytes. Every write gives the key a new `version`, counted from 1 for each key and from
@@ -63,7 +63,7 @@ Key = Annotated[
         maxLength=MAX_KEY_BYTES,
     ),
 ]
-Prefix = Annotated[str, described("What the keys begin with; empty for all keys.", maxLength=MAX_KEY_BYTES)]
+Prefix = Annotated[str, described("The key prefix; empty for all keys.", maxLength=MAX_KEY_BYTES)]
 Value = Annotated[bytes, described(f"The value, up to {MAX_VALUE_BYTES} bytes.", maxLength=MAX_VALUE_BYTES)]
 ExpectVersion = Annotated[
     int | None,
@@ -77,11 +77,11 @@ TtlMs = Annotated[
     int | None,
     described("Delete the key this many milliseconds from now.", minimum=1, maximum=MAX_TTL_MS),
 ]
-Version = Annotated[int, described("How often the key was written since it exists, from 1.")]
+Version = Annotated[int, described("The number of writes since the key was created, from 1.")]
 Revision = Annotated[
     int, described("The cluster's revision of the write: grows with every write, never repeats.")
 ]
-Limit = Annotated[int, described("The most keys to take at once.", minimum=1, maximum=MAX_ROWS)]
+Limit = Annotated[int, described("The maximum number of keys.", minimum=1, maximum=MAX_ROWS)]
 LockName = Annotated[
     str,
     described(
@@ -95,7 +95,7 @@ Token = Annotated[
 ]
 LockTtlMs = Annotated[
     int,
-    described("Free the lock this many milliseconds from now.", minimum=1, maximum=MAX_LOCK_TTL_MS),
+    described("Release the lock this many milliseconds from now.", minimum=1, maximum=MAX_LOCK_TTL_MS),
 ]
 
 
@@ -175,7 +175,7 @@ class Delete(Command, frozen=True, tag="kv.delete"):
 
 
 class Touch(Command, frozen=True, tag="kv.touch"):
-    """Give a key a new time-to-live, and change nothing else of it: neither value, version nor revision.
+    """Set a key's TTL without changing its value, version or revision.
 
     Rejected with `not_found` when it does not exist, `conflict` when it is not at `expect_revision`.
     """
@@ -198,7 +198,7 @@ class Touch(Command, frozen=True, tag="kv.touch"):
 class DeletePrefix(Command, frozen=True, tag="kv.delete_prefix"):
     """Delete the first keys that begin with a prefix, in key order, but no locks.
 
-    A bounded step: while the answer says `more`, send the next one under a new request id.
+    A bounded step: while the response has `more`, send the next one under a new request id.
     """
 
     prefix: Prefix
@@ -237,9 +237,10 @@ class TxnDelete(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_fie
 
 
 class Txn(Command, frozen=True, tag="kv.txn"):
-    """Compare several keys, then write several keys: all or nothing.
+    """Compare several keys, then write several keys atomically.
 
-    Rejected with `conflict` when a comparison fails. The values of one transaction have 1 MiB together.
+    Rejected with `conflict` when a comparison fails. The values of one transaction are limited to 1 MiB in
+    total.
     """
 
     writes: Annotated[
@@ -274,15 +275,17 @@ class Txn(Command, frozen=True, tag="kv.txn"):
 
 
 class Lock(Command, frozen=True, tag="kv.lock"):
-    """Take a lock that nobody holds.
+    """Acquire a lock.
 
-    Rejected with `conflict` if somebody holds it. The lock is the key `lock/NAME`, and `holder` its value.
+    Rejected with `conflict` if it is held. The lock is the key `lock/NAME`, and `holder` its value.
     """
 
     name: LockName
     holder: Annotated[
         bytes,
-        described(f"Who takes it, up to {MAX_HOLDER_BYTES} bytes, for people.", maxLength=MAX_HOLDER_BYTES),
+        described(
+            f"A display name for the holder, up to {MAX_HOLDER_BYTES} bytes.", maxLength=MAX_HOLDER_BYTES
+        ),
     ]
     ttl_ms: LockTtlMs
 
@@ -293,9 +296,9 @@ class Lock(Command, frozen=True, tag="kv.lock"):
 
 
 class Renew(Command, frozen=True, tag="kv.renew"):
-    """Hold a lock for longer, from now.
+    """Renew a lock's TTL.
 
-    Rejected with `not_found` if nobody holds it, `conflict` if it is held with another token.
+    Rejected with `not_found` if it is not held, `conflict` if it is held with another token.
     """
 
     name: LockName
@@ -308,9 +311,9 @@ class Renew(Command, frozen=True, tag="kv.renew"):
 
 
 class Unlock(Command, frozen=True, tag="kv.unlock"):
-    """Give a lock back.
+    """Release a lock.
 
-    Rejected with `not_found` if nobody holds it, `conflict` if it is held with another token.
+    Rejected with `not_found` if it is not held, `conflict` if it is held with another token.
     """
 
     name: LockName
@@ -322,7 +325,7 @@ class Unlock(Command, frozen=True, tag="kv.unlock"):
 
 
 class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A key and the revision somebody saw it at."""
+    """A key and its observed revision."""
 
     key: Key
     revision: Revision
@@ -362,13 +365,13 @@ class Get(Query, frozen=True, tag="kv.get"):
 class List(Query, frozen=True, tag="kv.list"):
     """Keys that begin with a prefix, in key order, a page at a time.
 
-    Locks are left out unless the prefix begins with `lock/`.
+    Locks are omitted unless the prefix begins with `lock/`.
     """
 
     prefix: Prefix = ""
     limit: Limit = 100
-    cursor: Annotated[str | None, described("The `cursor` of the page before, for the next one.")] = None
-    keys_only: Annotated[bool, described("Leave the values out.")] = False
+    cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
+    keys_only: Annotated[bool, described("Omit the values.")] = False
 
     def validate(self) -> None:
         _check_prefix(self)
@@ -400,7 +403,7 @@ class DeletedMany(msgspec.Struct, frozen=True):
 
 
 class Touched(msgspec.Struct, frozen=True):
-    """A key and when its time is over."""
+    """A key and its expiry time."""
 
     key: str
     revision: int
@@ -408,7 +411,7 @@ class Touched(msgspec.Struct, frozen=True):
 
 
 class Locked(msgspec.Struct, frozen=True):
-    """A lock, the token of its holder, and when its time is over."""
+    """A lock, its fencing token and its expiry time."""
 
     name: str
     token: int
@@ -416,7 +419,7 @@ class Locked(msgspec.Struct, frozen=True):
 
 
 class Unlocked(msgspec.Struct, frozen=True):
-    """A lock that is free."""
+    """A released lock."""
 
     name: str
 
@@ -443,13 +446,13 @@ class TxnDone(msgspec.Struct, frozen=True):
 
 
 class Expired(msgspec.Struct, frozen=True):
-    """How many keys were deleted because their time was over."""
+    """The number of expired keys that were deleted."""
 
     expired: int
 
 
 class Item(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A key and what is kept of it; `value` is left out where only keys were asked for."""
+    """A key with its value and metadata; `value` is omitted if only keys were requested."""
 
     key: str
     version: int
@@ -480,20 +483,20 @@ class KeyWritten(Event, frozen=True, tag="kv.written"):
 
 
 class KeyDeleted(Event, frozen=True, tag="kv.deleted"):
-    """A key is gone, deleted by someone or, if `expired`, because its time was over."""
+    """A key was deleted by a client or, if `expired`, by its TTL."""
 
     key: str
     expired: bool = False
 
 
 class LockTaken(Event, frozen=True, tag="kv.locked"):
-    """Somebody holds a lock now."""
+    """A lock was acquired."""
 
     name: str
 
 
 class LockFreed(Event, frozen=True, tag="kv.unlocked"):
-    """A lock is free, given back or, if `expired`, because its time was over."""
+    """A lock was released by its holder or, if `expired`, by its TTL."""
 
     name: str
     expired: bool = False

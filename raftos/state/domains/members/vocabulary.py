@@ -1,4 +1,4 @@
-"""Who belongs to the cluster, where they are, and whether they are up.
+"""The members of the cluster, with their addresses and liveness.
 
 A newcomer is announced by the member that lets it in, and registers itself whenever it starts: its id is
 minted once and stays, its addresses and version are attributes that may change, its name is unique. Whether
@@ -44,10 +44,10 @@ MAX_MEMBERS = MAX_ROWS
 Marking = Literal["alive", "down"]
 State = Literal["joining", "alive", "down"]
 Id = Annotated[
-    str, described("The minted id, which never changes.", minLength=1, maxLength=MAX_TEXT_CHARACTERS)
+    str, described("The generated id, which never changes.", minLength=1, maxLength=MAX_TEXT_CHARACTERS)
 ]
 Name = Annotated[
-    str, described("The name people use; unique in the cluster.", minLength=1, maxLength=MAX_TEXT_CHARACTERS)
+    str, described("The display name; unique in the cluster.", minLength=1, maxLength=MAX_TEXT_CHARACTERS)
 ]
 
 
@@ -75,10 +75,10 @@ def _check_whereabouts(command: Announce | Register) -> None:
 
 
 class Announce(Command, frozen=True, tag="members.announce"):
-    """Say who and where a member is that is about to join; it counts as alive once it registers itself.
+    """Record the name and address of a joining member; it counts as alive once it registers itself.
 
-    The member that lets it in does it. Rejected with `conflict` when another member has the name, or when
-    the id was removed, and with `limit_reached` when too many members are known already.
+    The admitting member proposes it. Rejected with `conflict` when another member has the name, or when the
+    id was removed, and with `limit_reached` when too many members are known already.
     """
 
     internal: ClassVar[bool] = True
@@ -93,7 +93,7 @@ class Announce(Command, frozen=True, tag="members.announce"):
 
 
 class Register(Command, frozen=True, tag="members.register"):
-    """Say who and where a member is; it counts as alive from now on.
+    """Register a member's name and address, and mark it alive.
 
     Members do it themselves when they start. Rejected with `conflict` when another member has the name, when
     the id was removed, or when the version is too old for what the cluster has enabled, and with
@@ -124,8 +124,8 @@ class Mark(Command, frozen=True, tag="members.mark"):
     internal: ClassVar[bool] = True
 
     id: Id
-    state: Annotated[Marking, described("The state it has from now on.")]
-    expect_state: Annotated[Marking, described("The state in which it was seen; the other one.")]
+    state: Annotated[Marking, described("The new state.")]
+    expect_state: Annotated[Marking, described("The observed state, which must differ from the new one.")]
 
     def validate(self) -> None:
         _check_text("id", self.id, 1)
@@ -134,9 +134,9 @@ class Mark(Command, frozen=True, tag="members.mark"):
 
 
 class Forget(Command, frozen=True, tag="members.forget"):
-    """Forget a member that was removed from the cluster: its name is free again, its id never is.
+    """Delete the record of a removed member. Its name can be reused, but not its id.
 
-    The cluster does it by itself. To remove a member, use `POST /v1/cluster/remove`.
+    The cluster does this automatically. To remove a member, use `POST /v1/cluster/remove`.
     """
 
     internal: ClassVar[bool] = True
@@ -220,7 +220,7 @@ class MemberAnnounced(Event, frozen=True, tag="members.announced"):
 
 
 class MemberRegistered(Event, frozen=True, tag="members.registered"):
-    """A member told the cluster who and where it is."""
+    """A member registered its name and address."""
 
     id: str
     name: str

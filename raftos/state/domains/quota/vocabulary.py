@@ -1,4 +1,4 @@
-"""Quotas: how much there may be of what the machine counts.
+"""Quotas: limits on the replicated state.
 
 Each tally (`state/tally.py`) has a limit, and `quota.set` changes it: for the whole cluster, through the
 log, so that every member refuses the same command. Settable are `state.bytes` and whatever a domain names
@@ -29,12 +29,12 @@ MIN_STATE_BYTES = 1024 * 1024
 
 Name = Annotated[
     str,
-    described("What is counted; `quota.list` names all.", minLength=1, maxLength=MAX_NAME_BYTES),
+    described("The quota's name, as listed by `quota.list`.", minLength=1, maxLength=MAX_NAME_BYTES),
 ]
 Most = Annotated[
     int,
     described(
-        f"How much there may be; of `{STATE_BYTES}` at least {MIN_STATE_BYTES}.",
+        f"The limit; for `{STATE_BYTES}` at least {MIN_STATE_BYTES}.",
         minimum=0,
         maximum=MAX_INTEGER,
     ),
@@ -45,9 +45,9 @@ Most = Annotated[
 
 
 class Set(Command, frozen=True, tag="quota.set"):
-    """Set how much there may be of something; below what there is, growing writes are refused from now on.
+    """Set a quota. While usage exceeds it, writes that increase usage are rejected.
 
-    Rejected with `not_found` when nothing of this name is counted.
+    Rejected with `not_found` for an unknown quota.
     """
 
     name: Name
@@ -62,14 +62,14 @@ class Set(Command, frozen=True, tag="quota.set"):
 
 
 class List(Query, frozen=True, tag="quota.list"):
-    """All quotas by name, with how much there is."""
+    """List all quotas and their usage, by name."""
 
 
 # Answers and events
 
 
 class Quota(msgspec.Struct, frozen=True):
-    """What is counted, how much there is, and how much there may be."""
+    """A quota's name, usage and limit."""
 
     name: str
     value: int
@@ -81,7 +81,7 @@ class Quotas(msgspec.Struct, frozen=True):
 
 
 class QuotaChanged(Event, frozen=True, tag="quota.changed"):
-    """There may be more or less of something from now on."""
+    """A quota's limit changed."""
 
     name: str
     most: int

@@ -90,8 +90,8 @@ Id = Annotated[
 Needs = Annotated[
     dict[str, int],
     described(
-        "What has to be free on the node, by name: `cpu` in thousandths of a core (1000 unless given), "
-        "`memory` in bytes, `gpu` and any other name in pieces.",
+        "The required resources, by name: `cpu` in thousandths of a core (1000 unless given), `memory` in "
+        "bytes, `gpu` and any other name as counts.",
         maxProperties=MAX_NAMES,
     ),
 ]
@@ -102,7 +102,7 @@ Where = Annotated[
 
 
 class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A command and the demands it makes on its node; all tasks of an array share it."""
+    """A command and its requirements; all tasks of an array share it."""
 
     argv: Annotated[
         tuple[str, ...],
@@ -111,24 +111,29 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     env: Annotated[
         dict[str, str], described("Added to the environment. The values are never shown, nor in events.")
     ] = {}
-    cwd: Annotated[str | None, described("The folder it runs in; by default one of its own.")] = None
+    cwd: Annotated[str | None, described("The working directory; a private one by default.")] = None
     needs: Needs = {}
     where: Where = {}
     ports: Annotated[
         tuple[str, ...],
         described("Ports it listens on, by name; its node picks the numbers.", maxItems=MAX_NAMES),
     ] = ()
-    time_limit_ms: Annotated[int | None, described("It is ended after this long.", minimum=1)] = None
+    time_limit_ms: Annotated[
+        int | None, described("The time limit, after which it is stopped.", minimum=1)
+    ] = None
     retries: Annotated[
-        int, described("How often it is tried again after it failed.", minimum=0, maximum=MAX_RETRIES)
+        int, described("The maximum number of retries after a failure.", minimum=0, maximum=MAX_RETRIES)
     ] = 0
     losses: Annotated[
         int,
-        described("How often it is run again after its node was lost.", minimum=0, maximum=MAX_RETRIES),
+        described("The maximum number of reruns after its node is lost.", minimum=0, maximum=MAX_RETRIES),
     ] = 3
     lost_after_ms: Annotated[
         int | None,
-        described("How long it may go on while its node cannot reach the cluster; else as `down_after_ms`."),
+        described(
+            "How long it may keep running while its node cannot reach the cluster; defaults to "
+            "`down_after_ms`."
+        ),
     ] = None
     output_limit_bytes: Annotated[
         int | None,

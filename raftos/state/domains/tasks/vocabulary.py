@@ -1,4 +1,4 @@
-"""Tasks: commands that run on the machine that suits them, each with one accepted outcome.
+"""Tasks: commands scheduled on nodes, each with one accepted outcome.
 
 | state     | assign   | start   | finish 0  | finish other | node lost | recall  | cancel     |
 |-----------|----------|---------|-----------|--------------|-----------|---------|------------|
@@ -51,11 +51,10 @@ def _check_bulk(command: Recall | Start | Finish | Lose | Explain) -> None:
 
 
 class Submit(Command, frozen=True, tag="tasks.submit"):
-    """Have a command run, once or as an array of tasks.
+    """Submit a command as one task or an array.
 
-    With a `key` that is taken, the answer is the submission that has it, and nothing else happens.
-    Rejected with `not_found` when it is to run after a submission that is not there, and with `limit_reached`
-    when too many tasks are kept.
+    If `key` is already used, the existing submission is returned. Rejected with `not_found` when it depends
+    on a submission that does not exist, and with `limit_reached` when too many tasks are kept.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -63,34 +62,39 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
     spec: Annotated[Spec, described("What to run.")]
     count: Annotated[
         int | None,
-        described("So many tasks, as an array; a lone one without it.", minimum=1, maximum=MAX_COUNT),
+        described(
+            "The number of tasks in the array; omit it for a single task.", minimum=1, maximum=MAX_COUNT
+        ),
     ] = None
     items: Annotated[
         tuple[str, ...],
-        described("A task for each of them, as an array; instead of `count`.", maxItems=MAX_COUNT),
+        described("One array task per item; instead of `count`.", maxItems=MAX_COUNT),
     ] = ()
     more: Annotated[
-        bool, described("The array is not complete: `tasks.extend` brings more. It does not end before.")
+        bool, described("Keep the array open for `tasks.extend`. It cannot finish while it is open.")
     ] = False
     key: Annotated[
         str | None,
         described(
-            "Taken once: submitted again, the first submission is the answer.", maxLength=MAX_TEXT_BYTES
+            "An idempotency key: submitting it again returns the first submission.", maxLength=MAX_TEXT_BYTES
         ),
     ] = None
     priority: Annotated[int, described("Higher ones are placed first.", minimum=0, maximum=MAX_PRIORITY)] = 50
-    parallel: Annotated[int | None, described("At most so many of them run at once.", minimum=1)] = None
+    parallel: Annotated[
+        int | None, described("The maximum number of tasks that run concurrently.", minimum=1)
+    ] = None
     together: Annotated[
         int | None,
-        described("So many are placed at once or none; the count is a multiple of it.", minimum=1),
+        described(
+            "The gang size: this many tasks are placed together or not at all. It must divide the count.",
+            minimum=1,
+        ),
     ] = None
     after: Annotated[
         tuple[str, ...],
         described("Only once these submissions succeeded; if one fails, this fails too.", maxItems=MAX_AFTER),
     ] = ()
-    owner: Annotated[
-        str, described("Who submits it. The member that is asked fills it in, whatever was given.")
-    ] = ""
+    owner: Annotated[str, described("The submitter. The member sets it and ignores any given value.")] = ""
 
     def validate(self) -> None:
         check_spec(self.spec)
@@ -117,18 +121,20 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
 
 
 class Extend(Command, frozen=True, tag="tasks.extend"):
-    """Add tasks to an array that was submitted with `more`; without any, say that it is complete.
+    """Add tasks to an array that was submitted with `more`; without any, mark it complete.
 
-    Rejected with `not_found` when it is not there, `conflict` when it is complete or was cancelled, or does
-    not have `at` tasks: somebody else extends it too.
+    Rejected with `not_found` when it does not exist, `conflict` when it is complete or was cancelled, or does
+    not have `at` tasks: another client extended it.
     """
 
     since: ClassVar[int] = TASKS_SINCE
 
     id: Id
-    at: Annotated[int | None, described("The number of tasks it has before.", minimum=1)] = None
-    count: Annotated[int | None, described("So many tasks.", minimum=1, maximum=MAX_COUNT)] = None
-    items: Annotated[tuple[str, ...], described("A task for each of them.", maxItems=MAX_COUNT)] = ()
+    at: Annotated[int | None, described("The expected current number of tasks.", minimum=1)] = None
+    count: Annotated[int | None, described("The number of tasks to add.", minimum=1, maximum=MAX_COUNT)] = (
+        None
+    )
+    items: Annotated[tuple[str, ...], described("One task is added per item.", maxItems=MAX_COUNT)] = ()
     more: Annotated[bool, described("The array is still not complete.")] = False
 
     def validate(self) -> None:
@@ -139,9 +145,9 @@ class Extend(Command, frozen=True, tag="tasks.extend"):
 
 
 class Cancel(Command, frozen=True, tag="tasks.cancel"):
-    """End a submission or one task: what waits does not start, what runs is told to stop.
+    """Cancel a submission or one task: pending tasks do not start, and running tasks are stopped.
 
-    Rejected with `not_found` when it is not there, `conflict` when all of it has ended.
+    Rejected with `not_found` when it does not exist, `conflict` when all of it has ended.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -152,10 +158,10 @@ class Cancel(Command, frozen=True, tag="tasks.cancel"):
 
 
 class Retry(Command, frozen=True, tag="tasks.retry"):
-    """Run again what failed or was cancelled, of a submission or one task.
+    """Retry the failed or cancelled tasks of a submission, or one task.
 
-    A bounded step: while the answer says `more`, send the next one under a new request id.
-    Rejected with `not_found` when it is not there, `conflict` when nothing of it failed or was cancelled.
+    A bounded step: while the response has `more`, send the next one under a new request id. Rejected with
+    `not_found` when it does not exist, `conflict` when nothing of it failed or was cancelled.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -170,11 +176,11 @@ class Retry(Command, frozen=True, tag="tasks.retry"):
 Term = Annotated[int, described("The term of the leader that proposes it.", minimum=1)]
 Attempt = tuple[int, int]
 """A task and the number of one of its attempts, from 1."""
-Node = Annotated[str, described("The name of the machine.")]
+Node = Annotated[str, described("The name of the node.")]
 
 
 class Assignment(msgspec.Struct, frozen=True, array_like=True):
-    """Tasks for one node; with `start` they are its to run at once, without `tasks.start`."""
+    """Tasks for one node; with `start` it may run them immediately, without `tasks.start`."""
 
     node: str
     tasks: tuple[int, ...]
@@ -182,20 +188,20 @@ class Assignment(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Assign(Command, frozen=True, tag="tasks.assign"):
-    """Give pending tasks to nodes; those that are not pending any more stay what they are."""
+    """Assign pending tasks to nodes; tasks that are no longer pending are skipped."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
 
     term: Term
-    nodes: Annotated[tuple[Assignment, ...], described("The nodes, with what each is given.")]
+    nodes: Annotated[tuple[Assignment, ...], described("The assignments, by node.")]
 
     def validate(self) -> None:
         check_count("tasks", sum(len(each.tasks) for each in self.nodes), 1, MAX_BULK)
 
 
 class Recall(Command, frozen=True, tag="tasks.recall"):
-    """Take back what was assigned and has not started: for another node, or because this one is away."""
+    """Unassign tasks that have not started, to rebalance them or because their node is offline."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
@@ -216,7 +222,7 @@ class Starting(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Start(Command, frozen=True, tag="tasks.start"):
-    """Let nodes run what was assigned to them: only once this was applied they may."""
+    """Authorize nodes to start their assigned tasks."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
@@ -231,9 +237,9 @@ class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
     """Time and memory that an attempt used."""
 
     wall_ms: Annotated[int, described("How long it ran.")] = 0
-    cpu_ms: Annotated[int, described("Processor time of it and all it started.")] = 0
+    cpu_ms: Annotated[int, described("CPU time, including child processes.")] = 0
     memory_mib_s: Annotated[int, described("Memory in use, in MiB, times seconds.")] = 0
-    peak_memory: Annotated[int, described("The most memory it had, in bytes.")] = 0
+    peak_memory: Annotated[int, described("Peak memory, in bytes.")] = 0
     output_bytes: Annotated[
         int, described("The size of its stdout and stderr."), since(TASK_OUTPUT_SINCE)
     ] = 0
@@ -243,8 +249,8 @@ class Ending(msgspec.Struct, frozen=True, array_like=True):
     """How an attempt ended.
 
     `exit_code` is the command's, 128 + N after signal N, 124 after the time limit, 126 or 127 where it could
-    not be run; None when nobody saw its end. `reason` says more, such as the last line of stderr. Where
-    `started` is false the node could not even try.
+    not be run; None when the exit was not observed. `reason` gives details, such as the last line of stderr.
+    Where `started` is false the node could not even try.
     """
 
     node: str
@@ -266,14 +272,14 @@ class Finish(Command, frozen=True, tag="tasks.finish", omit_defaults=True):
     items: Annotated[tuple[Ending, ...], described("The attempts.", maxItems=MAX_BULK)]
     groups: Annotated[
         bool,
-        described("A group also ends with one of it that no machine could start; entries of before say no."),
+        described("Also end a gang if no node could start one of its tasks; false in older log entries."),
     ] = False
 
     validate = _check_bulk
 
 
 class Lose(Command, frozen=True, tag="tasks.lose"):
-    """Give up attempts whose node was silent for longer than they may run without the cluster."""
+    """Mark attempts as lost after their node was unresponsive for longer than their lease."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
@@ -286,21 +292,21 @@ class Lose(Command, frozen=True, tag="tasks.lose"):
 
 
 class Explain(Command, frozen=True, tag="tasks.explain"):
-    """Note why submissions wait, each with its sentence; an empty one takes it back."""
+    """Record why submissions are pending; an empty reason clears it."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
 
     term: Term
-    items: Annotated[tuple[tuple[int, str], ...], described("Submissions, each with its sentence.")]
+    items: Annotated[tuple[tuple[int, str], ...], described("Submissions, each with its reason.")]
 
     validate = _check_bulk
 
 
 class Settle(Command, frozen=True, tag="tasks.settle"):
-    """Go on with what one command cannot do at once.
+    """Continue work that is too large for one command.
 
-    The submission was cancelled: end more of its tasks. It ended: let those that wait for it begin, or fail.
+    For a cancelled submission, cancel more tasks. For a finished one, release or fail its dependents.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -334,7 +340,7 @@ class Submitted(msgspec.Struct, frozen=True):
 
 
 class Cancelled(msgspec.Struct, frozen=True):
-    """How many tasks will not start any more, and how many are told to stop; `more` follow by themselves."""
+    """The numbers of cancelled and stopping tasks; with `more`, the rest follow automatically."""
 
     id: Id
     cancelled: int
@@ -351,7 +357,7 @@ class Retried(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The tasks that a command of a member changed; the others had moved on."""
+    """The tasks that an internal command changed; the others had already changed state."""
 
     tasks: list[int]
 
@@ -373,8 +379,8 @@ class List(Query, frozen=True, tag="tasks.list"):
     state: Annotated[State | None, described("Only those in this state.")] = None
     node: Annotated[str | None, described("Only those that are, or ended, on this node.")] = None
     id: Annotated[str | None, described("Only those of this submission.")] = None
-    limit: Annotated[int, described("The most to list.", minimum=1, maximum=MAX_ROWS)] = 100
-    cursor: Annotated[str | None, described("The `cursor` of the page before, for the next one.")] = None
+    limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
+    cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
 
     def validate(self) -> None:
         check_number("limit", self.limit, 1, MAX_ROWS)
@@ -383,7 +389,7 @@ class List(Query, frozen=True, tag="tasks.list"):
 
 
 class TaskAttempt(msgspec.Struct, frozen=True):
-    """One attempt; `accepted` says that the task's outcome is its."""
+    """One attempt; `accepted` is true if it determined the task's outcome."""
 
     attempt: int
     node: str
@@ -404,14 +410,14 @@ class Task(msgspec.Struct, frozen=True):
     exit_code: int | None
     reason: str | None
     since_ms: int
-    command: Annotated[str, described("What runs, as a shell takes it; 200 characters of it.")]
+    command: Annotated[str, described("The shell-quoted command, truncated to 200 characters.")]
 
 
 class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     """One task, or a submission as a whole.
 
-    Of an array there are `count`, `states` and no attempts; its state is that of its latest part: running
-    while any runs, failed if any failed. Of `env` there are the names alone.
+    An array has `count`, `states` and no attempts; its state is that of its latest part: running while any
+    runs, failed if any failed. `env` lists only the names.
     """
 
     id: Id
@@ -451,7 +457,7 @@ class Page(msgspec.Struct, frozen=True):
 
 
 class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The demands of a submission, as a planner has to know them."""
+    """The requirements of a submission, for the scheduler."""
 
     priority: int = 50
     needs: dict[str, int] = {}
@@ -476,13 +482,13 @@ class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):
 
 
 class TasksReleased(Event, frozen=True, tag="tasks.released"):
-    """All that a submission waited for has succeeded."""
+    """All dependencies of a submission have succeeded."""
 
     id: str
 
 
 class TasksAssigned(Event, frozen=True, tag="tasks.assigned"):
-    """Tasks were given to a node; if `started`, it may run them at once."""
+    """Tasks were assigned to a node; if `started`, it may run them immediately."""
 
     node: str
     tasks: list[str]
@@ -491,21 +497,21 @@ class TasksAssigned(Event, frozen=True, tag="tasks.assigned"):
 
 
 class TasksStarted(Event, frozen=True, tag="tasks.started"):
-    """A node may run these."""
+    """A node may start these tasks."""
 
     node: str
     tasks: list[str]
 
 
 class TasksStopping(Event, frozen=True, tag="tasks.stopping"):
-    """A node has to end these: they were cancelled."""
+    """A node must stop these cancelled tasks."""
 
     node: str
     tasks: list[str]
 
 
 class TasksReturned(Event, frozen=True, tag="tasks.returned"):
-    """Tasks are pending again: their node was lost, they failed and are retried, or they were taken back.
+    """Tasks are pending again: their node was lost, they failed and are retried, or they were unassigned.
 
     None is placed before `not_before_ms`, in cluster time.
     """
@@ -519,7 +525,7 @@ class TasksReturned(Event, frozen=True, tag="tasks.returned"):
 
 
 class TasksEnded(Event, frozen=True, tag="tasks.ended"):
-    """Tasks came to their end; `open` are left of the submission."""
+    """Tasks finished; `open` counts the submission's unfinished tasks."""
 
     id: str
     tasks: list[str]

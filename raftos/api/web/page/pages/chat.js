@@ -23,7 +23,7 @@ export function Chat({ rest: [chosen] }) {
   const list = html`
     <section class="card list">
       <header><h1>Chat</h1></header>
-      ${may("user") && html`<form class="say first" onSubmit=${open}><input name="room" required placeholder="A new room" aria-label="The name of a new room" /><button class="button" aria-label="Open the room"><${Icon} name="plus" /></button></form>`}
+      ${may("user") && html`<form class="say first" onSubmit=${open}><input name="room" required placeholder="New room" aria-label="The name of a new room" /><button class="button" aria-label="Create room"><${Icon} name="plus" /></button></form>`}
       ${(said ?? problem) && html`<p class="problem">${said ?? problem}</p>`}
       ${answer && !answer.items.length ? html`<${Empty} title="No rooms yet"><${Command}>raftos chat create general<//><//>` : html`
         <ul class="rows">${(answer?.items ?? []).map((each) => html`
@@ -84,7 +84,7 @@ function Room({ room }) {
     return html`
       <li key=${each.sequence} class=${goesOn ? "goes-on" : ""}>
         ${!goesOn && html`<p class="by"><b class=${`hue${hue(each.sender)}`}>${each.sender}</b> <time>${new Date(each.sent_at).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" })}</time></p>`}
-        <p>${each.redacted ? html`<em>taken back</em>` : each.text}</p>
+        <p>${each.redacted ? html`<em>redacted</em>` : each.text}</p>
       </li>`;
   };
   return html`
@@ -96,7 +96,7 @@ function Room({ room }) {
       ${problem && html`<p class="problem" role="alert">${problem}</p>`}
       ${may("user") && html`
         <form class="say" onSubmit=${say}>
-          <input id="say" autocomplete="off" placeholder=${`Say something in ${room}`} aria-label="Message" value=${text} onInput=${(event) => { setText(event.target.value); sending.current = null; }} />
+          <input id="say" autocomplete="off" placeholder=${`Post to ${room}`} aria-label="Message" value=${text} onInput=${(event) => { setText(event.target.value); sending.current = null; }} />
           <button class="button">Send</button>
         </form>`}
     </section>`;

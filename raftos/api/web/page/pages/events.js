@@ -9,9 +9,9 @@ export function Events() {
   const lines = feed.value.filter((event) => JSON.stringify(event).includes(topic)).reverse();
   return html`
     <section class="card">
-      <header><h1>Events</h1><input id="find" class="filter" type="search" placeholder="Only with …" aria-label="Only events with" value=${topic} onInput=${(event) => setTopic(event.target.value)} /></header>
+      <header><h1>Events</h1><input id="find" class="filter" type="search" placeholder="Filter …" aria-label="Filter events" value=${topic} onInput=${(event) => setTopic(event.target.value)} /></header>
       ${lines.length ? html`<ol class="feed">${lines.map((event) => html`<${Line} key=${`${event.began}${event.type}${event.revision}`} event=${event} />`)}</ol>`
-        : html`<${Empty} title=${topic ? `No event has “${topic}”` : "Nothing has happened yet"} />`}
+        : html`<${Empty} title=${topic ? `No event matches “${topic}”` : "No events yet"} />`}
     </section>
-    <p class="hint">Everything that is kept, and what follows: <${Command}>raftos events --since 0 -f<//></p>`;
+    <p class="hint">All retained and new events: <${Command}>raftos events --since 0 -f<//></p>`;
 }

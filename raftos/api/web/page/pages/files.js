@@ -43,7 +43,7 @@ function Folder({ path }) {
         return;
       }
     }
-    setSaid({ ok: `${done} ${done === 1 ? "file is" : "files are"} there: a majority of the copies is on disk.` });
+    setSaid({ ok: `${done} ${done === 1 ? "file is" : "files are"} stored on a majority of the replicas.` });
   };
   const drop = (event) => { event.preventDefault(); if (may("user")) put([...event.dataTransfer.files]); };
   const create = async (event) => {
@@ -64,7 +64,7 @@ function Folder({ path }) {
       <${Said} said=${said} />${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !answer.items.length ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>raftos fs put photo.jpg ${under(path, "")}<//><//>` : html`<ul class="rows">${(answer?.items ?? []).map(row)}</ul>`}
       ${answer?.next && html`<p class="hint">There are more: <${Command}>raftos fs ls ${path}<//></p>`}
-      ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="A new folder" aria-label="The name of a new folder" /><button class="quiet">Make folder</button></form>`}
+      ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
     </section>`;
 }
 
@@ -90,7 +90,7 @@ function File({ path, stat }) {
   const act = (does, fields) => async () => {
     try { await command(`files/${does}`, { path, ...fields }); setSaid(null); if (does === "remove") location.hash = to("files", ...path.split("/").slice(1, -1)); } catch (error) { setSaid({ bad: error.message }); }
   };
-  const facts = [["Size", bytes(stat.size_bytes)], ["Version", number(stat.version)], ["Written", since(stat.modified_ms)], ["Copies", where ? `on ${where.replicas.join(", ") || "no member that answers"}` : `${stat.copies} wanted`], ["SHA-256", html`<code>${stat.sha256}</code>`]];
+  const facts = [["Size", bytes(stat.size_bytes)], ["Version", number(stat.version)], ["Written", since(stat.modified_ms)], ["Copies", where ? `on ${where.replicas.join(", ") || "no reachable member"}` : `${stat.copies} wanted`], ["SHA-256", html`<code>${stat.sha256}</code>`]];
   return html`
     <section class="card">
       <header><${Trail} path=${path} /><button class="button" onClick=${fetchIt()}>Download</button></header>

@@ -32,14 +32,14 @@ export function Keys({ rest }) {
   const list = html`
     <section class="card list">
       <header><h1>Keys</h1>${may("user") && html`<a class="button" href="#/keys/"><${Icon} name="plus" />New</a>`}</header>
-      <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Begins with …" aria-label="Keys that begin with" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} /></label>
+      <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Prefix …" aria-label="Key prefix" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} /></label>
       ${problem && html`<p class="problem">${problem}</p>`}
       ${pages && !items.length ? html`<${Empty} title=${prefix ? `No key begins with “${prefix}”` : "No keys yet"}>${!prefix && html`<${Command}>raftos kv put greeting hello<//>`}<//>` : html`
         <ul class="rows">${items.map((key) => html`
           <li key=${key.key}><a href=${to("keys", key.key)} aria-current=${chosen === key.key}><span>${key.key}</span><small>v${number(key.version)}</small></a></li>`)}</ul>`}
-      ${cursor && (items.length < MOST ? html`<button class="quiet wide" onClick=${more}>Show more</button>` : html`<p class="hint">There are more: type how the key begins.</p>`)}
+      ${cursor && (items.length < MOST ? html`<button class="quiet wide" onClick=${more}>Show more</button>` : html`<p class="hint">There are more: filter by prefix.</p>`)}
     </section>`;
-  const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a key">or write a new one. Everybody sees it at once.<//></section>`
+  const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a key">or create one.<//></section>`
     : html`<${Key} key=${chosen} name=${chosen} fresh=${fresh} />`;
   return html`<${Split} chosen=${chosen !== undefined} list=${list} pane=${pane} />`;
 }
@@ -56,9 +56,9 @@ function Key({ name, fresh }) {
         setKnown(found);
         setText(found.value ?? "");
       } else if (found.version !== known.version) {
-        setSaid({ bad: `Somebody wrote version ${found.version} meanwhile. Yours is still here.`, more: html` <${Theirs} found=${found} take=${() => { setKnown(found); setText(found.value ?? ""); setSaid(null); }} keep=${() => { setKnown(found); setSaid(null); }} />` });
+        setSaid({ bad: `Another client wrote version ${found.version} meanwhile. Your edit is still here.`, more: html` <${Theirs} found=${found} take=${() => { setKnown(found); setText(found.value ?? ""); setSaid(null); }} keep=${() => { setKnown(found); setSaid(null); }} />` });
       }
-    }, (error) => setSaid({ bad: error.code === "not_found" && known ? "Somebody deleted it meanwhile. Yours is still here." : error.message }));
+    }, (error) => setSaid({ bad: error.code === "not_found" && known ? "Another client deleted it meanwhile. Your edit is still here." : error.message }));
   }, [name, fresh]);
   const save = async (event) => {
     event.preventDefault();

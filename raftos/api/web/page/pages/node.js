@@ -25,7 +25,7 @@ export function Node({ rest: [name] }) {
     </header>
     ${node.trouble && html`<div class="alarm"><${Icon} name="warn" /><p>${node.trouble}</p></div>`}
     <section class="card charts">
-      ${chart("Processor", "cpu_percent", percent, 100)}
+      ${chart("CPU", "cpu_percent", percent, 100)}
       ${chart("Memory", "memory_percent", percent, 100)}
       ${chart("Received", "received_bytes_per_s", (each) => `${bytes(each)}/s`)}
       ${chart("Sent", "sent_bytes_per_s", (each) => `${bytes(each)}/s`)}
@@ -38,7 +38,7 @@ export function Node({ rest: [name] }) {
 function Running({ name }) {
   const { answer } = useAnswer("tasks/list", { node: name, state: "running", limit: 50 }, "tasks.");
   if (!answer?.items.length) return null;
-  return html`<section class="card"><header><h2>Tasks that run here</h2><a class="quiet" href=${to("tasks")}>All tasks</a></header><${Rows} items=${answer.items} /></section>`;
+  return html`<section class="card"><header><h2>Running tasks</h2><a class="quiet" href=${to("tasks")}>All tasks</a></header><${Rows} items=${answer.items} /></section>`;
 }
 
 /** Give it no more tasks, or some again. */
@@ -50,5 +50,5 @@ function Drain({ name }) {
     try { await command(agent.draining ? "agents/undrain" : "agents/drain", { name }); setProblem(""); } catch (error) { setProblem(error.message); }
   };
   return html`${problem && html`<span class="problem">${problem}</span>`}
-    <button class="quiet" onClick=${go} title=${`raftos node ${agent.draining ? "undrain" : "drain"} ${name}`}>${agent.draining ? "Give it tasks again" : "Drain"}</button>`;
+    <button class="quiet" onClick=${go} title=${`raftos node ${agent.draining ? "undrain" : "drain"} ${name}`}>${agent.draining ? "Undrain" : "Drain"}</button>`;
 }

@@ -13,20 +13,20 @@ export function verdict(now) {
   const names = silent.length > 3 ? `${silent.slice(0, 3).join(", ")} and ${silent.length - 3} more` : silent.join(", ");
   if (spare < 0) {
     return {
-      level: "bad", title: "Reading only: there is no majority",
-      text: `${names} ${silent.length === 1 ? "does" : "do"} not answer. Writes wait until ${majority} of ${voters.length} members are back; nothing is lost.`,
+      level: "bad", title: "Read-only: no quorum",
+      text: `${names} ${silent.length === 1 ? "does" : "do"} not respond. Writes wait until ${majority} of ${voters.length} members are back; nothing is lost.`,
     };
   }
-  if (!now.leader) return { level: "bad", title: "Choosing a leader", text: "Writes wait for a moment." };
+  if (!now.leader) return { level: "bad", title: "Electing a leader", text: "Writes wait for a moment." };
   if (silent.length) {
     return {
-      level: "warn", title: `${names} ${silent.length === 1 ? "is" : "are"} silent, the others carry on`,
-      text: spare ? `${spare} more ${spare === 1 ? "member" : "members"} may fail.` : "No further member may fail: bring it back, or replace it.",
+      level: "warn", title: `${names} ${silent.length === 1 ? "is" : "are"} unresponsive; the cluster is available`,
+      text: spare ? `${spare} more ${spare === 1 ? "member" : "members"} may fail.` : "No fault tolerance remains: restart or replace the failed members.",
     };
   }
-  if (now.alarms.length) return { level: "warn", title: "Something needs you", text: "It works, and will not for ever: see below." };
-  const may_fail = spare === 0 ? "None may fail: add members to have a spare." : `Any ${spare === 1 ? "one" : spare} may fail without anybody noticing.`;
-  return { level: "ok", title: "All is well", text: `${up.length} of ${voters.length} members answer. ${may_fail}` };
+  if (now.alarms.length) return { level: "warn", title: "Attention needed", text: "The cluster is available, but has active alarms." };
+  const may_fail = spare === 0 ? "No fault tolerance: add members." : `Any ${spare === 1 ? "one" : spare} may fail without losing quorum.`;
+  return { level: "ok", title: "Cluster healthy", text: `${up.length} of ${voters.length} members are up. ${may_fail}` };
 }
 
 const TOLD_ABOVE = ["DOWN", "NO_SPARE", "NO_QUORUM"];
@@ -55,8 +55,8 @@ function Figures() {
     <section class="tile"><h2>${label}</h2><p class="figure">${write(values.at(-1))}</p><${Spark} values=${values} most=${most} label=${`${label}, the last minutes`} /></section>`;
   return html`
     <div class="tiles">
-      ${tile("Entries agreed on", entries, (value) => html`${value == null ? "–" : number(Math.round(value))}<small>/s</small>`)}
-      ${tile("Processor", mean("cpu_percent"), percent, 100)}
+      ${tile("Committed entries", entries, (value) => html`${value == null ? "–" : number(Math.round(value))}<small>/s</small>`)}
+      ${tile("CPU", mean("cpu_percent"), percent, 100)}
       ${tile("Memory", mean("memory_percent"), percent, 100)}
       ${tile("Network", mean("received_bytes_per_s"), (value) => html`${bytes(value)}<small>/s</small>`)}
     </div>`;
@@ -102,7 +102,7 @@ function Row({ node, many }) {
       </div>
       ${(isSeen || !many) && html`
         <${Lane} name=${node.name} />
-        <dl>${figure(shares.value ? "Own CPU" : "CPU", processor.value, percent)}${figure("Memory", "memory_percent", percent)}${figure("Network", "received_bytes_per_s", rate)}</dl>`}
+        <dl>${figure(shares.value ? "Daemon CPU" : "CPU", processor.value, percent)}${figure("Memory", "memory_percent", percent)}${figure("Network", "received_bytes_per_s", rate)}</dl>`}
     </li>`;
 }
 
@@ -131,25 +131,25 @@ const SENTENCES = {
   "kv.deleted": (event) => many(event, html`<b>${event.key}</b> ${event.expired ? "expired" : "deleted"}`, (count) => `${count} keys deleted`),
   "chat.posted": (event) => html`<b>${event.sender}</b> wrote in ${room(event)}`,
   "chat.edited": (event) => html`a message in ${room(event)} edited`,
-  "chat.redacted": (event) => html`a message in ${room(event)} taken back`,
+  "chat.redacted": (event) => html`a message in ${room(event)} redacted`,
   "chat.created": (event) => html`room ${room(event)} opened`,
   "members.marked": (event) => html`<b>${named(event)}</b> ${event.state === "down" ? "went down" : "is back"}`,
-  "kv.locked": (event) => many(event, html`lock <b>${event.name}</b> taken`, (count) => `${count} locks taken`),
-  "kv.unlocked": (event) => many(event, html`lock <b>${event.name}</b> ${event.expired ? "expired" : "given back"}`, (count) => `${count} locks given back`),
+  "kv.locked": (event) => many(event, html`lock <b>${event.name}</b> taken`, (count) => `${count} locks acquired`),
+  "kv.unlocked": (event) => many(event, html`lock <b>${event.name}</b> ${event.expired ? "expired" : "released"}`, (count) => `${count} locks released`),
   "files.written": (event) => many(event, html`${file(event.path)} written, version ${event.version}`, (count) => html`${count} files written, last ${file(event.path)}`),
-  "files.made": (event) => many(event, html`folder ${file(event.path)} made`, (count) => html`${count} folders made, last ${file(event.path)}`),
+  "files.made": (event) => many(event, html`folder ${file(event.path)} made`, (count) => html`${count} folders created, last ${file(event.path)}`),
   "files.moved": (event) => many(event, html`<b>${event.path}</b> moved to ${file(event.to)}`, (count) => html`${count} files moved, last to ${file(event.to)}`),
   "files.removed": (event) => many(event, html`<b>${event.path}</b> deleted`, (count) => html`${count} files deleted, last <b>${event.path}</b>`),
   "quota.changed": (event) => html`quota <b>${event.name}</b> set to ${number(event.most)}`,
   "members.removed": (event) => html`<b>${event.name}</b> was removed`,
   "members.registered": (event) => html`<b>${event.name}</b> joined`,
   "agents.registered": (event) => html`<b>${event.name}</b> runs tasks`,
-  "agents.marked": (event) => html`<b>${event.name}</b> ${event.state === "alive" ? "runs tasks again" : "runs no tasks any more"}`,
+  "agents.marked": (event) => html`<b>${event.name}</b> ${event.state === "alive" ? "was undrained" : "was drained"}`,
   "tasks.submitted": (event) => many(event, html`task ${task(event)} submitted`, (count) => html`${count} submissions of tasks, last ${task(event)}`),
   "tasks.assigned": (event) => many(event, html`task ${task(event)} goes to <b>${event.node}</b>`, (count) => html`${count} tasks placed, last ${task(event)} on <b>${event.node}</b>`),
   "tasks.started": (event) => many(event, html`task ${task(event)} runs on <b>${event.node}</b>`, (count) => html`${count} tasks started, last ${task(event)}`),
   "tasks.ended": (event) => many(event, html`task ${task(event)} ${event.state}`, (count) => html`${count} tasks ended, last ${task(event)}: ${event.state}`),
-  "tasks.returned": (event) => many(event, html`task ${task(event)} waits again: ${event.why.replaceAll("_", " ")}`, (count) => `${count} tasks wait again`),
+  "tasks.returned": (event) => many(event, html`task ${task(event)} is pending again: ${event.why.replaceAll("_", " ")}`, (count) => `${count} tasks are pending again`),
   "cluster.enabled": (event) => `feature level ${event.level} enabled`,
 };
 const ICONS = { kv: "keys", chat: "chat", members: "nodes", agents: "nodes", tasks: "tasks", files: "files" };
@@ -167,6 +167,6 @@ function Activity() {
     <section class="card">
       <header><h2>Activity</h2><a class="quiet" href="#/events">All events</a></header>
       ${lines.length ? html`<ol class="feed">${lines.map((event) => html`<${Line} key=${`${event.began}${event.type}`} event=${event} />`)}</ol>`
-        : html`<${Empty} title="Nothing has happened yet">Write the first key: <${Command}>raftos kv put greeting hello<//><//>`}
+        : html`<${Empty} title="No events yet">Write the first key: <${Command}>raftos kv put greeting hello<//><//>`}
     </section>`;
 }

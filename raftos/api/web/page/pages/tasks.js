@@ -21,16 +21,16 @@ export function Tasks({ rest: [chosen] }) {
   const list = html`
     <section class="card list">
       <header><h1>Tasks</h1>${may("user") && html`<a class="button" href="#/tasks/"><${Icon} name="plus" />Run</a>`}</header>
-      <select aria-label="Only tasks that are" value=${state} onChange=${(event) => setState(event.target.value)}>
+      <select aria-label="Filter by state" value=${state} onChange=${(event) => setState(event.target.value)}>
         <option value="">All</option>${STATES.map((each) => html`<option value=${each}>${each}</option>`)}
       </select>
       ${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !answer.items.length ? html`
-        <${Empty} title=${state ? `None is ${state}` : "No tasks yet"}>${!state && html`Run something where there is most room: <${Command}>raftos task submit -- python3 train.py<//>`}<//>`
+        <${Empty} title=${state ? `No ${state} tasks` : "No tasks yet"}>${!state && html`Submit a task: <${Command}>raftos task submit -- python3 train.py<//>`}<//>`
         : html`<${Rows} items=${answer?.items ?? []} chosen=${chosen} />`}
       ${answer?.cursor && limit < MOST && html`<button class="quiet wide" onClick=${() => setLimit(limit + PAGE)}>Show more</button>`}
     </section>`;
-  const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a task">or run a command on the machine that suits it.<//></section>`
+  const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a task">or run a command on the cluster.<//></section>`
     : chosen === "" ? html`<${Submit} />` : html`<${Task} key=${chosen} id=${chosen} />`;
   return html`<${Split} chosen=${chosen !== undefined} list=${list} pane=${pane} />`;
 }
@@ -61,10 +61,10 @@ function Submit() {
   return html`
     <form class="card pane form" onSubmit=${go}>
       <header><${Back} page="tasks" /><h2>Run a command</h2></header>
-      <label><span>Command</span><input name="line" required autofocus placeholder="python3 train.py" defaultValue=${from && typed(from.argv)} /><small>As a shell takes it.</small></label>
-      <label><span>How many times</span><input name="count" type="number" min="1" max="1000" defaultValue=${from?.count ?? 1} /><small>Each finds its number in RAFTOS_TASK_INDEX.</small></label>
+      <label><span>Command</span><input name="line" required autofocus placeholder="python3 train.py" defaultValue=${from && typed(from.argv)} /><small>In shell syntax.</small></label>
+      <label><span>Number of tasks</span><input name="count" type="number" min="1" max="1000" defaultValue=${from?.count ?? 1} /><small>Each task gets its index in RAFTOS_TASK_INDEX.</small></label>
       <label><span>Cores</span><input name="cpu" type="number" min="0" step="0.1" defaultValue=${(from?.needs.cpu ?? 1000) / 1000} /></label>
-      <label><span>Node</span><input name="node" placeholder="the one with most room" defaultValue=${from?.where.node} /></label>
+      <label><span>Node</span><input name="node" placeholder="any node" defaultValue=${from?.where.node} /></label>
       <${Said} said=${said} /><button class="button">Run</button>
     </form>`;
 }
@@ -84,7 +84,7 @@ function Task({ id }) {
       <header><${Back} page="tasks" /><${State} state=${task.state} /><h2>${id}</h2><small>${task.state}</small></header>
       <p><${Command}>${typed(task.argv)}<//></p>
       <dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
-      ${task.waits_for && html`<p class="hint">Waits: ${task.waits_for}</p>`}
+      ${task.waits_for && html`<p class="hint">Waiting for: ${task.waits_for}</p>`}
       ${task.reason && html`<p class=${task.state === "failed" ? "problem" : "hint"}>${task.reason}</p>`}
       ${task.states ? html`<p>${Object.entries(task.states).map(([state, count]) => html`<span class="count"><${State} state=${state} />${number(count)} ${state}</span>`)}</p><${Parts} id=${id} />`
         : html`<${Log} key=${`${id}/${task.attempt}`} id=${id} attempt=${task.attempt} />`}
@@ -140,14 +140,14 @@ function Log({ id, attempt }) {
   useLayoutEffect(() => { if (stays.current && box.current) box.current.scrollTop = box.current.scrollHeight; }, [pieces]);
   return html`
     <pre class="log grow" role="log" aria-label="Output" tabindex="0" ref=${box} onScroll=${({ target }) => { stays.current = target.scrollHeight - target.scrollTop - target.clientHeight < 40; }}>${
-      pieces.map((piece) => html`<span class=${piece.stream}>${piece.text}</span>`)}${!pieces.length && html`<span class="gap">${attempt ? "No output yet" : "It has not begun"}</span>`}</pre>
+      pieces.map((piece) => html`<span class=${piece.stream}>${piece.text}</span>`)}${!pieces.length && html`<span class="gap">${attempt ? "No output yet" : "Not started yet"}</span>`}</pre>
     ${problem && html`<p class="problem">${problem}</p>`}`;
 }
 
 const decoder = new TextDecoder();
 
 function written(piece) {
-  if (piece.stream === "gap") return { stream: "gap", text: `\n… ${number(piece.missing_bytes)} bytes were not kept …\n` };
+  if (piece.stream === "gap") return { stream: "gap", text: `\n… ${number(piece.missing_bytes)} bytes were discarded …\n` };
   const text = piece.data ?? (piece.data_base64 ? decoder.decode(Uint8Array.from(atob(piece.data_base64), (letter) => letter.charCodeAt(0))) : "");
   return { stream: piece.stream, text };
 }
