@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 MORE = 3
 FEW = 20
 """Writes to wait for where each takes long."""
-LAST_WORDS = "going on could lose data"
+LAST_WORDS = "could lose data"
 REFUSAL = "^raftos: .*([Rr]ead-only file system|readonly database).*"
 LONG_MS = 2_500
 SMALL = "64m"

@@ -35,7 +35,7 @@ def alarms(cluster: Cluster, asked: Member) -> list[tuple[str, str | None]]:
 
 def test_a_member_with_another_state_stops_serving_also_after_a_restart(cluster: Cluster) -> None:
     """The others go on and say whom to replace; nobody gets a wrong answer from it."""
-    cluster.forgive("not to be trusted", "to different states")
+    cluster.forgive("be trusted", "to different states")
     cluster.settle()
     corrupt = cluster.followers()[0]
     others = [member for member in cluster.members if member is not corrupt]

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.nightly
 @pytest.mark.parametrize("lost", [["."], ["journal", "state"], ["journal"]], ids="+".join)
 def test_a_member_that_lost_its_journal_elects_nobody(cluster: Cluster, lost: list[str]) -> None:
     """Of three, one acknowledged a write and forgot it, one never heard of it: they are no majority."""
-    cluster.forgive("the journal of this member is gone")
+    cluster.forgive("the journal of this member is missing")
     cluster.settle()
     leader, (forgetful, absent) = cluster.leader(), cluster.followers()
     cluster.kill(absent)

@@ -205,7 +205,7 @@ def test_a_full_disk_for_a_new_member(used: Used, spare_kib: int) -> None:
 def test_a_disk_that_is_not_the_members_own(used: Used) -> None:
     """Its own was not mounted, or is a new one: there it would begin anew, without what it promised."""
     with mounted(used.data_dir, "size=4m"):
-        assert "the journal of this member is gone" in refusal(used.config_file)
+        assert "the journal of this member is missing" in refusal(used.config_file)
     used.works_again()
 
 
@@ -258,7 +258,7 @@ def test_a_lost_journal(used: Used) -> None:
     kept = used.journal.read_bytes()
     segment = used.journal
     segment.unlink()
-    assert "the journal of this member is gone" in used.refuses()
+    assert "the journal of this member is missing" in used.refuses()
     segment.write_bytes(kept)
     used.works_again()
 

@@ -102,7 +102,7 @@ def test_with_two_volumes_lost_a_person_decides(running: StatefulSet) -> None:
         running.lose_volume(number)
         running.start(number)
     for number in (1, 2):
-        wait_until("it waits", lambda pod=running.pods[number]: "let" in pod.reason)  # type: ignore[misc]
+        wait_until("it waits", lambda pod=running.pods[number]: "has not admitted" in pod.reason)  # type: ignore[misc]
     last = running.pods[0]
     last.delete()
     done = last.run("recover", "--config", str(last.volume / "member" / "member.json"), "--yes", "main")

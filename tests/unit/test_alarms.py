@@ -124,7 +124,7 @@ def test_suspects_are_both_named() -> None:
     """Nobody may act on a guess."""
     [alarm] = raised(picture(judgement=Judgement({}, {"m2": 64, "m1": 64})))
     assert "n1 and n2" in alarm.message
-    assert "no majority" in alarm.message
+    assert "no state has a majority" in alarm.message
 
 
 def test_lagging_takes_its_time_and_ends_at_once() -> None:

@@ -15,8 +15,8 @@ TAKEN = GroupHolders(2, 3, ("m2", "m3", "m4"), ("m1",), 9)
 @pytest.mark.parametrize(
     ("group", "others", "why"),
     [
-        (HELD, StoreReport(revision=9), "no other holder yet"),
-        (TAKEN, StoreReport(revision=8), "still to look"),
+        (HELD, StoreReport(revision=9), "no other replica yet"),
+        (TAKEN, StoreReport(revision=8), "not checked for missing"),
         (TAKEN, StoreReport(revision=9, lacking={2: 5}), "5 chunks"),
         (TAKEN, StoreReport(revision=9), ""),
     ],
@@ -36,4 +36,4 @@ def test_silence_does_not_mean_that_nothing_is_lacking() -> None:
     known = {"m1": StoreReport(revision=9), "m2": StoreReport(revision=9), "m4": StoreReport(revision=9)}
     assert not left("m1", [alone, TAKEN], known)
     del known["m4"]
-    assert "too few holders" in left("m1", [alone], known)
+    assert "too few replicas" in left("m1", [alone], known)

@@ -462,7 +462,7 @@ def test_a_new_cluster_has_everything_once_a_member_has_registered(tmp_path: Pat
     """Nobody waits for the others; and registering again changes nothing."""
 
     async def scenario(api: Api) -> None:
-        assert "has just begun" in (api.member.not_ready() or "")
+        assert "just bootstrapped" in (api.member.not_ready() or "")
         for _ in range(2):
             await api.member.register()
         assert api.member.not_ready() is None

@@ -353,7 +353,7 @@ def test_a_member_that_cannot_read_its_state_says_so(tmp_path: Path, monkeypatch
             api.member.transfer("n2", soon()), api.member.register(),
         )  # fmt: skip
         for each in asked:
-            with pytest.raises(NotReady, match="ask another member"):
+            with pytest.raises(NotReady, match="try another member"):
                 await each
         assert (api.machine.revision, api.cluster.configuration) == (revision, configuration)
         assert len((await api.member.status()).nodes) == 3
@@ -388,7 +388,7 @@ def test_a_member_that_hears_late_of_the_new_leader_removes_the_old_one(
             if api.cluster.leader_id == "id-n1":
                 return await transfer(target, deadline)
             refused.append("id-n1")
-            raise Unreachable("this member does not lead (any more); try again")
+            raise Unreachable("this member is not the leader; try again")
 
         def late() -> Status:
             return status() if refused else msgspec.structs.replace(status(), leader_id="id-n1")

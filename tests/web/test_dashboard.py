@@ -136,7 +136,7 @@ def test_without_a_majority_one_reads_on_and_loses_nothing_typed(page: Page, use
     for number in others:
         printed(f"raftos dev kill {number}", used)
     try:
-        page.get_by_text("Reading only: there is no majority").first.wait_for()
+        page.get_by_text("Read-only: no quorum").first.wait_for()
         page.get_by_label("Value").fill("typed meanwhile")
         page.get_by_role("button", name="Save").click()
         page.locator("form .problem").wait_for()
@@ -144,7 +144,7 @@ def test_without_a_majority_one_reads_on_and_loses_nothing_typed(page: Page, use
     finally:
         for number in others:
             printed(f"raftos dev restart {number}", used)
-    page.get_by_text("Reading only: there is no majority").first.wait_for(state="detached")
+    page.get_by_text("Read-only: no quorum").first.wait_for(state="detached")
     page.get_by_role("button", name="Save").click()
     page.locator("form .fine").wait_for()
     assert printed("raftos kv get greeting", used) == "typed meanwhile"
@@ -156,7 +156,7 @@ def test_the_second_of_two_writers_is_told(page: Page, used: Path) -> None:
     at(page, "keys/shared")
     page.get_by_label("Value").fill("mine")
     printed("raftos kv put shared theirs", used)
-    page.get_by_text("Somebody wrote version").wait_for()
+    page.get_by_text("Another client wrote version").wait_for()
     assert page.get_by_label("Value").input_value() == "mine"
     page.get_by_role("button", name="Take theirs").click()
     assert page.get_by_label("Value").input_value() == "theirs"

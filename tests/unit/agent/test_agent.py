@@ -102,7 +102,7 @@ async def test_a_machine_without_a_keeper_gives_its_tasks_back(tmp_path: Path) -
         desk.submit("1", "true")
         end = await desk.end("1")
         assert not end.started
-        assert end.reason.startswith("this machine has no keeper")
+        assert end.reason.startswith("the supervisor on this node is unavailable")
 
 
 async def test_a_daemon_that_comes_back_takes_its_tasks_over(tmp_path: Path) -> None:

@@ -92,7 +92,7 @@ def test_a_task_that_is_stopped_before_it_began_never_begins() -> None:
     tasks = (assigned("1", granted=False), assigned("2", granted=False))
     attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
     attempts.told(Sync(agent="a"), 10, Told(stop=(Stop("1", 1, cancelled=True), Stop("2", 1))), 10)
-    assert attempts.news() == ((), (), (Ended("1", 1, reason="cancelled before it began"),))
+    assert attempts.news() == ((), (), (Ended("1", 1, reason="cancelled before it started"),))
     attempts.told(Sync(agent="a"), 10, Told(noted=(Attempt("1", 1),)), 10)
     assert attempts.news() == ((), (), ())
     assert hands.done == [("forget", "1-1")]

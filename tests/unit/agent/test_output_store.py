@@ -27,7 +27,7 @@ def test_the_oldest_output_makes_room(tmp_path: Path, monkeypatch: pytest.Monkey
     for run in ("1-1", "2-1", "3-1"):
         printed(tmp_path, run, 1_000)
         made.ended(run)
-    with pytest.raises(NotFound, match="had to make room"):
+    with pytest.raises(NotFound, match="deleted to free space"):
         made.page("1-1", 0, 100)
     assert made.page("2-1", 0, 100)[1] == 1_000
     spare = -5_000

@@ -75,7 +75,7 @@ async def test_a_folder_of_somebody_else_is_no_place_for_tasks(tmp_path: Path) -
     """Whoever made it could put links where folders of tasks are to be."""
     os.chown(_made(tmp_path / "work"), 1, 1)
     async with kept(tmp_path) as machine:
-        assert "belongs to somebody else" in (await machine.end(machine.start("true"))).message
+        assert "belongs to another user" in (await machine.end(machine.start("true"))).message
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")

@@ -117,7 +117,7 @@ def test_a_code_lets_one_browser_in(tmp_path: Path) -> None:
         api.consensus.behind_ms = -61_000
         for used in (code, late, f"x{code}", "nonsense"):
             refused = await api.post("/v1/login/enter", {"code": used}, authorization=None)
-            assert (refused.status, "good once" in refused.sentence) == (401, True), used
+            assert (refused.status, "already used" in refused.sentence) == (401, True), used
         assert noted == [("admin", "127.0.0.1", "login", "", None)]
 
     run(tmp_path, scenario)

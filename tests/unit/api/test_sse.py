@@ -63,7 +63,7 @@ def test_a_filter_names_topics_and_subjects(wanted: sse.Filter, kinds: list[str]
 @pytest.mark.parametrize("topics", ["", "zz", "kv,zz", "kv.", "kv.writ", "KV"])
 def test_an_unknown_topic_is_refused(topics: str) -> None:
     """A watcher of nothing would wait for ever."""
-    with pytest.raises(InvalidInput, match="there are no events"):
+    with pytest.raises(InvalidInput, match="unknown event topic"):
         sse.topics_of(topics)
 
 

@@ -30,7 +30,7 @@ def test_a_token_is_made_used_and_revoked(
     assert contexts.load().contexts["test"].endpoints == tuple(cluster)
     assert raftos("kv", "ls").exit_code == 0
     denied = raftos("kv", "put", "a", "1")
-    assert (denied.exit_code, "for the role user" in denied.stderr) == (6, True)
+    assert (denied.exit_code, "requires the role user" in denied.stderr) == (6, True)
     monkeypatch.setenv("RAFTOS_HOME", str(home))
     listed = json.loads(raftos("token", "ls", "-o", "json").stdout)["items"]
     assert listed == [

@@ -86,8 +86,8 @@ def test_neither_the_secret_nor_an_identity_shows_it() -> None:
     [
         (Identity("a", "cluster", (b"t" * 32,)), B, "b", "secrets differ"),
         (Identity("a", "other", (SECRET,)), B, "b", "another cluster"),
-        (Identity("stranger", "cluster", (SECRET,)), B, "b", "not among the peers, and there is no room"),
-        (A, B, "c", "looks for another member"),
+        (Identity("stranger", "cluster", (SECRET,)), B, "b", "not among the peers, and the limit"),
+        (A, B, "c", "expects another member"),
         (B, B, "b", "claims the id of this member"),
     ],
 )
@@ -104,7 +104,7 @@ def test_who_does_not_belong_is_refused(
 def test_another_protocol_version_is_refused() -> None:
     """A member of a future protocol is told apart from garbage."""
     hello = Hello(PROTOCOL_VERSION + 1, "cluster", "a", "b", bytes(32), 5, About())
-    with pytest.raises(Refused, match="another version"):
+    with pytest.raises(Refused, match="does not use version"):
         pair()[1].receive(msgspec.msgpack.encode(hello))
 
 

@@ -231,7 +231,7 @@ def test_a_record_out_of_order_is_damage() -> None:
         storage = ForgetfulStorage()
         storage.create(segment_name(1))
         storage.write(segment_name(1), 0, write.data + b"".join(record))
-        with pytest.raises(CorruptJournal, match="does not follow"):
+        with pytest.raises(CorruptJournal, match="is inconsistent"):
             open_journal(storage)
 
 

@@ -221,7 +221,7 @@ def test_a_removal_that_would_leave_no_majority_is_refused() -> None:
     wire.crash("c")
     wire.pass_time(1.5)
     refused = wire.change("a", Remove("b"))
-    assert "stand still" in str(wire.ended[refused])
+    assert "lose its quorum" in str(wire.ended[refused])
     allowed = wire.change("a", Remove("c"))
     wire.pass_time(0.3)
     assert isinstance(wire.ended[allowed], int)
@@ -234,7 +234,7 @@ def test_one_change_at_a_time() -> None:
     wire.isolate("c")
     wire.change("a", JOIN)
     second = wire.change("a", Add("e", "h:1", Standing.LEARNER))
-    assert "under way" in str(wire.ended[second])
+    assert "in progress" in str(wire.ended[second])
 
 
 def test_without_the_rule_a_second_change_is_appended_before_the_first_is_agreed_on() -> None:

@@ -72,9 +72,9 @@ def test_a_question_is_answered() -> None:
     ("answer", "error", "sentence"),
     [
         (_fails(NotFound("no such room")), NotFound, "no such room"),
-        (_fails(msgspec.ValidationError("a call of a later version")), Unreachable, "its log says why"),
-        (_fails(KeyError("bug")), Unreachable, "its log says why"),
-        (_too_much, Unreachable, "its log says why"),
+        (_fails(msgspec.ValidationError("a call of a later version")), Unreachable, "see its log"),
+        (_fails(KeyError("bug")), Unreachable, "see its log"),
+        (_too_much, Unreachable, "see its log"),
     ],
     ids=["refused", "unreadable", "a bug", "too large"],
 )

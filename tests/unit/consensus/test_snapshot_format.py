@@ -110,9 +110,9 @@ def test_every_shortening_is_found() -> None:
     """Cut at any byte, and also what goes on behind the trailer."""
     file = written(RAW)
     for size in range(len(file)):
-        with pytest.raises(CorruptSnapshot, match="ends too early"):
+        with pytest.raises(CorruptSnapshot, match="is truncated"):
             verify(io.BytesIO(file[:size]))
-    with pytest.raises(CorruptSnapshot, match="goes on"):
+    with pytest.raises(CorruptSnapshot, match="data after"):
         verify(io.BytesIO(file + b"\0"))
 
 
@@ -165,7 +165,7 @@ FORGED = {
     "an empty chunk": (format.CHUNK, 0, lz4.frame.compress(b""), "for 0 bytes"),
     "a packed size too large": (format.CHUNK, 130, bytes(2**20 + 2_000), "a chunk of"),
     "an unknown kind": (3, 130, lz4.frame.compress(RAW), "of kind 3"),
-    "a trailer with another digest": (format.TRAILER, 0, bytes(32), "not what its header"),
+    "a trailer with another digest": (format.TRAILER, 0, bytes(32), "does not match its header"),
 }
 
 
@@ -182,7 +182,7 @@ def test_a_digest_is_compared() -> None:
     start, seed = format._start(header_of(len(RAW)))
     chunk = format._record(format.CHUNK, 0, 130, lz4.frame.compress(RAW[::-1]), seed)
     [*_, trailer] = parts_of(written(RAW))
-    with pytest.raises(CorruptSnapshot, match="not what its header"):
+    with pytest.raises(CorruptSnapshot, match="does not match its header"):
         verify(io.BytesIO(start + chunk + trailer))
 
 
@@ -192,7 +192,7 @@ def test_a_header_that_is_none_is_refused(header: bytes) -> None:
     preamble = written(RAW)[:16]
     head = struct.pack("<I", len(header)) + header
     head += struct.pack("<I", crc32(head, crc32(preamble[:12])))
-    with pytest.raises(CorruptSnapshot, match=r"header is none|holds 0 bytes"):
+    with pytest.raises(CorruptSnapshot, match=r"header is invalid|size of 0 bytes"):
         read_header(io.BytesIO(preamble + head))
 
 
@@ -209,7 +209,7 @@ def test_a_header_may_have_more_fields_in_the_next_version() -> None:
 def test_a_newer_format_is_named() -> None:
     """Nothing behind the preamble is read."""
     preamble = b"raftossn" + struct.pack("<I", 2)
-    with pytest.raises(NewerSnapshot, match="has format 2, this version knows 1"):
+    with pytest.raises(NewerSnapshot, match="has format 2, this version supports 1"):
         read_header(io.BytesIO(preamble + struct.pack("<I", crc32(preamble))))
 
 
@@ -229,7 +229,7 @@ def test_a_path_that_cannot_be_read_is_a_sentence(tmp_path: Path) -> None:
 @pytest.mark.parametrize("raw_bytes", [129, 131])
 def test_a_state_of_another_size_than_announced_is_refused(raw_bytes: int) -> None:
     """The header cannot be mended once it is written."""
-    with pytest.raises(SnapshotFailed, match="announces"):
+    with pytest.raises(SnapshotFailed, match="declares"):
         write_to(io.BytesIO(), header_of(raw_bytes), [RAW])
 
 
@@ -247,5 +247,5 @@ def test_a_header_whose_text_is_none_is_damage() -> None:
     preamble, seed = format._checked(format._PREAMBLE.pack(format._MAGIC, format.FORMAT))
     payload = msgspec.msgpack.encode(header_of(40, version="abc")).replace(b"abc", b"\xff\xff\xff")
     head, _ = format._checked(len(payload).to_bytes(4, "little") + payload, seed)
-    with pytest.raises(CorruptSnapshot, match="header is none"):
+    with pytest.raises(CorruptSnapshot, match="header is invalid"):
         Decoder(io.BytesIO(preamble + head))

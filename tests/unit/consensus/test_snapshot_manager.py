@@ -456,7 +456,7 @@ def test_a_member_that_joined_makes_no_snapshot_before_it_knows_the_others(tmp_p
         await driver.start()
         await asyncio.sleep(0.2)
         assert driver._snapshot_manager._not_before < time.monotonic(), "none was tried"
-        with pytest.raises(NotReady, match="ask one of them"):
+        with pytest.raises(NotReady, match="not received the membership"):
             await driver.snapshot(time.monotonic() + 5)
         assert not parts.snapshots.all()
         parts.journal.append(encode(Configuration.of("ab")), 2, 0)

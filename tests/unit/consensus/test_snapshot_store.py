@@ -116,7 +116,7 @@ def test_what_is_pinned_stays(storage: Storage) -> None:
     with second:
         assert content(store, 1) == RAW
     assert store.keep(1) == [snapshot_name(1, 2)]
-    with pytest.raises(SnapshotFailed, match="not kept any more"):
+    with pytest.raises(SnapshotFailed, match="was deleted"):
         store.read(snapshot_name(1, 2), 0, 1)
 
 
@@ -151,9 +151,9 @@ def test_a_damaged_header_is_named_and_passed_over() -> None:
     store = open_store(storage)
     assert names(store) == [1]
     assert set(store.damaged) == {snapshot_name(index, 2) for index in (4, 5, 9)}
-    assert "ends too early" in store.damaged[snapshot_name(9, 2)]
-    assert "is of cluster 'c2'" in store.damaged[snapshot_name(5, 2)]
-    assert "is of index 3" in store.damaged[snapshot_name(4, 2)]
+    assert "is truncated" in store.damaged[snapshot_name(9, 2)]
+    assert "belongs to cluster 'c2'" in store.damaged[snapshot_name(5, 2)]
+    assert "has index 3" in store.damaged[snapshot_name(4, 2)]
     assert store.keep(1) == []
     put(store, 7)
     assert sorted(store.keep(2)) == [snapshot_name(4, 2), snapshot_name(5, 2)]
@@ -225,7 +225,7 @@ def test_another_snapshot_takes_the_place_of_the_one_being_received() -> None:
         new = store.incoming(name, size)
         assert new.received == 0
         assert storage.names() == [f"{name}.incoming"]
-        with pytest.raises(SnapshotFailed, match="begin again"):
+        with pytest.raises(SnapshotFailed, match="was aborted"):
             old.write(3, b"d")
         old = new
     old.abandon()
@@ -252,12 +252,12 @@ def test_no_name_and_no_size_of_a_peer_is_trusted(name: str, size_bytes: int) ->
 
 
 REFUSED: dict[str, tuple[Callable[[], bytes], type[CorruptSnapshot], str]] = {
-    "of another cluster": (lambda: file_of(7, cluster_id="c2"), ForeignSnapshot, "is of cluster 'c2'"),
-    "of another index": (lambda: file_of(8), ForeignSnapshot, "is of index 8"),
+    "of another cluster": (lambda: file_of(7, cluster_id="c2"), ForeignSnapshot, "belongs to cluster 'c2'"),
+    "of another index": (lambda: file_of(8), ForeignSnapshot, "has index 8"),
     "of another term": (lambda: file_of(7, term=3), ForeignSnapshot, "in term 3"),
-    "cut short": (lambda: file_of(7)[:-1], CorruptSnapshot, "ends too early"),
-    "too long": (lambda: file_of(7) + b"\0", CorruptSnapshot, "goes on behind"),
-    "nothing of the kind": (lambda: bytes(500), CorruptSnapshot, "is no snapshot"),
+    "cut short": (lambda: file_of(7)[:-1], CorruptSnapshot, "is truncated"),
+    "too long": (lambda: file_of(7) + b"\0", CorruptSnapshot, "data after"),
+    "nothing of the kind": (lambda: bytes(500), CorruptSnapshot, "not a raftos snapshot"),
 }
 
 
@@ -292,7 +292,7 @@ def test_more_or_less_than_announced_is_refused() -> None:
     storage = ForgetfulStorage()
     store, file = open_store(storage), file_of(7)
     incoming = store.incoming(snapshot_name(7, 2), len(file))
-    with pytest.raises(CorruptSnapshot, match="more came"):
+    with pytest.raises(CorruptSnapshot, match="exceeds the announced"):
         incoming.write(0, file + b"!")
     incoming = store.incoming(snapshot_name(7, 2), len(file))
     incoming.write(0, file[:-1])

@@ -130,7 +130,7 @@ def test_a_journal_that_is_gone_is_no_new_one(tmp_path: Path, left: list[str]) -
     if "journal" in left:
         for segment in (tmp_path / "a" / "journal").iterdir():
             segment.write_bytes(b"")
-    with pytest.raises(StartupError, match="gone"):
+    with pytest.raises(StartupError, match="is missing"):
         open_data(tmp_path / "a", "cluster", "a", begun=True)
 
 
@@ -285,7 +285,7 @@ def test_a_snapshot_of_a_level_to_come_never_becomes_the_state(
     steps = [each._replace(level=LEVEL - 1) for each in migrations.MIGRATIONS]
     monkeypatch.setattr(migrations, "MIGRATIONS", steps)
     for _ in range(2):
-        with pytest.raises(StartupError, match=f"knows up to {LEVEL - 1}"), opened(tmp_path / "a"):
+        with pytest.raises(StartupError, match=f"supports up to {LEVEL - 1}"), opened(tmp_path / "a"):
             pass
     monkeypatch.undo()
     with opened(tmp_path / "a") as parts:
@@ -464,7 +464,7 @@ def test_a_sole_voter_that_cannot_be_written_down_is_told_in_a_sentence(
     monkeypatch.setattr(Writer, "_put", _full)
     folder = tmp_path / "a"
     folder.mkdir()
-    with pytest.raises(StartupError, match="nothing is changed for certain"):
+    with pytest.raises(StartupError, match="may not be durable"):
         make_sole_voter(folder, config(folder))
 
 

@@ -17,9 +17,9 @@ from tests.unit.consensus.peers import NOWHERE, PATIENT, SECRET, Member, Run, ac
 @pytest.mark.parametrize(
     ("secret", "cluster_id", "member_id", "reason"),
     [
-        (b"wrong" * 8, "cluster", "a", "its proof is wrong: the two cluster secrets differ"),
+        (b"wrong" * 8, "cluster", "a", "authentication failed: the two cluster secrets differ"),
         (SECRET, "other", "a", "it belongs to another cluster"),
-        (b"wrong" * 8, "cluster", "0", "its proof is wrong: the two cluster secrets differ"),
+        (b"wrong" * 8, "cluster", "0", "authentication failed: the two cluster secrets differ"),
     ],
     ids=["wrong secret", "wrong cluster", "unknown id with a wrong secret"],
 )
@@ -85,7 +85,7 @@ def test_guests_are_few(run: Run) -> None:
     with structlog.testing.capture_logs() as logs:
         run(scenario())
     reasons = [entry["reason"] for entry in logs if entry["event"] == "no link with peer"]
-    assert reasons == ["its id is not among the peers, and there is no room for more such links"]
+    assert reasons == ["its id is not among the peers, and the limit of such links is reached"]
 
 
 def test_of_two_handshakes_for_the_last_room_one_is_refused(run: Run) -> None:

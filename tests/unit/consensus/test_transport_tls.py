@@ -125,10 +125,10 @@ def test_what_crosses_the_wire_shows_no_frame(run: Run, encrypted: bool) -> None
 @pytest.mark.parametrize(
     ("dialler", "acceptor", "reason"),
     [
-        (FOREIGN.links, OWN.links, "its certificate is not of this cluster"),
-        (Links(OWN.links.accepting, trusting(OWN.authorities_pem)), OWN.links, "it showed no certificate"),
-        (None, OWN.links, "it does not speak TLS"),
-        (OWN.links, None, "it speaks TLS and this member does not"),
+        (FOREIGN.links, OWN.links, "its certificate was not issued by this cluster"),
+        (Links(OWN.links.accepting, trusting(OWN.authorities_pem)), OWN.links, "it presented no certificate"),
+        (None, OWN.links, "it does not use TLS"),
+        (OWN.links, None, "it uses TLS and this member does not"),
     ],
     ids=["another cluster's", "none", "plain at TLS", "TLS at plain"],
 )

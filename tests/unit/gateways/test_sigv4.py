@@ -56,7 +56,7 @@ def test_what_botocore_signs_is_taken_and_nothing_else(path: str) -> None:
             other = Request(request.method, request.path, request.query, request.headers)
             for name, value in change.items():
                 setattr(other, name, value)
-            with pytest.raises(S3Error, match="none of this request"):
+            with pytest.raises(S3Error, match="does not match this request"):
                 judge(other)
         with pytest.raises(S3Error):
             judge(request, "wrong")
@@ -119,7 +119,7 @@ def test_a_body_in_signed_chunks_is_read_as_it_was_sent() -> None:
         assert read(body, size) == b"a" * 66560
     with pytest.raises(S3Error, match="wrong signature"):
         read(body.replace(b"aaa", b"aba", 1), 100_000)
-    with pytest.raises(S3Error, match="ended before"):
+    with pytest.raises(S3Error, match="is incomplete"):
         read(body[:-200], 100_000)
 
 
@@ -127,5 +127,5 @@ def test_a_body_in_signed_chunks_is_read_as_it_was_sent() -> None:
 @pytest.mark.parametrize("size", ["-1", "+1", "0x1", "1_0", ""])
 def test_the_size_of_a_chunk_has_digits_alone(size: str) -> None:
     """With less than nothing to read, the member would read for ever, and do nothing else."""
-    with pytest.raises(S3Error, match="not in chunks"):
+    with pytest.raises(S3Error, match="chunked encoding"):
         read(f"5;chunk-signature=0\r\nhello\r\n{size};chunk-signature=0\r\nhello\r\n".encode(), 100)

@@ -56,7 +56,7 @@ def test_bad_usage_is_explained(arguments: list[str]) -> None:
     ("content", "sentence"),
     [
         (None, "cannot read the configuration {}: No such file or directory"),
-        ("{", "the configuration {} is wrong: "),
+        ("{", "the configuration {} is invalid: "),
     ],
 )
 def test_a_configuration_that_is_none_is_bad_input(
@@ -89,7 +89,7 @@ def test_recovery_needs_data_and_the_name_of_the_cluster(tmp_path: Path) -> None
         assert wrong.returncode == 2
         assert "nothing was changed" in wrong.stderr
     asked = run("recover", "--config", file, stdin="")
-    assert "lost for good" in asked.stderr
+    assert "lost permanently" in asked.stderr
     assert "Type the cluster's name, test" in asked.stderr
 
 
@@ -101,7 +101,7 @@ def test_whoever_recovers_is_told_whose_names_these_are(
     other = msgspec.structs.replace(config.voters[0], id="m2", name="n2")
     give_identity(config)
     for voters, said in (
-        ((*config.voters, other), "id (configured at first: n2). Make"),
+        ((*config.voters, other), "id (initial members: n2). Make"),
         (config.voters, "id. Make"),
     ):
         with pytest.raises(InvalidInput, match="nothing was changed"):
@@ -206,8 +206,8 @@ def test_a_restore_that_was_interrupted_is_begun_again(tmp_path: Path, file: Pat
 @pytest.mark.parametrize(
     ("limit", "most", "sentence"),
     [
-        ("LEVEL", 0, "feature level 1, and this version knows up to 0"),
-        ("FORMAT", 3, "this version of raftos knows 3"),
+        ("LEVEL", 0, "feature level 1, and this version supports up to 0"),
+        ("FORMAT", 3, "this version of raftos supports 3"),
     ],
 )
 def test_a_state_of_a_version_to_come_is_not_restored(

@@ -160,7 +160,7 @@ def test_a_task_that_fits_nowhere_says_which_node_comes_nearest(tmp_path: Path) 
     async def scenario(api: Api) -> None:
         async with acting(api, "a1"):
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",), needs={"cpu": 64_000}))))["id"]
-            await until(lambda: state_of(api, name).waits_for == "64 cores; a1 comes nearest with 2 cores")
+            await until(lambda: state_of(api, name).waits_for == "64 cores; a1 is closest with 2 cores")
             async with acting(api, "a2", beside=True, cores=64):
                 await until(lambda: state_of(api, name).state == "succeeded")
 

@@ -241,7 +241,7 @@ def test_a_group_that_never_fits_says_so_and_keeps_no_node_free(cluster: Cluster
     group = cluster.submit(count=3, together=3)
     cluster.now_ms += placement.RESERVE_AFTER_MS
     cluster.submit(count=2)
-    why = (int(group), "room for 3 of them at once; there is some for 2")
+    why = (int(group), "capacity for 3 tasks together; there is capacity for 2")
     assert placement.explain(cluster.board, cluster.now_ms) == [why]
     assert len(cluster.round()) == 2
 

@@ -40,7 +40,7 @@ class Port:
             lambda _remote, reason: self.refused.append(reason),
             context=OWN.api,
             patience_s=patience_s,
-            plain=b"speak TLS",
+            plain=b"use TLS",
         )
 
     async def say(self, first: bytes = b"") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -81,7 +81,7 @@ def test_silent_strangers_do_not_keep_anybody_out(monkeypatch: pytest.MonkeyPatc
             strangers += [await opened.say(CLIENT_HELLO) for _ in range(10)]
             assert await opened.echoes()
             assert opened.refused
-            assert set(opened.refused) == {"too many connections began at the same time"}
+            assert set(opened.refused) == {"too many concurrent handshakes"}
             assert await strangers[0][0].read() == b""
             for _, writer in strangers:
                 writer.transport.abort()
@@ -97,7 +97,7 @@ def test_who_does_not_begin_is_dropped(first: bytes) -> None:
         async with port(patience_s=0.2) as opened:
             reader, writer = await opened.say(first)
             assert await reader.read() == b""
-            assert opened.refused == ["it did not begin in time"]
+            assert opened.refused == ["the handshake timed out"]
             writer.transport.abort()
 
     uvloop.run(scenario())
@@ -109,10 +109,10 @@ def test_who_speaks_plainly_is_told_to_speak_tls() -> None:
     async def scenario() -> None:
         async with port() as opened:
             reader, writer = await opened.say(b"POST / HTTP/1.1\r\n\r\n" + bytes(300_000))
-            assert await reader.read() == b"speak TLS"
+            assert await reader.read() == b"use TLS"
             writer.close()
             await asyncio.sleep(0.1)
-            assert opened.refused == ["it does not speak TLS"]
+            assert opened.refused == ["it does not use TLS"]
 
     uvloop.run(scenario())
 

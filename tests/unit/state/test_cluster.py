@@ -161,7 +161,7 @@ def test_a_member_stops_at_a_level_its_version_does_not_know(feeder: Feeder, is_
         upgraded(feeder, LEVEL + 1)
         command = cluster.Enable(LEVEL + 1, ("m-1",))
     before = (feeder.machine.applied_index, feeder.machine.state_hash)
-    with pytest.raises(CannotApply, match=f"knows up to {LEVEL}"):
+    with pytest.raises(CannotApply, match=f"supports up to {LEVEL}"):
         feeder.apply(feeder.entry((feeder.new_id(), command)))
     assert (feeder.machine.applied_index, feeder.machine.state_hash) == before
 

@@ -139,10 +139,10 @@ REFUSED = {
     "an older format": ("UPDATE machine SET format = format - 1", "an earlier development version"),
     "a level to come": (
         "UPDATE tallies SET value = value + 1000 WHERE name = 'cluster.level'",
-        f"feature level 1000, and this version knows up to {LEVEL}",
+        f"feature level 1000, and this version supports up to {LEVEL}",
     ),
     "no state": ("DELETE FROM machine", "it holds no state; extract it again"),
-    "not newer": ("UPDATE machine SET applied_index = 1", "stands at 1, this member has applied 1"),
+    "not newer": ("UPDATE machine SET applied_index = 1", "is at index 1, this member has applied 1"),
 }
 
 
@@ -235,7 +235,7 @@ def test_a_state_from_a_snapshot_that_is_not_whole_is_extracted_again(
     for name in ("state-1.sqlite3-wal", "state-1.sqlite3-shm"):
         (behind.folder / name).unlink(missing_ok=True)
     (behind.folder / "state-1.sqlite3").write_bytes(content)
-    with pytest.raises(StateIncomplete, match="extracted anew"):
+    with pytest.raises(StateIncomplete, match="extracted again"):
         Machine(behind.folder, cluster_id="c1")
     db_files.put_in_place(behind.folder, incoming(ahead, behind))
     behind.machine = Machine(behind.folder, cluster_id="c1")

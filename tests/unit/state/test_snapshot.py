@@ -318,6 +318,6 @@ def test_a_watch_of_the_old_cluster_has_to_begin_anew(feeders: Callable[..., Fee
 
 def test_what_cannot_be_adopted_is_a_sentence(tmp_path: Path) -> None:
     """A missing file is not created."""
-    with pytest.raises(StartupError, match="cannot give the state"):
+    with pytest.raises(StartupError, match="cannot assign the state"):
         adopt(tmp_path / "missing", "new")
     assert list(tmp_path.iterdir()) == []

@@ -78,7 +78,7 @@ def test_a_file_that_is_no_database_is_refused(tmp_path: Path) -> None:
 def test_a_folder_that_cannot_be_used_is_refused(tmp_path: Path) -> None:
     """A file stands where the folder should be."""
     (tmp_path / "state").write_text("")
-    with pytest.raises(StartupError, match="check the disk and its rights"):
+    with pytest.raises(StartupError, match="check the disk and its permissions"):
         Machine(tmp_path / "state")
 
 
@@ -154,7 +154,7 @@ def test_damage_that_is_met_at_the_start_is_one_sentence(tmp_path: Path, table: 
         Machine(tmp_path)
     assert not isinstance(caught.value, StateIncomplete)
     path.rename(tmp_path / "state-1.sqlite3")
-    with pytest.raises(StateIncomplete, match="extracted anew"):
+    with pytest.raises(StateIncomplete, match="extracted again"):
         Machine(tmp_path)
 
 
@@ -177,7 +177,7 @@ def test_a_state_of_a_level_to_come_is_refused(feeder: Feeder) -> None:
     db = sqlite3.connect(path)
     db.execute("UPDATE tallies SET value = ? WHERE name = 'cluster.level'", (LEVEL + 1,))
     db.commit()
-    with pytest.raises(StartupError, match=f"knows up to {LEVEL}"):
+    with pytest.raises(StartupError, match=f"supports up to {LEVEL}"):
         Machine(feeder.folder)
     db.execute("UPDATE tallies SET value = 0 WHERE name = 'cluster.level'")
     db.commit()
