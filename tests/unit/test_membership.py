@@ -334,7 +334,7 @@ def unreadable(api: Api, monkeypatch: pytest.MonkeyPatch, kinds: tuple[type, ...
 
         def query(asked: Any, honest: Any = honest) -> Any:
             if isinstance(asked, kinds):
-                raise NotReady("this member cannot read its state: disk I/O error; ask another member")
+                raise NotReady("this member cannot read its state: disk I/O error; try another member")
             return honest(asked)
 
         monkeypatch.setattr(reader, "query", query)

@@ -89,7 +89,7 @@ def test_what_would_break_the_cluster_is_refused(raftos: Raftos, agreement: Memo
 def test_a_join_that_stopped_half_way_is_remarked_on(raftos: Raftos, agreement: MemoryCluster) -> None:
     """It has a name and no place; status says what to do."""
     agreement.changing = True
-    with Client(timeout_s=0.3) as client, pytest.raises(Conflict, match="under way"):
+    with Client(timeout_s=0.3) as client, pytest.raises(Conflict, match="in progress"):
         client.members.add("id-n4", "n4", peer_address="127.0.0.1:1", endpoint="http://127.0.0.1:1")
     shown = raftos("status")
     assert "none" in shown.stdout

@@ -139,7 +139,7 @@ def test_a_snapshot_that_takes_too_long_is_not_ready(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:
             await member.write(1)
-            with pytest.raises(NotReady, match="in time"):
+            with pytest.raises(NotReady, match="timed out"):
                 await member.driver.snapshot(time.monotonic())
 
     run(scenario())
@@ -207,7 +207,7 @@ def test_a_snapshot_that_fails_after_its_caller_has_gone_stops_no_member(tmp_pat
 
             await member.write(1)
             member.snapshots.write = full  # type: ignore[method-assign,assignment]
-            with pytest.raises(NotReady, match="in time"):
+            with pytest.raises(NotReady, match="timed out"):
                 await member.driver.snapshot(time.monotonic())
             await member.until(lambda: failed and not member.driver._snapshot_manager._making)
             assert not member.driver.failed.done()
