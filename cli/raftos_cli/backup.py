@@ -78,7 +78,8 @@ passphrase_option = click.option(
 def create(run: Invocation, target: str, passphrase: str | None) -> None:
     """Back up the cluster to TARGET, at one point in time.
 
-    Only contents that TARGET lacks are copied. A passphrase given with the first backup encrypts TARGET.
+    Needs the role admin. Only contents that TARGET lacks are copied.
+    A passphrase given with the first backup encrypts TARGET.
     If no member has some contents, the backup is marked incomplete and the exit code is 1.
     """
     with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("backup") as progress:

@@ -208,5 +208,6 @@ def _unlock(target: Target, wrapped: WrappedKey | None, passphrase: str | None) 
     if passphrase is None:
         raise Denied(f"{target} is encrypted; give --passphrase-file or set RAFTOS_BACKUP_PASSPHRASE")
     if (cipher := unwrap(wrapped, passphrase)) is None:
-        raise Denied(f"wrong passphrase for {target}; nothing was changed")
+        spaces = " (it starts or ends with a space)" if passphrase != passphrase.strip() else ""
+        raise Denied(f"wrong passphrase for {target}{spaces}; nothing was changed")
     return cipher

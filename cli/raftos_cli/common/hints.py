@@ -50,7 +50,7 @@ HINTS: dict[str, dict[str, str]] = {
         "raftos context add": "`raftos token show` prints it on the host that started the cluster",
     },
     "denied": {
-        "raftos backup": "`{command} --help` shows how to give a passphrase, `raftos whoami` your role",
+        "raftos backup": "`{command} --help` shows what it needs",
         "raftos": "`raftos context ls` shows whose token is sent; choose another with --context NAME",
         "raftos chat": "only the sender can change a message; `{command} --as NAME` sets the user name",
     },

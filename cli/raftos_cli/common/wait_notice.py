@@ -85,7 +85,7 @@ def _look(run: Invocation, left_s: float) -> None:
                     return  # The work takes a while, and that is all.
             why = "The cluster has no leader"
         except RaftosError:
-            why = "No member has responded"
+            why = "The cluster has not responded"
     run.output.say(f"{why} yet; retrying for {left_s:.0f} s more. Ctrl-C cancels.")
 
 

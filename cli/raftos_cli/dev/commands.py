@@ -303,7 +303,7 @@ def stop(run: Invocation, purge: bool) -> None:
 
 def _stopped_sentence(stopped: list[str], *, purge: bool) -> str:
     said = f"Stopped {', '.join(stopped)}." if stopped else "Nothing was running."
-    return f"{said} The data is {'deleted' if purge else 'kept; `raftos dev start` goes on with it'}."
+    return f"{said} The data is {'deleted' if purge else 'kept; `raftos dev start` reuses it'}."
 
 
 # --- what the commands share -----------------------------------------------------------------

@@ -50,7 +50,8 @@ class Printer:
         if piece.stream == "gap":
             self.fail(
                 f"the output of {task} is incomplete: {piece.missing_bytes} bytes were not kept (over the "
-                "output limit, evicted, or the node's disk was full); use --output-limit or `raftos fs put`"
+                "output limit, evicted, the node's disk was full, or the cluster was restored from a backup); "
+                "use --output-limit or `raftos fs put`"
             )
 
     def fail(self, message: str) -> None:
