@@ -53,6 +53,9 @@ AGENT_LEVELS_SINCE = 3
 TASK_OUTPUT_SINCE = 3
 """From this level on a task can raise its output limit, and records its output size and a dropped result."""
 
+GPU_LOAD_SINCE = 3
+"""From this level on heartbeats may carry the load of GPUs."""
+
 ERROR_CODES_SINCE = 3
 """From this level on the state hash covers the code of an error, not its text."""
 

@@ -57,7 +57,7 @@ def ls(run: Invocation) -> None:
         items = msgspec.to_builtins(client.quota.list())
 
     def table() -> None:
-        columns = [Column("NAME"), *(Column(title, number=True) for title in ("VALUE", "MOST", "USED"))]
+        columns = [Column("NAME"), *(Column(title, number=True) for title in ("VALUE", "LIMIT", "USED"))]
         print_table(columns, [_row(**item) for item in items])
 
     run.output.data({"items": items}, table)

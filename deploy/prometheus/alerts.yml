@@ -1,37 +1,37 @@
-# One alert for each alarm that members raise, and three for what no member can say of itself. An alarm is one of the
-# cluster, whichever members show it; `raftos status` names the member. Remedies: docs/operations/alarms.md.
+# One alert for each alarm, then those that only Prometheus can detect. Name the scrape job raftos or raftos-SOMETHING.
+# `raftos status` names the affected member, and docs/operations/alarms.md has the remedies.
 groups:
   - name: raftos
     rules:
       - alert: RaftosNoQuorum
-        # One member that is cut off says so too, while the others go on.
+        # The minimum, because a partitioned member raises it while the others still serve.
         expr: min by (job) (raftos_alarm{alarm="NO_QUORUM"}) == 1
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "Nothing can be written: no majority of voters is in reach"
+          summary: "No quorum: the cluster cannot accept writes"
           runbook: docs/operations/alarms.md#no_quorum
       - alert: RaftosCorrupt
         expr: max by (job) (raftos_alarm{alarm="CORRUPT"}) == 1
         labels:
           severity: critical
         annotations:
-          summary: "The state of a member is wrong; it does not serve, or nobody knows who errs"
+          summary: "A member's state is corrupt or has diverged"
           runbook: docs/operations/alarms.md#corrupt
       - alert: RaftosNoSpace
         expr: max by (job) (raftos_alarm{alarm="NOSPACE"}) == 1
         labels:
           severity: critical
         annotations:
-          summary: "The state has reached its quota: only reads and deletes are served"
+          summary: "The state has reached its quota: only reads and deletes work"
           runbook: docs/operations/alarms.md#nospace
       - alert: RaftosDiskFull
         expr: max by (job) (raftos_alarm{alarm="DISK_FULL"}) == 1
         labels:
           severity: critical
         annotations:
-          summary: "A member cannot write, as its disk is full"
+          summary: "A member's disk is full"
           runbook: docs/operations/alarms.md#disk_full
       - alert: RaftosTrouble
         expr: max by (job) (raftos_alarm{alarm="TROUBLE"}) == 1
@@ -47,7 +47,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A member does not answer"
+          summary: "A member is down"
           runbook: docs/operations/alarms.md#down
       - alert: RaftosNoStarts
         expr: max by (job) (raftos_alarm{alarm="NO_STARTS"}) == 1
@@ -55,7 +55,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Tasks cannot be started on a machine"
+          summary: "A node cannot start tasks"
           runbook: docs/operations/alarms.md#no_starts
       - alert: RaftosNoSpare
         expr: max by (job) (raftos_alarm{alarm="NO_SPARE"}) == 1
@@ -71,7 +71,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The state holds 90 % of what its quota allows"
+          summary: "The state has reached 90 % of its quota"
           runbook: docs/operations/alarms.md#space_low
       - alert: RaftosLagging
         expr: max by (job) (raftos_alarm{alarm="LAGGING"}) == 1
@@ -79,7 +79,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A member stays behind the others"
+          summary: "A member lags behind the leader"
           runbook: docs/operations/alarms.md#lagging
       - alert: RaftosClockSkew
         expr: max by (job) (raftos_alarm{alarm="CLOCK_SKEW"}) == 1
@@ -87,7 +87,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The clock of a member differs from that of the leader"
+          summary: "A member's clock differs from the leader's"
           runbook: docs/operations/alarms.md#clock_skew
       - alert: RaftosStoreFull
         expr: max by (job) (raftos_alarm{alarm="STORE_FULL"}) == 1
@@ -95,7 +95,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "A member has no room for more files"
+          summary: "A member has no space for file contents"
           runbook: docs/operations/alarms.md#store_full
       - alert: RaftosFewCopies
         expr: max by (job) (raftos_alarm{alarm="FEW_COPIES"}) == 1
@@ -103,7 +103,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Files have fewer copies than they are to have"
+          summary: "Files have too few replicas"
           runbook: docs/operations/alarms.md#few_copies
       - alert: RaftosDamaged
         expr: max by (job) (raftos_alarm{alarm="DAMAGED"}) == 1
@@ -111,7 +111,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Files were found damaged on the disk of a member"
+          summary: "A member has damaged chunks"
           runbook: docs/operations/alarms.md#damaged
       - alert: RaftosUnreachable
         expr: up{job=~"raftos.*"} == 0
@@ -119,7 +119,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Prometheus does not reach {{ $labels.instance }}"
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
           runbook: docs/operations/alarms.md#unreachable
       - alert: RaftosNotReady
         expr: raftos_ready == 0
@@ -127,12 +127,38 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} runs, and does not serve"
+          summary: "{{ $labels.instance }} is running but not ready"
           runbook: docs/operations/alarms.md#not-ready
       - alert: RaftosFault
-        expr: increase(raftos_faults[1h]) > 0
+        expr: increase(raftos_faults_total[1h]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "A command ended in a bug of raftos on {{ $labels.instance }}"
+          summary: "A command hit a bug in raftos on {{ $labels.instance }}"
           runbook: docs/operations/alarms.md#fault
+      - alert: RaftosAgentDown
+        expr: min by (job, node) (raftos_agent_up) == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The agent {{ $labels.node }} is down"
+          runbook: docs/operations/alarms.md#agent-down
+      - alert: RaftosClusterDown
+        expr: max by (job) (up{job=~"raftos.*"}) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No member can be scraped"
+          runbook: docs/operations/alarms.md#cluster-down
+      - alert: RaftosTargetsMissing
+        expr: >-
+          (max by (job) (max_over_time(up{job=~"raftos.*"}[1d])) unless max by (job) (up))
+          or on () absent(up{job=~"raftos.*"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Service discovery finds no member"
+          runbook: docs/operations/alarms.md#cluster-down

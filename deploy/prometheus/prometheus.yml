@@ -1,9 +1,9 @@
-# Prometheus for one cluster. Beside this file it needs two others, made where `raftos` reaches the cluster:
+# Scrapes one cluster. Create two files beside this one:
 #
 #   raftos token create --role viewer --name prometheus > token
 #   raftos token ca > ca.pem
 #
-# One job for each cluster: alerts tell clusters apart by it.
+# Use one job for each cluster, with a name that starts with raftos.
 rule_files: [alerts.yml]
 
 scrape_configs:
@@ -15,7 +15,7 @@ scrape_configs:
       ca_file: ca.pem
     static_configs:
       - targets: ["db1:4001", "db2:4001", "db3:4001"]
-    # In Kubernetes, instead of `static_configs`, with the namespace in the place of `default`:
+    # In Kubernetes, instead of `static_configs`, with your namespace for `default`:
     #   dns_sd_configs:
     #     - names: [raftos-members.default.svc]
     #       type: A

@@ -31,13 +31,14 @@ import structlog
 from raftos.agent import lease_renewer
 from raftos.agent.attempts import Allocation, Attempts, attempt_of
 from raftos.agent.exec import SESSION
+from raftos.agent.gpu_sampler import GpuSampler
 from raftos.agent.output_store import OutputStore
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
 from raftos.client.contexts import Target
 from raftos.errors import InvalidInput, RaftosError
-from raftos.levels import AGENT_LEVELS_SINCE, TASK_OUTPUT_SINCE
+from raftos.levels import AGENT_LEVELS_SINCE, GPU_LOAD_SINCE, TASK_OUTPUT_SINCE
 from raftos.rpc import agents
 from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
 from raftos.rpc.base import Given, Verb, Wanted
@@ -106,6 +107,7 @@ class Agent:
         self._settings = settings
         self._cluster = cluster
         self._load = load
+        self._gpus = GpuSampler()
         self.supervisor = SupervisorClient(folder, self._heard, kind=kind, stand_in=_stand_in(settings))
         self.output_store = OutputStore(folder / "output")
         self.on_errands: Callable[[Sequence[Errand]], None] | None = None
@@ -164,6 +166,7 @@ class Agent:
             await asyncio.to_thread(self._clear_work)
             await asyncio.to_thread(self.output_store.find, self._attempts.is_running)
             self._spawn(self._renew_overdue_leases(), self._chores)
+            self._spawn(self._gpus.run(), self._chores)
             while True:
                 self._due.clear()
                 self._spawn(self._sync(), self._syncs)
@@ -211,7 +214,7 @@ class Agent:
         about = self._about()
         sync = Sync(
             agent=self._settings.id, about=about if self._introduce or about != self._told_about else None,
-            load=self._load(), held=held, starts=starts, ends=ends,
+            load=self._current_load(), held=held, starts=starts, ends=ends,
             wait_ms=wait_ms if self._cluster_level else 0,
         )  # fmt: skip
         rest_s = RETRY_S
@@ -254,6 +257,10 @@ class Agent:
             replace = msgspec.structs.replace
             ends = tuple(replace(end, usage=replace(end.usage, output_bytes=0)) for end in ends)
         return held, starts, ends
+
+    def _current_load(self) -> Load:
+        gpus = self._gpus.latest if self._cluster_level >= GPU_LOAD_SINCE else ()
+        return msgspec.structs.replace(self._load(), gpus=gpus)
 
     def _about(self) -> About:
         """This machine; how it limits memory is known once a keeper runs."""

@@ -15,9 +15,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 import msgspec
+from prometheus_client import Metric
 
 from raftos.consensus.base import Consensus
 from raftos.errors import UNDECODABLE, Denied, InvalidInput, NoQuorum, RaftosError, Unavailable
@@ -74,6 +75,8 @@ class AgentRelay:
         self._answer: Answer | None = None
         self.machines: Callable[[], Machines] = Machines
         """What this member knows of them; nothing unless it leads."""
+        self.metrics: Callable[[], Iterable[Metric]] = tuple
+        """The scheduler's metrics for nodes and tasks."""
         self._waiting: dict[str, Waiting] = {}
         """The last sync of each agent here, by the agent's id."""
         self._next: list[Waiting] = []

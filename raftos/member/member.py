@@ -99,7 +99,7 @@ class Member:
         self.machine = machine
         self.version = version
         self.endpoint = endpoint or config.told_endpoint
-        self._load = load
+        self.load = load
         self.is_stopping = False
         """It was told to stop: it finishes what it has, and wants nothing new."""
         self._quarantine = trust or Quarantine()
@@ -388,7 +388,7 @@ class Member:
             applied_index=self.machine.applied_index,
             synced_index=status.synced_index,
             version=self.version,
-            load=self._load(),
+            load=self.load(),
             trouble=status.trouble or self._fault(),
             state_hash=StateHash(self.machine.applied_index, self.machine.state_hash.hex()),
             level=LEVEL,

@@ -41,12 +41,14 @@ from typing import Annotated
 import msgspec
 
 from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
-from raftos.levels import TASKS_SINCE
+from raftos.levels import GPU_LOAD_SINCE, TASKS_SINCE
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.agents import Level
 from raftos.state.domains.tasks import Spec, Usage
+from raftos.state.features import since
 
+MAX_GPUS = 64
 MAX_WAIT_MS = 1_500
 MAX_HELD = 4_096
 """Attempts of one agent."""
@@ -66,11 +68,23 @@ class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     level: Level = msgspec.UNSET
 
 
+class GpuLoad(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One GPU. A value is null if the driver does not report it."""
+
+    uuid: Annotated[str, msgspec.Meta(max_length=64)]
+    utilization_ratio: float | None = None
+    memory_used_bytes: float | None = None
+    memory_total_bytes: float | None = None
+    temperature_celsius: float | None = None
+    power_watts: float | None = None
+
+
 class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The total load of the host, including other programs."""
 
     cpu: Annotated[float, described("The share of all cores in use, 0 to 1.")] = 0.0
     memory: Annotated[float, described("The share of the memory in use, 0 to 1.")] = 0.0
+    gpus: Annotated[tuple[GpuLoad, ...], msgspec.Meta(max_length=MAX_GPUS), since(GPU_LOAD_SINCE)] = ()
 
 
 class Attempt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, order=True):

@@ -12,11 +12,13 @@ Tasks of one submission are interchangeable, and so are submissions that want th
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
 
+from raftos.histogram import Histogram
 from raftos.levels import TASKS_SINCE
 from raftos.state.domains.agents import Agent
 from raftos.state.domains.tasks import Demand, name_of, task_of
@@ -27,6 +29,7 @@ PENDING, ASSIGNED, RUNNING, STOPPING = range(4)
 """The states of open tasks, as in their table."""
 NUMBER_BITS = 20
 
+WAIT_BUCKETS_S = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 21600.0)
 FAILED_STARTS = 3
 REST_MS = 60_000
 """A node on which so many starts in a row failed is given nothing for so long."""
@@ -147,6 +150,9 @@ class SchedulerCache:
         """Nodes for which there is something new, each with the attempts that may start."""
         self._ended_now: set[int] = set()
         """Tasks that ended with this entry, and did not succeed."""
+        self.ended: Counter[str] = Counter()
+        """Tasks that ended under this leader, by state."""
+        self.waits = Histogram(WAIT_BUCKETS_S)
         self.has_ended = False
         """Whether a submission ended, or began to, since somebody looked."""
         self.cancelled: set[int] = set()
@@ -238,20 +244,26 @@ class SchedulerCache:
             queue.waits = False
             self._line_up(queue)
 
-    def _assigned(self, event: dict[str, Any], _now_ms: int) -> None:
+    def _assigned(self, event: dict[str, Any], now_ms: int) -> None:
         state = RUNNING if event["started"] else ASSIGNED
         for name, attempt in zip(event["tasks"], event["attempts"], strict=True):
             task = task_of(name)
             self._leave_queue(task)
             self._place(task, TaskLocation(event["node"], attempt, state))
+            if state == RUNNING:
+                self._observe_wait(task, now_ms)
         self._news.setdefault(event["node"], [])
 
-    def _started(self, event: dict[str, Any], _now_ms: int) -> None:
+    def _started(self, event: dict[str, Any], now_ms: int) -> None:
         started = self._news.setdefault(event["node"], [])
         for task in map(task_of, event["tasks"]):
             self.places[task].state = RUNNING
             self.ahead.discard(task)
             started.append((task, self.places[task].attempt))
+            self._observe_wait(task, now_ms)
+
+    def _observe_wait(self, task: int, now_ms: int) -> None:
+        self.waits.observe((now_ms - self.queues[task >> NUMBER_BITS].since_ms) / 1000)
 
     def _stopping(self, event: dict[str, Any], _now_ms: int) -> None:
         for task in map(task_of, event["tasks"]):
@@ -277,6 +289,7 @@ class SchedulerCache:
                 self._wait(task, event["not_before_ms"], now_ms)
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
+        self.ended[event["state"]] += len(event["tasks"])
         for task in map(task_of, event["tasks"]):
             place = self._lift(task)
             if place is None:

@@ -27,7 +27,7 @@ import msgspec
 
 from raftos.errors import UNDECODABLE
 from raftos.levels import LEVEL
-from raftos.rpc.agents import About, Assigned, Attempt, Ended, Stop, Sync, Told
+from raftos.rpc.agents import About, Assigned, Attempt, Ended, Load, Stop, Sync, Told
 from raftos.scheduler.cache import (
     ASSIGNED,
     NUMBER_BITS,
@@ -217,6 +217,17 @@ class HeartbeatTracker:
                     "memory_percent": round(load.memory * 100, 1),
                 }
         return found
+
+    def reported_loads(self, *, with_members: bool) -> dict[str, Load]:
+        """The load in the last heartbeat of each live node, by name."""
+        return {
+            node.name: self._heard[node.agent.id].sync.load
+            for node in self.cache.nodes.values()
+            if node.alive
+            and node.agent
+            and node.agent.id in self._heard
+            and (with_members or not node.agent.endpoint)
+        }
 
     def news(self) -> dict[str, list[tuple[str, Told]]]:
         """The news for agents since they spoke: by the member they came by, each agent's id with it."""

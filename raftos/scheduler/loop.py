@@ -17,13 +17,14 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from traceback import format_exc
 
 import msgspec
 import structlog
+from prometheus_client import Metric
 
 from raftos.consensus.base import Role
 from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
@@ -31,9 +32,9 @@ from raftos.levels import LEVEL
 from raftos.member import agent_relay
 from raftos.member.member import Member
 from raftos.member.reports import Machines
-from raftos.rpc.agents import Errand, Sync, Told
+from raftos.rpc.agents import Errand, Load, Sync, Told
 from raftos.rpc.base import MEMBER
-from raftos.scheduler import placement, stealing
+from raftos.scheduler import metrics, placement, stealing
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state import events
@@ -260,6 +261,15 @@ class SchedulerTerm:
             return Machines()
         return Machines(known.loads(), self._cache.failing(self._member.consensus.cluster_time_ms()))
 
+    def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
+        if self._agents is None:  # The cache is not built yet, and zeros would mislead an autoscaler.
+            yield from metrics.load_metrics(own_load)
+            return
+        yield from metrics.load_metrics(own_load | self._agents.reported_loads(with_members=False))
+        yield from metrics.gpu_metrics(self._agents.reported_loads(with_members=True))
+        yield from metrics.node_metrics(self._cache)
+        yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
+
     async def pass_on(self, agent_id: str, errand: Errand) -> None:
         """Send an errand to an agent. Raises Unavailable if nobody has heard of it."""
         via = self._agents.via(agent_id) if self._agents else None
@@ -327,6 +337,7 @@ class Scheduler:
         member.consensus.on_role(self._follow_role)
         member.machine.on_events(self._follow)
         member.agent_relay.led_by(self._answer, self._machines)
+        member.agent_relay.metrics = self._metrics
         member.agent_caller.led_by(self._pass_on)
 
     def start(self) -> None:
@@ -363,6 +374,16 @@ class Scheduler:
         if self._current is None:
             raise NotReady("this member is not the leader")
         return await self._current.answer(syncs, via)
+
+    def _metrics(self) -> Iterator[Metric]:
+        """Each member exports its own load, because one that runs no tasks sends no heartbeats."""
+        load = self._member.load()
+        own = {
+            self._member.config.name: Load(
+                load.get("cpu_percent", 0) / 100, load.get("memory_percent", 0) / 100
+            )
+        }
+        return metrics.load_metrics(own) if self._current is None else self._current.metrics(own)
 
     def _machines(self) -> Machines:
         return Machines() if self._current is None else self._current.machines()

@@ -52,14 +52,14 @@ MAY_IMPORT = {
     },
     "api.routes": {
         "security.throttle", "api.http", "files", "chunks", "member", "consensus", "state", "rpc",
-        "levels", "config", "errors",
+        "histogram", "levels", "config", "errors",
     },
     "api.openapi": {"api.routes", "api.http", "member", "state", "rpc", "errors"},
     "api.http": {"body_reader", "rpc", "state", "errors"},
     "files": {
         "body_reader", "chunks", "client", "member", "state", "rpc", "security.keys", "durable", "errors",
     },
-    "scheduler": {"rpc", "state", "levels", "config", "errors"},
+    "scheduler": {"histogram", "rpc", "state", "levels", "config", "errors"},
     "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
     "control": {"rpc", "state", "levels", "config", "errors"},
     "member.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
@@ -100,6 +100,7 @@ MAY_IMPORT = {
     "levels": set(),
     "durable": set(),
     "errors": set(),
+    "histogram": set(),
     "home": set(),
     "body_reader": set(),
 }  # fmt: skip

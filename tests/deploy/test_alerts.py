@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
 import pytest
 import yaml
@@ -17,8 +18,10 @@ import yaml
 from raftos.member import alarms
 from raftos_cli.common.ports import LOOPBACK, hold_port
 from tests.cluster.daemons import running_cluster, wait_until
+from tests.cluster.growing import Growing
 from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import output, program
+from tests.unit.agent.test_gpu_sampler import install_nvidia_smi
 
 FOLDER = DEPLOY / "prometheus"
 ROOT = DEPLOY.parent
@@ -56,27 +59,55 @@ def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
     output(program("promtool", "prometheus"), "test", "rules", file)
 
 
-def test_alerts_ask_for_metrics_that_exist_and_lead_to_help() -> None:
-    """A rule on a metric that was renamed never fires, and nobody notices."""
-    metrics = (ROOT / "raftos" / "api" / "routes" / "metrics.py").read_text()
+def test_each_alert_links_to_its_remedy() -> None:
     help_is = (ROOT / "docs" / "operations" / "alarms.md").read_text()
     headings = re.findall(r"^#+ (.+)$", help_is, re.MULTILINE)
     anchors = {heading.lower().replace(" ", "-") for heading in headings}
     for rule in rules():
-        assert all(f'"{name}"' in metrics for name in re.findall(r"raftos_\w+", rule["expr"]))
         page, _, heading = rule["annotations"]["runbook"].partition("#")
         assert page == "docs/operations/alarms.md"
         assert heading in anchors
 
 
+@pytest.mark.nightly
+def test_vanished_targets_and_faults_alert(tmp_path: Path) -> None:
+    cases = [
+        ({}, "RaftosTargetsMissing", {}),
+        ({'up{job="raftos"}': "1x5 stale"}, "RaftosTargetsMissing", {"job": "raftos"}),
+        (
+            {'up{job="raftos"}': "1x5 stale", 'up{job="raftos-b"}': "1x40"},
+            "RaftosTargetsMissing",
+            {"job": "raftos"},
+        ),
+        ({'raftos_faults_total{job="raftos"}': "0x5 1x35"}, "RaftosFault", {"job": "raftos"}),
+    ]
+    tests = [
+        {
+            "input_series": [{"series": name, "values": values} for name, values in series.items()],
+            "promql_expr_test": [
+                {
+                    "expr": f'count by (job) (ALERTS{{alertname="{alert}", alertstate="firing"}})',
+                    "eval_time": "15m",
+                    "exp_samples": [{"labels": '{job="raftos"}' if labels else "{}", "value": 1}],
+                }
+            ],
+            "interval": "30s",
+        }
+        for series, alert, labels in cases
+    ]
+    file = tmp_path / "tests.yml"
+    file.write_text(json.dumps({"rule_files": [str(FOLDER / "alerts.yml")], "tests": tests}))
+    output(program("promtool", "prometheus"), "test", "rules", file)
+
+
 @contextmanager
-def prometheus(folder: Path, target: str) -> Iterator[str]:
-    """Prometheus with the configuration as it is shipped, but for the members' addresses; its own URL."""
+def prometheus(folder: Path, targets: list[str]) -> Iterator[str]:
+    """Run Prometheus with the shipped files, other addresses and shorter delays; yields its URL."""
     settings = yaml.safe_load((FOLDER / "prometheus.yml").read_text())
-    settings["global"] = {"scrape_interval": "1s"}
-    settings["scrape_configs"][0]["static_configs"] = [{"targets": [target]}]
+    settings["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
+    settings["scrape_configs"][0]["static_configs"] = [{"targets": targets}]
     (folder / "prometheus.yml").write_text(yaml.safe_dump(settings))
-    (folder / "alerts.yml").write_text((FOLDER / "alerts.yml").read_text())
+    (folder / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", (FOLDER / "alerts.yml").read_text()))
     with ExitStack() as held:
         address = f"{LOOPBACK}:{hold_port(held, 0, None)}"
     command = (
@@ -92,28 +123,77 @@ def prometheus(folder: Path, target: str) -> Iterator[str]:
             running.terminate()
 
 
-def health(url: str) -> list[str]:
-    """`up` for each member that Prometheus reads, else the reason; nothing before it has tried."""
+def query(url, expression):
+    """The values of an instant query; none while Prometheus starts."""
     try:
-        with urllib.request.urlopen(f"{url}/api/v1/targets", timeout=5) as answer:  # noqa: S310 - our own
-            targets = json.load(answer)["data"]["activeTargets"]
+        with urllib.request.urlopen(  # noqa: S310 - loopback
+            f"{url}/api/v1/query?{urlencode({'query': expression})}", timeout=5
+        ) as answer:
+            return [float(each["value"][1]) for each in json.load(answer)["data"]["result"]]
     except OSError:
         return []
-    return [target["lastError"] or target["health"] for target in targets if target["health"] != "unknown"]
+
+
+def expect(url, expression, *values):
+    """Wait for these values, or for any."""
+    wait_until(
+        expression, lambda: (found := query(url, expression)) and (not values or found == list(values)), 60
+    )
+
+
+@pytest.fixture
+def watched(tmp_path, monkeypatch):
+    """Three members with TLS and an agent, each with a simulated GPU, and the URL of their Prometheus."""
+    program("prometheus", "prometheus")
+    monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
+    install_nvidia_smi(tmp_path, monkeypatch, "echo 'GPU-1, 40, 1024, 4096, 55, [N/A]'")
+    with running_cluster(tmp_path, 3) as cluster:
+        cluster.start()
+        shell = Growing(cluster)
+        (tmp_path / "token").write_text(
+            shell.ok("token", "create", "--role", "viewer", "--name", "prometheus")
+        )
+        (tmp_path / "ca.pem").write_text(shell.ok("token", "ca"))
+        try:
+            shell.ok("dev", "add", "--agent")
+            with prometheus(
+                tmp_path, [each.endpoint.removeprefix("https://") for each in cluster.members]
+            ) as url:
+                yield shell, url
+        finally:
+            shell.run("dev", "stop")
 
 
 @pytest.mark.nightly
-def test_prometheus_reads_a_cluster_by_its_certificate_and_a_token_that_may_only_read(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """With the two files that the configuration asks for, made as it says."""
-    program("prometheus", "prometheus")
-    monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
-    with running_cluster(tmp_path, 1) as cluster:
-        cluster.start()
-        token = cluster.cli("token", "create", "--role", "viewer", "--name", "prometheus")
-        (tmp_path / "token").write_text(token.stdout)
-        (tmp_path / "ca.pem").write_text(cluster.cli("token", "ca").stdout)
-        with prometheus(tmp_path, cluster.members[0].endpoint.removeprefix("https://")) as url:
-            wait_until("Prometheus has tried", lambda: bool(health(url)))
-            assert health(url) == ["up"]
+@pytest.mark.timeout(300)
+def test_queries_have_data_and_outages_fire_their_alerts(watched):
+    shell, url = watched
+    shell.run("task", "submit", "--count", "3", "--wait", "--", "false")
+    shell.ok("task", "submit", "--cpu", "0.5", "--", "sleep", "200")
+    big = shell.ok("task", "submit", "--count", "5", "--parallel", "2", "--cpu", "900", "--", "true").strip()
+    shell.ok("task", "submit", "--after", big, "--", "true")
+    shell.ok("fs", "put", __file__, "/file")
+    expect(url, 'raftos_pending_resources{resource="cpu"}', 1800)
+    expect(url, 'raftos_tasks{state="pending"}', 6)
+    expect(url, 'raftos_tasks_ended_total{state="failed"}', 3)
+    expect(url, "raftos_task_wait_seconds_count", 4)
+    expect(url, 'sum(raftos_node_reserved{resource="cpu"})', 0.5)
+    expect(url, "count(raftos_node_cpu_ratio)", 4)
+    expect(url, 'raftos_gpu_memory_used_bytes{node="n4"}', 2**30)
+    expect(url, "min(raftos_storage_used_bytes)", Path(__file__).stat().st_size)
+    for rule in rules():
+        selectors = re.findall(r"\b(?:raftos_\w+|up)\b(?:{[^}]*})?", rule["expr"])
+        assert selectors
+        for selector in selectors:
+            expect(url, selector)
+    for panel in json.loads((DEPLOY / "grafana" / "raftos.json").read_text())["panels"]:
+        for target in panel["targets"]:
+            expect(url, target["expr"].replace("$job", "raftos").replace("$__rate_interval", "1m"))
+    expect(url, "absent(ALERTS)")
+    for command, alert in (
+        (("kill", "4"), 'alertname="RaftosAgentDown", node="n4"'),
+        (("kill", "1"), 'alertname="RaftosDown"'),
+        (("stop",), 'alertname="RaftosClusterDown", severity="critical"'),
+    ):
+        shell.ok("dev", *command)
+        expect(url, f'ALERTS{{alertstate="firing", {alert}}}')

@@ -50,7 +50,7 @@ class Printer:
         if piece.stream == "gap":
             self.fail(
                 f"the output of {task} is incomplete: {piece.missing_bytes} bytes were not kept (over the "
-                "output limit, evicted, the node's disk was full, or the cluster was restored from a backup); "
+                "output limit, evicted, the node's disk was full, or a backup was restored); "
                 "use --output-limit or `raftos fs put`"
             )
 

@@ -6,9 +6,7 @@ scrapes. What consensus and the machine know is read at that moment too, so noth
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import accumulate
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
@@ -19,6 +17,7 @@ from raftos.api.http.responses import Response
 from raftos.api.routes.watch import Streams
 from raftos.consensus.base import Role
 from raftos.files.store import Store
+from raftos.histogram import Histogram
 from raftos.member import alarms
 from raftos.member.member import Member
 from raftos.security.throttle import AuthThrottle
@@ -26,24 +25,6 @@ from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
-
-
-class Series:
-    """How often, how long in sum, and how many in each bucket."""
-
-    __slots__ = ("counts", "sum_s")
-
-    def __init__(self) -> None:
-        self.counts = [0] * (len(BUCKETS_S) + 1)
-        self.sum_s = 0.0
-
-    def observe(self, seconds: float) -> None:
-        self.counts[bisect_left(BUCKETS_S, seconds)] += 1
-        self.sum_s += seconds
-
-    def cumulative(self) -> list[tuple[str, float]]:
-        bounds = [*map(str, BUCKETS_S), "+Inf"]
-        return [(bound, float(count)) for bound, count in zip(bounds, accumulate(self.counts), strict=True)]
 
 
 class Metrics(Collector):
@@ -56,7 +37,7 @@ class Metrics(Collector):
         self._member = member
         self._refusals = refusals
         self._streams = streams
-        self._requests: dict[tuple[str, int], Series] = {}
+        self._requests: dict[tuple[str, int], Histogram] = {}
         self._registry = CollectorRegistry()
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
@@ -68,7 +49,7 @@ class Metrics(Collector):
         """One request served. `route` is a known path or `unknown`, never what a client made up."""
         series = self._requests.get((route, status))
         if series is None:
-            series = self._requests[route, status] = Series()
+            series = self._requests[route, status] = Histogram(BUCKETS_S)
         series.observe(seconds)
 
     def collect(self) -> Iterator[Metric]:
@@ -76,6 +57,8 @@ class Metrics(Collector):
         yield from self._consensus_metrics()
         yield from self._tally_metrics()
         yield from self._transfer_metrics()
+        yield from self._storage_metrics()
+        yield from self._member.agent_relay.metrics()
         yield self._alarm_metric()
         faults = CounterMetricFamily(
             "raftos_faults", "Commands that failed with an internal error since startup."
@@ -116,6 +99,19 @@ class Metrics(Collector):
         yield GaugeMetricFamily(
             "raftos_file_spools_open", "Scratch files held for slow clients.", value=self._store.open_spools
         )
+
+    def _storage_metrics(self) -> Iterator[Metric]:
+        if (store := self._member.report_store()) is None:
+            return
+        gauges = {
+            "capacity_bytes": ("The size of this member's disk for file contents.", store.capacity_bytes),
+            "free_bytes": ("Space left for file contents, above the reserve.", store.free_bytes),
+            "used_bytes": ("File contents assigned to this member, before compression.", store.used_bytes),
+            "missing_chunks": ("Replicas that this member has yet to fetch.", sum(store.lacking.values())),
+            "damaged_chunks": ("Damaged replicas that are not repaired yet.", store.damaged),
+        }
+        for name, (text, value) in gauges.items():
+            yield GaugeMetricFamily(f"raftos_storage_{name}", text, value=value)
 
     def _alarm_metric(self) -> Metric:
         family = GaugeMetricFamily(

@@ -1,0 +1,119 @@
+"""Prometheus metrics for nodes, GPUs and tasks. The leader exports them, since agents cannot be scraped."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+
+from raftos.rpc.agents import Load
+from raftos.scheduler.cache import NUMBER_BITS, SchedulerCache
+from raftos.state.domains.tasks import CORE
+
+STANDARD_RESOURCES = ("cpu", "memory", "gpu")
+MAX_RESOURCES = 64
+"""Users choose the names of resources, so their number as labels is bounded."""
+
+_GPU_METRICS = {
+    "utilization_ratio": "The share of time in which the GPU was busy.",
+    "memory_used_bytes": "GPU memory in use.",
+    "memory_total_bytes": "GPU memory installed.",
+    "temperature_celsius": "The GPU's temperature.",
+    "power_watts": "The GPU's power draw.",
+}
+
+
+def _gauge(
+    name: str, text: str, labels: str, samples: Iterable[tuple[tuple[str, ...], float | None]]
+) -> Metric:
+    family = GaugeMetricFamily(f"raftos_{name}", text, labels=labels.split())
+    for values, sample in samples:
+        if sample is not None:
+            family.add_metric(values, sample)
+    return family
+
+
+def _amount(resource: str, amount: int) -> float:
+    return amount / CORE if resource == "cpu" else amount
+
+
+def load_metrics(loads: Mapping[str, Load]) -> Iterator[Metric]:
+    """CPU and memory, by the name of the node."""
+    for field, text in (
+        ("cpu", "The share of the host's CPU in use."),
+        ("memory", "The share of its memory in use."),
+    ):
+        samples = (((node,), getattr(load, field)) for node, load in loads.items())
+        yield _gauge(f"node_{field}_ratio", text, "node", samples)
+
+
+def gpu_metrics(loads: Mapping[str, Load]) -> Iterator[Metric]:
+    gpus = {(node, gpu.uuid): gpu for node, load in loads.items() for gpu in load.gpus}
+    for field, text in _GPU_METRICS.items():
+        yield _gauge(
+            f"gpu_{field}", text, "node gpu", ((key, getattr(gpu, field)) for key, gpu in gpus.items())
+        )
+
+
+def node_metrics(cache: SchedulerCache) -> Iterator[Metric]:
+    known = [node for node in cache.nodes.values() if node.is_known]
+    agents = [node for node in known if node.agent and not node.agent.endpoint]
+    yield _gauge(
+        "agent_up", "1 while an agent sends heartbeats.", "node", (((n.name,), n.alive) for n in agents)
+    )
+    yield _gauge("agents_down", "Agents that are down.", "", [((), sum(not node.alive for node in agents))])
+    yield _gauge(
+        "node_draining", "1 while a node is drained.", "node", (((n.name,), n.draining) for n in known)
+    )
+    prefetched: Counter[tuple[str, str]] = Counter()
+    for task in cache.ahead:
+        for resource, amount in cache.queues[task >> NUMBER_BITS].demand.needs.items():
+            prefetched[cache.places[task].node, resource] += amount
+    capacity, reserved = [], []
+    for node in (each for each in known if each.alive):
+        for resource, total in node.capacity.items():
+            key = (node.name, resource)
+            capacity.append((key, _amount(resource, total)))
+            reserved.append(
+                (key, _amount(resource, min(total, total - node.free[resource] - prefetched[key])))
+            )
+    yield _gauge(
+        "node_capacity", "Resources offered to tasks: cores, bytes or units.", "node resource", capacity
+    )
+    yield _gauge("node_reserved", "Resources reserved by running tasks.", "node resource", reserved)
+
+
+def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
+    states = {
+        "pending": sum(len(queue.waiting) for queue in cache.queues.values()) + len(cache.asleep),
+        "assigned": len(cache.ahead),
+        "running": len(cache.places) - len(cache.ahead),
+    }
+    yield _gauge(
+        "tasks", "Unfinished tasks.", "state", (((state,), count) for state, count in states.items())
+    )
+    ended = CounterMetricFamily("raftos_tasks_ended", "Tasks that ended under this leader.", labels=["state"])
+    for state in ("succeeded", "failed", "cancelled"):
+        ended.add_metric([state], cache.ended[state])
+    yield ended
+    yield HistogramMetricFamily(
+        "raftos_task_wait_seconds",
+        "Time from submission to the start of an attempt.",
+        buckets=cache.waits.cumulative(),
+        sum_value=cache.waits.sum_s,
+    )
+    # Only tasks that more capacity would start: not those held by dependencies, backoff or `parallel`.
+    ready = Counter(task >> NUMBER_BITS for task in cache.ahead)
+    ready.update({number: count for number, queue in cache.queues.items() if (count := queue.most()) > 0})
+    needed = dict.fromkeys(STANDARD_RESOURCES, 0)
+    for number, count in ready.items():
+        for resource, amount in cache.queues[number].demand.needs.items():
+            if resource in needed or len(needed) < MAX_RESOURCES:
+                needed[resource] = needed.get(resource, 0) + amount * count
+    demand = (((resource,), _amount(resource, amount)) for resource, amount in needed.items())
+    yield _gauge("pending_resources", "Resources needed by tasks that wait for capacity.", "resource", demand)
+    oldest_s = max(((now_ms - cache.queues[number].since_ms) / 1000 for number in ready), default=0)
+    yield _gauge(
+        "oldest_pending_seconds", "Age of the oldest task that waits for capacity.", "", [((), oldest_s)]
+    )

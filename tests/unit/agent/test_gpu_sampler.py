@@ -1,0 +1,35 @@
+"""GPU sampling, with a script in place of nvidia-smi."""
+
+import asyncio
+
+import pytest
+
+from raftos.agent import gpu_sampler
+from raftos.rpc.agents import GpuLoad
+
+
+def install_nvidia_smi(folder, monkeypatch, script):
+    (folder / "nvidia-smi").write_text(f"#!/bin/sh\n{script}\n")
+    (folder / "nvidia-smi").chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder), prepend=":")
+
+
+def test_unavailable_values_and_other_lines_are_skipped():
+    output = "WARNING: infoROM\n\nGPU-a, 50, 1, 2, 60, 71.5\r\nGPU-b, [N/A], nan, 2, [Not Supported], \n"
+    assert gpu_sampler.parse(output) == (
+        GpuLoad("GPU-a", 0.5, 2**20, 2**21, 60, 71.5),
+        GpuLoad("GPU-b", memory_total_bytes=2**21),
+    )
+
+
+@pytest.mark.parametrize("script", ["exit 9", "exec sleep 600"])
+async def test_failed_or_hanging_program_clears_the_sample(tmp_path, monkeypatch, script):
+    install_nvidia_smi(tmp_path, monkeypatch, script)
+    monkeypatch.setattr(gpu_sampler, "TIMEOUT_S", 0.5)
+    sampler = gpu_sampler.GpuSampler()
+    sampler.latest = (GpuLoad("GPU-old"),)
+    task = asyncio.create_task(sampler.run())
+    while sampler.latest and not task.done():  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    assert task.cancel(), "the sampler keeps running"
+    await asyncio.wait([task])
