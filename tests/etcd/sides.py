@@ -57,6 +57,14 @@ class Side:
             found += self._relative(json.loads(answer.readline()))["result"].get("events", [])
         return found
 
+    def stream(self, path: str, messages: list[Any], count: int) -> list[Any]:
+        """The first `count` responses to several messages in one body."""
+        self._connection.request(
+            "POST", path, "".join(map(json.dumps, self._absolute(messages))), self._headers
+        )
+        with closing(self._connection), self._connection.getresponse() as answer:
+            return [self._relative(json.loads(answer.readline())) for _ in range(count)]
+
     def close(self) -> None:
         self._connection.close()
 

@@ -175,6 +175,32 @@ def test_chosen_requests_get_the_same_answers(sides: tuple[Side, Side]) -> None:
         assert given == expected, f"{path} {json.dumps(body)[:300]}"
 
 
+def test_several_messages_in_one_body_get_the_same_answers(sides: tuple[Side, Side]) -> None:
+    quiet, first, second = text("stream-quiet"), text("stream-1"), text("stream-2")
+    watches = [
+        *({"create_request": {"key": quiet, "watch_id": number}} for number in (0, 1, 0, 1)),
+        {"cancel_request": {"watch_id": 1}},
+        {"cancel_request": {"watch_id": 9}},
+        {"create_request": {"key": quiet, "range_end": quiet}},
+        *({"create_request": {"key": each, "start_revision": "@1"}} for each in (first, second)),
+    ]
+
+    def answers(side: Side) -> list[Any]:
+        side.call("/v3/lease/grant", {"ID": 41, "TTL": 600})
+        for each in (first, second):
+            side.call("/v3/kv/put", {"key": each})
+        return [
+            side.call("/v3/maintenance/alarm", {}),
+            side.stream("/v3/lease/keepalive", [{"ID": 41}, {"ID": 42}], 2),
+            sorted(
+                side.stream("/v3/watch", watches, 10), key=lambda each: each["result"].get("watch_id", "")
+            ),
+        ]
+
+    peer, ours = sides
+    assert answers(ours) == answers(peer)
+
+
 def drawn(random: Random, run: str) -> Request:
     """A request about a few keys, some of which are no text."""
 

@@ -41,6 +41,7 @@ from raftos.gateways.etcd import wire
 from raftos.gateways.etcd.errors import NoToken, refusal
 from raftos.gateways.etcd.watch import Watching
 from raftos.member.access import AccessService
+from raftos.member.alarms import CORRUPT, NO_SPACE
 from raftos.member.member import Member
 from raftos.rpc.access import LOGIN, LogIn
 from raftos.rpc.base import Identity
@@ -54,6 +55,10 @@ DEADLINE_S = 2.5
 RETRY_S = 0.05
 TOPIC, BEACON_MS = "raftos/etcd", 60_000
 PREFIXES = ("/v3/", "/v3beta/", "/v3alpha/")
+STREAMS = {"watch", "lease/keepalive"}
+"""The routes that accept several messages in one body."""
+ALARMS = {NO_SPACE: 1, CORRUPT: 2}
+"""The alarms that etcd has under the same names, with its numbers."""
 OPEN = {"cluster/member/list", "auth/authenticate"}
 """Answered to anybody, also with a token that is worth nothing any more: Patroni asks who there is before it
 logs in, and after an outage with the token that it had."""
@@ -90,7 +95,7 @@ class Gateway:
             "kv/txn": (wire.TxnRequest, self._txn),
             "kv/compaction": (wire.CompactionRequest, self._compact),
             "lease/grant": (wire.LeaseRequest, self._grant),
-            "lease/keepalive": (wire.LeaseRequest, self._renew),
+            "maintenance/alarm": (wire.AlarmRequest, self._alarms),
             "maintenance/status": (wire.Nothing, self._status),
             "cluster/member/list": (wire.Nothing, self._members),
             "auth/authenticate": (wire.Authenticate, self._authenticate),
@@ -132,18 +137,18 @@ class Gateway:
         prefix = next((each for each in PREFIXES if request.path.startswith(each)), None)
         name = request.path.removeprefix(prefix or "")
         deadline = time.monotonic() + DEADLINE_S
-        if prefix is None or (name != "watch" and name not in self._routes):
+        if prefix is None or (name not in STREAMS and name not in self._routes):
             raise NotFound("Not Found")
         who = await self._identify(request, name, deadline)
         if name == "watch":
-            wanted = wire.read(request.body, wire.WatchRequest).create_request
-            if wanted is None:
-                raise InvalidInput("etcdserver: a watch begins with create_request")
-            run = await self._watching.begin(wanted, who, deadline)
+            run = await self._watching.begin(wire.read_stream(request.body, wire.WatchRequest), who, deadline)
             return StreamAnswer(200, b"", run=run)
+        if name == "lease/keepalive":
+            leases = wire.read_stream(request.body, wire.LeaseRequest)
+            renewed = await asyncio.gather(*(self._renew(lease, who, deadline) for lease in leases))
+            return Response(200, b"".join(msgspec.json.encode({"result": each}) + b"\n" for each in renewed))
         kind, handler = self._routes[name]
-        found = await handler(wire.read(request.body, kind), who, deadline)
-        return _json({"result": found} if name == "lease/keepalive" else found)
+        return _json(await handler(wire.read(request.body, kind), who, deadline))
 
     async def _identify(self, request: Request, name: str, deadline: float) -> Identity:
         """The login behind a request. Raises InvalidInput without a token, Unauthorized, Denied."""
@@ -285,14 +290,28 @@ class Gateway:
             }
         )
 
+    async def _alarms(self, wanted: wire.AlarmRequest, who: Identity, _deadline: float) -> Json:
+        self._member.allow(who, "status")
+        if wanted.action not in {0, "GET"}:
+            raise InvalidInput("etcdserver: alarms can only be listed; raftos raises and clears them itself")
+        found = [
+            {"memberID": self._member_id(each.node or self._member.config.name), "alarm": each.alarm}
+            for each in self._member.alarms()
+            if each.alarm in ALARMS and wanted.alarm in {0, "NONE", each.alarm, ALARMS[each.alarm]}
+        ]
+        return wire.filled({"alarms": found})
+
+    def _member_id(self, name: str) -> str:
+        ids = {record.name: member_id for member_id, record in self._member.records().items()}
+        return str(_number(ids.get(name, name)))
+
     async def _members(self, _: wire.Nothing, _who: Identity, _deadline: float) -> Json:
         """The members whose listeners are known, this one among them."""
         urls = {each.name: each.state for each in self._member.beacons.listed(TOPIC)}
         urls[self._member.config.name] = self._url
-        ids = {record.name: member_id for member_id, record in self._member.records().items()}
         found = [
             {
-                "ID": str(_number(ids.get(name, name))),
+                "ID": self._member_id(name),
                 "name": name,
                 "peerURLs": [url],
                 "clientURLs": [url],

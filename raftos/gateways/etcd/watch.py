@@ -11,13 +11,14 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import count
 from typing import Any
 
 import msgspec
 
 from raftos.api.http.connection import chunk
 from raftos.api.http.responses import Outlet
-from raftos.errors import Denied, RaftosError, Unauthorized
+from raftos.errors import Denied, InvalidInput, RaftosError, Unauthorized
 from raftos.gateways.etcd import wire
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER, Identity
@@ -31,6 +32,7 @@ LOST_S = 2.0
 PROGRESS_S = 10.0
 _FILTERS = {"NOPUT": 0, "NODELETE": 1}
 _NO_RANGE = {"canceled": True, "cancel_reason": "mvcc: watcher range is empty"}
+_DUPLICATE = {"canceled": True, "cancel_reason": "mvcc: duplicate watch ID provided on the WatchStream"}
 
 Header = Callable[[int], dict[str, Any]]
 
@@ -58,31 +60,63 @@ class Watching:
             self._news = asyncio.Event()
 
     async def begin(
-        self, wanted: wire.WatchCreate, who: Identity, deadline: float
+        self, requests: list[wire.WatchRequest], who: Identity, deadline: float
     ) -> Callable[[Outlet], Awaitable[None]]:
-        """Judge a watch, and return what writes its answer. Raises Denied, Unavailable."""
+        """Authorize a stream of watches, and return its writer. Raises InvalidInput, Denied, Unavailable."""
+        if requests[0].create_request is None:
+            raise InvalidInput("etcdserver: a watch begins with create_request")
+        if not all(each.create_request or each.cancel_request for each in requests):
+            raise InvalidInput("etcdserver: only create_request and cancel_request are supported")
         self._member.allow(who, CHANGES)
-        wanted.key = wanted.key or b"\0"  # The first key there may be.
         [now] = await self._member.query(MEMBER, [etcd.ListLeases()], "linearizable", deadline)
         if isinstance(now, RaftosError):
             raise now
-        since = wanted.start_revision if wanted.start_revision > 0 else now.revision + 1
 
         async def run(outlet: Outlet) -> None:
-            if wanted.range_end not in {b"", b"\0"} and wanted.range_end <= wanted.key:
-                self._tell(outlet, wanted, now.revision, watch_id=-1, created=True, **_NO_RANGE)
-                return
-            self._tell(outlet, wanted, now.revision, created=True)
-            with suppress(Unauthorized, Denied):  # The login has ended: the next watch hears of that.
-                await self._follow(outlet, wanted, who, since)
+            tasks = [
+                asyncio.create_task(self._follow(outlet, wanted, who, now.revision))
+                for wanted in self._register(outlet, requests, now.revision)
+            ]
+            try:
+                with suppress(Unauthorized, Denied):  # The login has ended; the next request reports it.
+                    for ended in asyncio.as_completed(tasks):
+                        if not await ended:
+                            return
+            finally:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
 
         return run
+
+    def _register(
+        self, outlet: Outlet, requests: list[wire.WatchRequest], revision: int
+    ) -> list[wire.WatchCreate]:
+        """Acknowledge each request in order, and return the watches that remain."""
+        watches: dict[int, wire.WatchCreate] = {}
+        free_ids = (number for number in count() if number not in watches)
+        for request in requests:
+            if wanted := request.create_request:
+                wanted.key = wanted.key or b"\0"  # The lowest possible key.
+                if wanted.range_end not in {b"", b"\0"} and wanted.range_end <= wanted.key:
+                    self._tell(outlet, wanted, revision, watch_id=-1, created=True, **_NO_RANGE)
+                elif wanted.watch_id and wanted.watch_id in watches:
+                    self._tell(outlet, wanted, revision, watch_id=-1, created=True, **_DUPLICATE)
+                else:
+                    wanted.watch_id = wanted.watch_id or next(free_ids)
+                    watches[wanted.watch_id] = wanted
+                    self._tell(outlet, wanted, revision, created=True)
+            elif request.cancel_request and (wanted := watches.pop(request.cancel_request.watch_id, None)):
+                self._tell(outlet, wanted, revision, canceled=True)
+        return list(watches.values())
 
     def _tell(self, outlet: Outlet, wanted: wire.WatchCreate, revision: int, **fields: Any) -> None:
         told = wire.filled({"header": self._header(revision), "watch_id": wanted.watch_id, **fields})
         outlet.write(chunk(msgspec.json.encode({"result": told}) + b"\n"))
 
-    async def _follow(self, outlet: Outlet, wanted: wire.WatchCreate, who: Identity, since: int) -> None:
+    async def _follow(self, outlet: Outlet, wanted: wire.WatchCreate, who: Identity, revision: int) -> bool:
+        """Stream one watch. Return True if only this watch was cancelled, False if the stream must end."""
+        since = wanted.start_revision if wanted.start_revision > 0 else revision + 1
         refused = {_FILTERS.get(str(each), each) for each in wanted.filters}
         told_s = time.monotonic()
         while not self._is_closed and outlet.backlog_bytes < MAX_BACKLOG_BYTES:
@@ -90,10 +124,10 @@ class Watching:
             self._member.still_allow(who, CHANGES)
             [page] = await self._member.query(MEMBER, [etcd.Changes(since)], "stale", told_s)
             if isinstance(page, RaftosError) or self._is_lost():
-                return
+                return False
             if page.compacted:
                 self._tell(outlet, wanted, 0, canceled=True, compact_revision=page.compacted)
-                return
+                return True
             events = [
                 wire.change(each, prev=wanted.prev_kv)
                 for each in page.changes
@@ -113,6 +147,7 @@ class Watching:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOST_S):
                     await news.wait()
+        return False
 
     def _is_lost(self) -> bool:
         return self._member.age_ms() > LOST_S * 1000

@@ -7,6 +7,7 @@ libraries made from etcd's protocol files write it, and null is the same as a fi
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
@@ -20,6 +21,8 @@ Wanted = TypeVar("Wanted", bound=msgspec.Struct)
 Json = dict[str, Any]
 
 MAX_DEPTH = 32
+MAX_MESSAGES = 128
+_SPACE = " \t\r\n"
 _TARGETS: Sequence[etcd.Target] = ("key", "version", "created", "mod", "value")
 _ORDERS: Sequence[etcd.Order] = ("none", "ascend", "descend")
 _COMPARED = ("version", "created", "mod", "value", "lease")
@@ -114,8 +117,18 @@ class WatchCreate(msgspec.Struct):
     watch_id: int = 0
 
 
+class WatchCancel(msgspec.Struct):
+    watch_id: int = 0
+
+
 class WatchRequest(msgspec.Struct):
     create_request: WatchCreate | None = None
+    cancel_request: WatchCancel | None = None
+
+
+class AlarmRequest(msgspec.Struct):
+    action: Named = 0
+    alarm: Named = 0
 
 
 class Authenticate(msgspec.Struct):
@@ -133,6 +146,22 @@ class Nothing(msgspec.Struct):
 def read(body: bytes, kind: type[Wanted]) -> Wanted:
     """A request. Raises InvalidInput."""
     return _converted(lambda: _plain(msgspec.json.decode(body or b"{}")), kind)
+
+
+def read_stream(body: bytes, kind: type[Wanted]) -> list[Wanted]:
+    """The concatenated messages of a streaming request; at least one. Raises InvalidInput."""
+    messages: list[bytes] = []
+    try:
+        rest = body.decode()
+        while (rest := rest.lstrip(_SPACE)) and len(messages) < MAX_MESSAGES:
+            _, end = json.JSONDecoder().raw_decode(rest)
+            messages.append(rest[:end].encode())
+            rest = rest[end:]
+    except (ValueError, RecursionError) as error:
+        raise InvalidInput(f"etcdserver: cannot read the request: {error}") from None
+    if rest:
+        raise InvalidInput(f"etcdserver: a request may contain at most {MAX_MESSAGES} messages")
+    return [read(message, kind) for message in messages or [body]]
 
 
 def _plain(value: Any) -> Any:

@@ -18,6 +18,7 @@ from raftos.gateways.etcd.gateway import Gateway
 from raftos.member.access import AccessService
 from raftos.member.beacons import MAX_BEACONS
 from raftos.node import etcd
+from raftos.rpc.cluster import Alarm
 from raftos.security import keys
 from raftos.security.throttle import AuthThrottle
 from raftos.state.dedup import REFUSED_AFTER_MS
@@ -239,5 +240,36 @@ def test_a_watch_takes_any_range(tmp_path: Path) -> None:
         [refused] = await watched(gateway, {"key": text(b"b"), "range_end": text(b"a")}, write)
         assert refused["canceled"]
         assert refused["cancel_reason"] == "mvcc: watcher range is empty"
+
+    run(tmp_path, scenario)
+
+
+def test_a_stream_is_served_or_rejected_as_a_whole(tmp_path: Path) -> None:
+    async def scenario(api: Api) -> None:
+        gateway = gateway_of(api)
+        for route, body, status, results in (
+            ("lease/keepalive", b' {"ID": 1}\n' * 128, 200, 128),
+            ("lease/keepalive", b"{}" * 129, 400, 0),
+            ("lease/keepalive", b"{}{", 400, 0),
+            ("lease/keepalive", b"{}\xff", 400, 0),
+            ("lease/keepalive", b"[" * 100_000, 400, 0),
+            ("watch", b'{"create_request": {}}{"progress_request": {}}', 400, 0),
+        ):
+            request = asked(f"/v3/{route}", {}, TOKEN)
+            request.body = body
+            answer = await gateway.answer(request)
+            assert (answer.status, answer.body.count(b'"result"')) == (status, results)
+
+    run(tmp_path, scenario)
+
+
+def test_only_alarms_that_etcd_knows_are_listed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(api: Api) -> None:
+        gateway, path = gateway_of(api), "/v3/maintenance/alarm"
+        monkeypatch.setattr(api.member, "alarms", lambda: [Alarm("NOSPACE", ""), Alarm("LAGGING", "", "n1")])
+        [member] = (await told(gateway, "/v3/cluster/member/list", {}))["members"]
+        assert await told(gateway, path, {}) == {"alarms": [{"memberID": member["ID"], "alarm": "NOSPACE"}]}
+        assert await told(gateway, path, {"alarm": "CORRUPT"}) == {}
+        assert (await gateway.answer(asked(path, {"action": "DEACTIVATE"}, TOKEN))).status == 400
 
     run(tmp_path, scenario)
