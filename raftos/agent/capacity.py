@@ -1,25 +1,31 @@
-"""Capacity of this machine for tasks: processors and memory that its daemon may use, and graphics cards.
+"""The CPUs, memory and GPUs that this node offers to tasks.
 
-A container may have less than the machine it runs on, so the limits of the daemon's own group count too.
+A container, unit or slice may have less than the host: the lowest limit of the daemon's cgroup and its
+ancestors applies, in cgroup v1 and v2.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import psutil
 
+from raftos.agent.supervisor.procfs import read
 from raftos.state.domains.tasks import CORE
 
+_OCTAL = re.compile(r"\\([0-7]{3})")
 _GPU = re.compile(r"nvidia([0-9]+)")
 
 
-def capacity(more: Mapping[str, int]) -> dict[str, int]:
-    """`cpu` in thousandths of a core, `memory` in bytes, `gpu` if there are any; `more` counts first."""
-    found = {"cpu": _cores(), "memory": _memory_bytes()}
+def capacity(more: Mapping[str, int], process: Path = Path("/proc/self")) -> dict[str, int]:
+    """`cpu` in thousandths of a core, `memory` in bytes, `gpu` if there are any; `more` overrides them."""
+    found = {
+        "cpu": min([len(os.sched_getaffinity(0)) * CORE, *_cpu_limits(process)]),
+        "memory": min([psutil.virtual_memory().total, *_memory_limits(process)]),
+    }
     if cards := gpus():
         found["gpu"] = len(cards)
     return {**found, **more}
@@ -30,21 +36,36 @@ def gpus() -> list[int]:
     return sorted(int(found[1]) for file in Path("/dev").iterdir() if (found := _GPU.fullmatch(file.name)))
 
 
-def _cores() -> int:
-    there = len(os.sched_getaffinity(0)) * CORE
-    quota, _, period = _own_limit("cpu.max").partition(" ")
-    return min(there, int(quota) * CORE // int(period)) if quota.isdigit() else there
+def _cpu_limits(process: Path) -> Iterator[int]:
+    for group in _cgroups(process, "cpu"):
+        limit = read(f"{group}/cpu.max") or " ".join(
+            read(f"{group}/cpu.cfs_{name}_us") for name in ("quota", "period")
+        )
+        match limit.split():
+            case [quota, period] if quota.isdigit():
+                yield int(quota) * CORE // int(period)
 
 
-def _memory_bytes() -> int:
-    there = psutil.virtual_memory().total
-    limit = _own_limit("memory.max")
-    return min(there, int(limit)) if limit.isdigit() else there
+def _memory_limits(process: Path) -> Iterator[int]:
+    for group in _cgroups(process, "memory"):
+        for name in ("memory.max", "memory.limit_in_bytes"):
+            if (limit := read(f"{group}/{name}").strip()).isdigit():
+                yield int(limit)
 
 
-def _own_limit(name: str) -> str:
-    """A limit of the group that a container sees as its root; empty outside of one."""
-    try:
-        return Path("/sys/fs/cgroup", name).read_text(encoding="ascii").strip()
-    except OSError:
-        return ""
+def _cgroups(process: Path, controller: str) -> Iterator[Path]:
+    """The directories of a process's cgroup and of its visible ancestors; see proc_pid_mountinfo(5)."""
+    paths: dict[str, Path] = {}
+    for line in read(f"{process}/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers or controller in controllers.split(","):
+            paths["cgroup" if controllers else "cgroup2"] = Path(path)
+    for line in read(f"{process}/mountinfo").splitlines():
+        before, _, after = line.partition(" - ")
+        kind = after.partition(" ")[0]
+        if kind not in paths or (kind == "cgroup" and controller not in after.split()[-1].split(",")):
+            continue
+        # A container may mount only its own part of the hierarchy.
+        root, mount = (_OCTAL.sub(lambda code: chr(int(code[1], 8)), each) for each in before.split()[3:5])
+        own = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else Path()
+        yield from (mount / group for group in (own, *own.parents))
