@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from raftos.agent.supervisor import diagnosis
 from raftos.agent.supervisor.containment import Group
-from raftos.agent.supervisor.procfs import write
+from raftos.agent.supervisor.procfs import read, write
 
 NOT_FOUND = 127
 NOT_EXECUTABLE = 126
@@ -29,8 +29,9 @@ FILES = 1_024
 RESERVED_DESCRIPTORS = 8
 NODE_FAULTS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EAGAIN})
 """Errors that mean the node ran out of a resource, whatever the command is."""
-OOM_SCORE = "500"
-"""If memory runs out, a command ends before the daemon, whose score is 0."""
+OOM_MARGIN = 500
+"""Added to the daemon's OOM score adjustment, so that the kernel kills a command first."""
+MAX_OOM_SCORE = 1_000
 SHELL_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -172,8 +173,14 @@ def launch(
         resource.setrlimit(resource.RLIMIT_NOFILE, (files, most))
     process.returncode = 0  # The keeper waits for all its children itself.
     with suppress(OSError):
-        write(f"/proc/{process.pid}/oom_score_adj", OOM_SCORE)
+        write(f"/proc/{process.pid}/oom_score_adj", str(_oom_score()))
     return process.pid
+
+
+def _oom_score() -> int:
+    """A command's adjustment. The supervisor inherits the daemon's, which the kubelet may set to 1000."""
+    own = int(read("/proc/self/oom_score_adj") or 0)
+    return min(max(own, 0) + OOM_MARGIN, MAX_OOM_SCORE)
 
 
 def _verdict(error: OSError | ValueError, command: str, folder: str, search_path: str, of: User) -> Exception:

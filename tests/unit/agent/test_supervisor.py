@@ -347,3 +347,11 @@ async def test_dropped_result_keeps_the_exit_code_and_has_a_reason(tmp_path):
             assert cause.encode() in machine.printed(run, STDERR)
         end = await machine.end(machine.start("sh", "-c", "echo [ >$RAFTOS_RESULT; echo crashed >&2; exit 3"))
         assert (end.exit_code, end.message) == (3, "crashed")
+
+
+async def test_a_command_has_a_higher_oom_score_than_its_supervisor(tmp_path: Path) -> None:
+    async with kept(tmp_path) as machine:
+        await machine.keeping.ready()
+        procfs.write(f"/proc/{await machine.keeper()}/oom_score_adj", "998")
+        pid = await machine.pid(machine.start("sleep", "60"))
+        assert int(procfs.read(f"/proc/{pid}/oom_score_adj")) == 1000
