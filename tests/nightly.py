@@ -110,6 +110,13 @@ PARTS = {
         ),
         workers=0,
     ),
+    "systemd": Part(
+        "restarts of the shipped units under systemd and cgroup v2, in QEMU",
+        ("tests/deploy/test_systemd.py",),
+        # The test downloads and unpacks the kernel and BusyBox itself.
+        packages=("python3", "qemu-system-x86", "systemd"),
+        workers=0,
+    ),
     "simulator": Part(
         "the simulation's own tests, named seeds, 200 seeds that are always the same; links on asyncio",
         ("tests/unit/consensus",),

@@ -123,8 +123,7 @@ class Commands:
             os.set_blocking(read, False)
             run.open_streams.add(read)
             self._watch(read, partial(self._copy, run, stream, read))
-        with suppress(OSError):  # It is measured then, as without a group.
-            run.group.limit(run.order.memory_bytes, run.order.cpu_weight)
+        run.apply_limits()
         process = procfs.seen(run.pid)
         ticks = None if process is None else process.started_ticks
         self._record.remember({"run": name, "pid": run.pid, "ticks": ticks})
@@ -188,7 +187,7 @@ class Commands:
         if now_s >= self._measured_s + MEASURE_S:
             self._measured_s = now_s
             for run in self.runs.values():
-                run.measure(now_s, limited=self.containment.limits_memory)
+                run.measure(now_s)
         self._emptying = [group for group in self._emptying if not group.remove()]
         return now_s + EMPTY_S if self._emptying else next_s
 
@@ -196,6 +195,17 @@ class Commands:
         """The time until when something has to have been killed."""
         ends_s = (run.until_s for run in self.runs.values() if not run.was_killed and run.until_s is not None)
         return min(ends_s, default=None)
+
+    def suspend_limits(self) -> None:
+        self.containment.suspend_limits()
+        for run in self.runs.values():
+            # This is permanent: a memory controller that is enabled again counts only new pages.
+            run.group.limits_memory = False
+
+    def resume_limits(self) -> None:
+        self.containment.resume_limits()
+        for run in self.runs.values():
+            run.apply_limits()
 
     def stop_all(self, grace_s: float) -> None:
         for run in self.runs.values():

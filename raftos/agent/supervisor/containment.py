@@ -10,6 +10,9 @@
 The second is for whoever may not write the first. Groups lie beneath the keeper's own, as the rules of
 delegation want it (CGROUP_DELEGATION of systemd), in one folder for each agent. That one's name is made of
 the agent's folder, so whoever comes next finds what was left.
+
+Controllers are disabled while the daemon is away. systemd starts the next daemon in the unit's own cgroup,
+and the kernel admits no process to a cgroup that has controllers enabled for its children.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ class Group(Protocol):
     """The processes of one command; `first` is the pid of the command itself, until it was waited for."""
 
     first: int | None
+    limits_memory: bool
+    """Whether the kernel enforces the limit on all of its memory. If not, the supervisor samples it."""
 
     def entered(self) -> AbstractContextManager[None]:
         """Make the keeper a member meanwhile: whatever it starts is one for good. Raises OSError."""
@@ -67,6 +72,12 @@ class Containment(Protocol):
     def group(self, run: str, mark: str) -> Group:
         """A group for a command that is about to start. Raises OSError."""
 
+    def suspend_limits(self) -> None:
+        """Disable the controllers, so that systemd can start a daemon. Groups lose their limits."""
+
+    def resume_limits(self) -> None:
+        """Enable the controllers again. The caller then sets the limits of existing groups."""
+
     def clean_up(self) -> None:
         """End every process of every group, and remove them."""
 
@@ -82,6 +93,7 @@ class Cgroup:
         self._home = home
         self._controllers = controllers
         self.first: int | None = None
+        self.limits_memory = "memory" in controllers
 
     @contextmanager
     def entered(self) -> Iterator[None]:
@@ -135,8 +147,20 @@ class Cgroups:
 
     def group(self, run: str, mark: str) -> Group:
         path = f"{self._base}/{run}"
-        os.mkdir(path)
+        os.makedirs(path)
         return Cgroup(path, self._home, self._controllers)
+
+    def suspend_limits(self) -> None:
+        if self._controllers:
+            disabled = " ".join(f"-{name}" for name in self._controllers)
+            for group in (self._base, self._base.parent):
+                with suppress(OSError):  # Another agent in the same unit may still use them.
+                    write(f"{group}/cgroup.subtree_control", disabled)
+            self._controllers = frozenset()
+
+    def resume_limits(self) -> None:
+        if not self._controllers and self._home.name == LEAF:
+            self._controllers = _enable(self._base.parent, self._base)
 
     def clean_up(self) -> None:
         if not self._base.exists():
@@ -227,6 +251,7 @@ def _enable(own: Path, base: Path) -> frozenset[str]:
     leaf = own / LEAF
     try:
         leaf.mkdir(exist_ok=True)
+        base.mkdir(exist_ok=True)  # systemd removes empty cgroups when the unit stops.
         for pid in read(f"{own}/cgroup.procs").split():
             with suppress(ProcessLookupError):
                 write(f"{leaf}/cgroup.procs", pid)
@@ -255,6 +280,7 @@ class Branch:
     def __init__(self, tree: Tree, mark: str) -> None:
         self._tree = tree
         self.mark = mark
+        self.limits_memory = False
         self.first: int | None = None
 
     def entered(self) -> AbstractContextManager[None]:
@@ -318,6 +344,12 @@ class Tree:
 
     def forget(self, branch: Branch) -> None:
         self._branches.pop(branch.mark, None)
+
+    def suspend_limits(self) -> None:
+        """Do nothing: there are no kernel limits."""
+
+    def resume_limits(self) -> None:
+        """Do nothing: there are no kernel limits."""
 
     def clean_up(self) -> None:
         """Do nothing: only the record knows which processes were of an earlier keeper."""

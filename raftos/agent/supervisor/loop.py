@@ -225,6 +225,7 @@ class Supervisor:
                 self._forget(message["run"])
             case "lead":
                 self._daemon, self._how = peer, message
+                self._commands.resume_limits()
                 self._say_away()
             case "stand_in":
                 self._stand_in = peer
@@ -295,6 +296,7 @@ class Supervisor:
             self._stand_in = None
         if peer is self._daemon:
             self._daemon, self._next_s = None, 0.0
+            self._commands.suspend_limits()
             self._say_away()
         for run in [run for run, owner in self._owners.items() if owner is peer]:
             if run in self._commands.runs:

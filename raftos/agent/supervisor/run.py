@@ -161,12 +161,18 @@ class Run:
             return now_s + RETRY_S
         return min(due_s for due_s in (self._warn_s, self._limit_s, self._kill_s) if due_s > now_s)
 
-    def measure(self, now_s: float, *, limited: bool) -> None:
+    def apply_limits(self) -> None:
+        try:
+            self.group.limit(self.order.memory_bytes, self.order.cpu_weight)
+        except OSError:
+            self.group.limits_memory = False
+
+    def measure(self, now_s: float) -> None:
         """Note its memory, and end it above its limit unless the kernel does."""
         held = sum(map(procfs.private_bytes, self.group.pids()))
         self.usage.measure(held, now_s, self.began_s)
         limit = self.order.memory_bytes
-        if limit is not None and held > limit and not limited and self.state == "running":
+        if limit is not None and held > limit and not self.group.limits_memory and self.state == "running":
             self._reason = self._reason or "memory_limit"
             self.group.kill()
 

@@ -1,0 +1,120 @@
+"""Boots Debian's kernel and this host's systemd in QEMU, with cgroup v2 and no network device.
+
+The guest's root is a tmpfs. It mounts the host's `/usr`, the repository and the installed Python packages
+read-only. The kernel and BusyBox are unpacked, never installed, so the host's boot setup is not changed.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sysconfig
+from pathlib import Path
+
+from tests.deploy.tools import output, program
+
+ROOT = Path(__file__).parents[2]
+CACHE = ROOT / ".tox" / "vm"
+MODULES = ("drivers/virtio", "net/9p", "fs/9p", "fs/netfs", "fs/fscache")
+PYTHON = "/usr/bin/python3"
+
+INIT = f"""#!/bin/busybox sh
+set -e
+/bin/busybox --install -s /bin
+depmod
+modprobe -a virtio_pci 9pnet_virtio 9p
+mkdir /new
+mount -t tmpfs -o mode=755 root /new
+cd /new
+mkdir -p dev proc sys run var/lib etc/systemd/system opt/raftos/bin
+mkdir -m 1777 tmp var/tmp
+for name in usr source packages; do
+    mkdir $name
+    mount -t 9p -o ro,trans=virtio,cache=loose,msize=512000 $name $name
+done
+ln -s usr/bin usr/sbin usr/lib usr/lib64 .
+cp usr/share/base-passwd/passwd.master etc/passwd
+cp usr/share/base-passwd/group.master etc/group
+echo 127.0.0.1 localhost vm >etc/hosts
+echo vm >etc/hostname
+touch etc/machine-id
+cp /test.service etc/systemd/system/
+mount -t devtmpfs dev dev
+chroot . {PYTHON} -m venv --without-pip /opt/raftos
+cp /raftos opt/raftos/bin/
+cp /raftos.pth opt/raftos/lib/python*/site-packages/
+exec switch_root . /lib/systemd/systemd --unit=test.service
+"""
+RAFTOS = """#!/opt/raftos/bin/python
+from raftos_cli.entry import main
+raise SystemExit(main())
+"""
+UNIT = """[Unit]
+SuccessAction=poweroff-immediate
+FailureAction=poweroff-immediate
+
+[Service]
+ExecStart=/opt/raftos/bin/python -u -m {module}
+ExecStopPost=journalctl --no-pager --lines=120 --unit=raftos*
+StandardOutput=tty
+"""
+
+
+def run_module(module: str, folder: Path, timeout_s: float) -> str:
+    """Run a Python module as root in a new guest, and return the console output."""
+    qemu = program("qemu-system-x86_64", "qemu-system-x86")
+    program("systemctl", "systemd")
+    _download()
+    [kernel] = CACHE.glob("boot/vmlinuz-*")
+    console = folder / "console"
+    command = [
+        qemu, "-accel", "tcg", "-m", "2048", "-smp", "2", "-nic", "none", "-display", "none", "-no-reboot",
+        "-serial", f"file:{console}", "-kernel", kernel, "-initrd", _build_initrd(module, folder),
+        "-append", "console=ttyS0 quiet panic=-1 mitigations=off systemd.show_status=0",
+    ]  # fmt: skip
+    for tag, path in {"usr": "/usr", "source": ROOT, "packages": sysconfig.get_path("purelib")}.items():
+        options = "security_model=none,readonly=on,multidevs=remap"
+        command += ["-virtfs", f"local,path={path},mount_tag={tag},{options}"]
+    try:
+        subprocess.run(command, check=True, stdin=subprocess.DEVNULL, timeout=timeout_s)
+    except subprocess.TimeoutExpired as error:
+        error.add_note(console.read_text(errors="replace"))
+        raise
+    return console.read_text(errors="replace")
+
+
+def _download() -> None:
+    if CACHE.exists():
+        return
+    staging = CACHE.with_suffix(".partial")
+    shutil.rmtree(staging, ignore_errors=True)
+    staging.mkdir(parents=True)
+    [kernel] = re.findall(r"Depends: (linux-image-\S+)", output("apt-cache", "depends", "linux-image-amd64"))
+    subprocess.run(["apt-get", "download", kernel, "busybox-static"], cwd=staging, check=True, timeout=120)
+    for package in list(staging.glob("*.deb")):
+        output("dpkg-deb", "--extract", package, staging)
+        package.unlink()
+    staging.rename(CACHE)
+
+
+def _build_initrd(module: str, folder: Path) -> Path:
+    tree, initrd, busybox = folder / "tree", folder / "initrd", CACHE / "bin" / "busybox"
+    [modules] = CACHE.glob("lib/modules/*/kernel")
+    for name in MODULES:
+        shutil.copytree(modules / name, tree / modules.relative_to(CACHE) / name)
+    (tree / "bin").mkdir()
+    shutil.copy(busybox, tree / "bin")
+    for name, text, mode in (
+        ("init", INIT, 0o755),
+        ("raftos", RAFTOS, 0o755),
+        ("raftos.pth", "/source\n/source/cli\n/packages\n", 0o644),
+        ("test.service", UNIT.format(module=module), 0o644),
+    ):
+        (tree / name).write_text(text)
+        (tree / name).chmod(mode)
+    names = "".join(f"{path.relative_to(tree)}\n" for path in sorted(tree.rglob("*")))
+    subprocess.run(
+        [busybox, "cpio", "-o", "-H", "newc", "-F", initrd], input=names, text=True, cwd=tree, check=True
+    )
+    return initrd
