@@ -2,8 +2,8 @@
 #
 #   docker build -f deploy/Dockerfile -t raftos:0.2.0 .
 #
-# Debian's own Python gets its security updates with everything else. Versions of libraries are those that raftos is
-# tested with. BASE may name a copy in your registry, or one digest.
+# Debian's Python receives the distribution's security updates. Libraries are pinned to the tested versions.
+# Set BASE to use a mirror or pin a digest.
 ARG BASE=docker.io/library/debian:bookworm-slim
 
 FROM ${BASE} AS build
@@ -26,17 +26,17 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends python3 tini \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/* \
     && useradd --uid 10001 --home-dir /var/lib/raftos --shell /usr/sbin/nologin raftos \
-    # A new volume takes its owner from the folder that it covers.
+    # A new volume inherits the owner of its mount point.
     && install --directory --owner raftos --group raftos --mode 0700 /var/lib/raftos /etc/raftos
 COPY --from=build /opt/raftos /opt/raftos
 COPY --chmod=0755 deploy/healthy.py /usr/local/bin/healthy
 ENV PATH=/opt/raftos/bin:$PATH \
     LANG=C.UTF-8 \
     RAFTOS_HOME=/var/lib/raftos
-# The root file system may be read-only: all that is written goes to /var/lib/raftos, which should be a volume, and /tmp.
+# The root file system may be read-only: raftos writes only to /var/lib/raftos (mount a volume) and /tmp.
 EXPOSE 4001 4002
 USER 10001:10001
-# An init of its own: what tasks leave behind has to be waited for by somebody.
+# tini reaps the orphaned processes of tasks.
 ENTRYPOINT ["tini", "--", "raftos"]
 CMD ["start"]
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30m CMD ["healthy"]

@@ -3,7 +3,7 @@
 #   docker compose -f deploy/compose.yaml up --build --detach --wait
 #   docker compose -f deploy/compose.yaml exec n1 raftos status
 #
-# Several machines make a better cluster (docs/operations/install.md): what ends this one ends all three.
+# This does not survive a host failure. For production, use several hosts (docs/operations/install.md).
 name: raftos
 
 x-member: &member
@@ -33,7 +33,7 @@ x-member: &member
   security_opt: ["no-new-privileges:true"]
 
 services:
-  # Makes the cluster's secret, once, in a volume that only members see.
+  # Generates the cluster secret on the first start.
   secret:
     image: raftos:0.2.0
     build: *build

@@ -35,13 +35,13 @@ spec:
               value: /etc/raftos/token
             - name: RAFTOS_HOME
               value: /var/lib/raftos
-            # `raftos node ls` shows the machines as `kubectl get nodes` does.
+            # Use the Kubernetes node name in `raftos node ls`.
             - name: RAFTOS_NAME
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
           terminationMessagePolicy: FallbackToLogsOnError
-          # Root starts each task as `nobody`, who can read neither the token nor what other tasks write.
+          # The agent needs root to run tasks as `nobody`, which cannot read the token.
           securityContext:
             runAsUser: 0
             runAsGroup: 0
@@ -50,7 +50,8 @@ spec:
             capabilities:
               drop: [ALL]
               add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]
-          # Tasks get what is given here, or the whole machine without limits.
+          # Tasks share this container, and running out of memory can kill all of them. Without limits, the
+          # agent offers the whole node. Set requests and limits: docs/operations/kubernetes.md#agents.
           resources:
             requests:
               cpu: 100m
@@ -67,8 +68,7 @@ spec:
             - name: tmp
               mountPath: /tmp
       volumes:
-        # A few files by which a cluster knows the machine again, for each cluster that has agents on it. It needs a
-        # namespace that allows `hostPath`.
+        # The agent's identity, in one directory per cluster. The namespace must allow `hostPath`.
         - name: data
           hostPath:
             path: /var/lib/raftos-agent

@@ -1,5 +1,5 @@
-# Agents run the tasks: one on each machine of Kubernetes. They are no members, keep no data of the cluster and never
-# see its secret. Apply it once the members run, as the token comes from them (docs/operations/kubernetes.md).
+# One agent per node runs tasks. Agents hold neither replicated data nor the cluster secret.
+# Apply this after the members have issued a token (docs/operations/kubernetes.md).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

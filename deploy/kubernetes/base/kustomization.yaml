@@ -1,5 +1,5 @@
-# Members of one cluster. Apply an overlay, not this: `kubectl apply -k deploy/kubernetes/overlays/production`.
-# docs/operations/kubernetes.md says what has to be there before: one secret.
+# The members of one cluster. Create the secret (docs/operations/kubernetes.md), then apply an overlay:
+# `kubectl apply -k deploy/kubernetes/overlays/production`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,5 +1,5 @@
-# Stopping a pod, or scaling down, never removes a member: `raftos node remove` does. A pod that comes back finds
-# its data on its volume, and the others find it by its name; no address of a pod is kept anywhere.
+# Stopping a pod or scaling down does not remove a member: use `raftos node remove`.
+# Members find each other by DNS name, so pod addresses may change.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -11,7 +11,7 @@ metadata:
 spec:
   serviceName: raftos-members
   replicas: 3
-  # One after another, each would wait to be ready for a majority that is not started yet.
+  # OrderedReady would deadlock: no pod is ready without a quorum.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   updateStrategy:
@@ -27,7 +27,7 @@ spec:
     spec:
       serviceAccountName: raftos
       automountServiceAccountToken: false
-      # They would be variables like RAFTOS_PORT, which look like settings.
+      # Service links would add variables such as RAFTOS_PORT, which look like settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
       securityContext:
@@ -55,10 +55,10 @@ spec:
               value: raftos-members.$(POD_NAMESPACE).svc
             - name: RAFTOS_ADVERTISE
               value: $(POD_NAME).$(RAFTOS_SERVICE)
-            # The first members, who begin the cluster together. More replicas join it; this list stays.
+            # The members that bootstrap the cluster. Do not change this list when scaling.
             - name: RAFTOS_SEEDS
               value: raftos-0.$(RAFTOS_SERVICE),raftos-1.$(RAFTOS_SERVICE),raftos-2.$(RAFTOS_SERVICE)
-            # Tells a new pod from a container that was restarted.
+            # Distinguishes a new pod from a restarted container.
             - name: RAFTOS_INCARNATION
               valueFrom:
                 fieldRef:
@@ -75,7 +75,7 @@ spec:
               containerPort: 4001
             - name: peers
               containerPort: 4002
-          # Half an hour to read a long journal; nothing answers meanwhile.
+          # Allow 30 minutes to replay a long journal.
           startupProbe:
             httpGet:
               path: /livez
@@ -105,14 +105,14 @@ spec:
             preStop:
               sleep:
                 seconds: 5
-          # `kubectl describe pod` shows the sentence that the daemon ended with.
+          # Show the daemon's last error in `kubectl describe pod`.
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # No limit for the processor: a member that is held back loses its leadership.
+          # No CPU limit: a throttled leader misses heartbeats.
           resources:
             requests:
               cpu: 250m

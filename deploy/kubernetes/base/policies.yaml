@@ -1,4 +1,4 @@
-# Kubernetes itself may take one member away at a time, and waits for its return.
+# Evict at most one member at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -12,7 +12,7 @@ spec:
   selector:
     matchLabels: *labels
 ---
-# Clients come from anywhere in the cluster, with a token. Only members speak to the port for members.
+# Any client may reach the API port. Only members may reach the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -34,7 +34,7 @@ spec:
       ports:
         - port: peers
 ---
-# Members ask nothing of Kubernetes, so they have no token for it.
+# Members do not use the Kubernetes API.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

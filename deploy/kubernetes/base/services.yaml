@@ -1,4 +1,5 @@
-# Names of the members, for each other. They have to find each other before any of them is ready.
+# DNS names for the members, which must resolve before the pods are ready.
+# Certificates cover this service, and its name without `-members`.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,5 @@
 {{- if .Values.agents }}
+{{- $agent := .Values.agent | default dict }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -13,17 +14,17 @@ spec:
     metadata:
       labels:
         {{- include "raftos.labels" (list . "agent") | nindent 8 }}
+      {{- with $agent.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
-      serviceAccountName: {{ .Release.Name }}
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "raftos.pod" (list . $agent) | nindent 6 }}
       terminationGracePeriodSeconds: 30
       securityContext:
-        seccompProfile:
-          type: RuntimeDefault
+        {{- include "raftos.override" (list "raftos.agentPodSecurity" $agent.podSecurityContext) | nindent 8 }}
       containers:
         - name: agent
-          image: {{ .Values.image }}
+          {{- include "raftos.container" (list . $agent) | nindent 10 }}
           args: [start, --agent]
           env:
             - name: POD_NAMESPACE
@@ -40,19 +41,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            {{- with $agent.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
-            runAsUser: 0
-            runAsGroup: 0
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-              add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]
+            {{- include "raftos.override" (list "raftos.agentSecurity" $agent.securityContext) | nindent 12 }}
           resources:
-            requests:
-              cpu: 100m
-              memory: 128Mi
+            {{- include "raftos.override" (list "raftos.agentResources" $agent.resources) | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/raftos

@@ -1,3 +1,4 @@
+{{- $pod := set (omit .Values "affinity") "affinity" (include "raftos.affinity" . | fromYaml) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -21,22 +22,17 @@ spec:
     metadata:
       labels:
         {{- include "raftos.labels" (list . "member") | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
-      serviceAccountName: {{ .Release.Name }}
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "raftos.pod" (list . $pod) | nindent 6 }}
       terminationGracePeriodSeconds: 60
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+        {{- include "raftos.override" (list "raftos.podSecurity" .Values.podSecurityContext) | nindent 8 }}
       containers:
         - name: raftos
-          image: {{ .Values.image }}
+          {{- include "raftos.container" (list . .Values) | nindent 10 }}
           args: [start]
           env:
             - name: POD_NAME
@@ -63,11 +59,22 @@ spec:
               value: /var/lib/raftos
             - name: RAFTOS_TASKS
               value: "false"
+            {{- with include "raftos.etcdPort" . }}
+            - name: RAFTOS_ETCD_LISTEN
+              value: ":{{ . }}"
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - name: api
               containerPort: 4001
             - name: peers
               containerPort: 4002
+            {{- with include "raftos.etcdPort" . }}
+            - name: etcd
+              containerPort: {{ . }}
+            {{- end }}
           startupProbe:
             httpGet:
               path: /livez
@@ -98,10 +105,7 @@ spec:
                 seconds: 5
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            {{- include "raftos.override" (list "raftos.security" .Values.securityContext) | nindent 12 }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:

@@ -24,6 +24,9 @@ spec:
   ingress:
     - ports:
         - port: api
+        {{- with include "raftos.etcdPort" . }}
+        - port: etcd
+        {{- end }}
     - from:
         - podSelector:
             matchLabels:

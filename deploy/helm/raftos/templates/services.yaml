@@ -16,6 +16,11 @@ spec:
     - name: peers
       port: 4002
       targetPort: peers
+    {{- with include "raftos.etcdPort" . }}
+    - name: etcd
+      port: {{ . }}
+      targetPort: etcd
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -30,3 +35,8 @@ spec:
     - name: api
       port: 4001
       targetPort: api
+    {{- with include "raftos.etcdPort" . }}
+    - name: etcd
+      port: {{ . }}
+      targetPort: etcd
+    {{- end }}

@@ -1,4 +1,4 @@
-# Three members on three machines, in different zones if there are any. Set the image to that of your registry.
+# Three members on three nodes, spread over zones where possible. Set the image to the one in your registry.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -7,9 +7,11 @@ images:
   - name: raftos
     newName: raftos
     newTag: 0.2.0
-# Before less, `raftos node remove`.
+# Run `raftos node remove` before scaling down.
 replicas:
   - name: raftos
     count: 3
 patches:
   - path: members.yaml
+  # Remove this patch if members have to share a node (docs/operations/kubernetes.md#placement).
+  - path: anti-affinity.yaml

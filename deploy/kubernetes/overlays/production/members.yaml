@@ -13,7 +13,7 @@ spec:
               memory: 1Gi
             limits:
               memory: 2Gi
-      # Two members on one machine would be lost together, and with them the majority.
+      # Spread members evenly over nodes and zones.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

@@ -1,0 +1,88 @@
+{{- /*
+Pod settings shared by members, agents and backups.
+`helm upgrade --reuse-values` ignores this chart's values.yaml, so every value that chart 0.1.0 lacks may be missing.
+*/ -}}
+
+{{- /* Container fields. Arguments: the root context and the component's values. */ -}}
+{{- define "raftos.container" -}}
+{{- $root := index . 0 }}
+{{- $values := index . 1 }}
+{{- $image := $values.image | default $root.Values.image | default dict }}
+{{- if kindIs "string" $image -}}
+image: {{ quote $image }}
+{{- else }}
+{{- if kindIs "map" $root.Values.image }}
+{{- $image = merge (deepCopy $image) (omit $root.Values.image "digest") }}
+{{- end }}
+{{- $tag := $image.tag | default $root.Chart.AppVersion }}
+{{- $name := printf "%s:%v" ($image.repository | default "raftos") (kindIs "string" $tag | ternary $tag (int64 $tag)) -}}
+image: {{ list $name $image.digest | compact | join "@" | quote }}
+{{- with $image.pullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
+{{- end }}
+{{- with $values.extraEnvFrom }}
+envFrom: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- /* Pod fields. Arguments: the root context and the component's values. */ -}}
+{{- define "raftos.pod" -}}
+{{- $root := index . 0 -}}
+serviceAccountName: {{ $root.Release.Name }}
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- with $root.Values.imagePullSecrets }}
+imagePullSecrets: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- range $key, $value := pick (index . 1) "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+{{- if $value }}
+{{ dict $key $value | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* Arguments: the name of a template with defaults, and a map of overrides in which null removes a key. */ -}}
+{{- define "raftos.override" -}}
+{{- $result := include (index . 0) dict | fromYaml }}
+{{- range $key, $value := index . 1 }}
+{{- $_ := set $result $key $value }}
+{{- if kindIs "invalid" $value }}
+{{- $_ := unset $result $key }}
+{{- end }}
+{{- end }}
+{{- toYaml $result }}
+{{- end }}
+
+{{- define "raftos.podSecurity" -}}
+runAsNonRoot: true
+runAsUser: 10001
+runAsGroup: 10001
+fsGroup: 10001
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "raftos.security" -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities: {drop: [ALL]}
+{{- end }}
+
+{{- define "raftos.agentPodSecurity" -}}
+seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "raftos.agentSecurity" -}}
+runAsUser: 0
+runAsGroup: 0
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities:
+  drop: [ALL]
+  add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]
+{{- end }}
+
+{{- define "raftos.agentResources" -}}
+requests: {cpu: 100m, memory: 128Mi}
+{{- end }}

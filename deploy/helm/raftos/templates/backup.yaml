@@ -1,0 +1,76 @@
+{{- define "raftos.backupContainer" -}}
+{{- $backup := .Values.backup }}
+{{- include "raftos.container" (list . $backup) }}
+env:
+  - name: RAFTOS_SECRET_FILE
+    value: /etc/raftos/secret
+  - name: RAFTOS_HOME
+    value: /tmp/raftos
+  {{- with $backup.extraEnv }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  {{- include "raftos.override" (list "raftos.security" $backup.securityContext) | nindent 2 }}
+resources: {{- $backup.resources | default dict | toYaml | nindent 2 }}
+volumeMounts:
+  - {name: secret, mountPath: /etc/raftos, readOnly: true}
+  - {name: tmp, mountPath: /tmp}
+  {{- if $backup.existingClaim }}
+  - {name: backup, mountPath: /mnt/backup}
+  {{- end }}
+{{- end }}
+
+{{- $backup := .Values.backup | default dict }}
+{{- if $backup.enabled }}
+{{- if eq (empty $backup.target) (empty $backup.existingClaim) }}
+{{- fail "backup.enabled needs exactly one of backup.target and backup.existingClaim" }}
+{{- end }}
+{{- $target := $backup.target | default (printf "/mnt/backup/%s" .Release.Name) }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ .Release.Name | trunc 45 }}-backup
+  labels:
+    {{- include "raftos.labels" (list . "backup") | nindent 4 }}
+spec:
+  schedule: {{ $backup.schedule | default "0 3 * * *" | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      activeDeadlineSeconds: {{ $backup.activeDeadlineSeconds | default 21600 | int }}
+      template:
+        metadata:
+          labels:
+            {{- include "raftos.labels" (list . "backup") | nindent 12 }}
+          {{- with $backup.podAnnotations }}
+          annotations: {{- toYaml . | nindent 12 }}
+          {{- end }}
+        spec:
+          {{- include "raftos.pod" (list . $backup) | nindent 10 }}
+          restartPolicy: Never
+          securityContext:
+            {{- include "raftos.override" (list "raftos.podSecurity" $backup.podSecurityContext) | nindent 12 }}
+          # Prune only after a successful backup.
+          initContainers:
+            - name: create
+              args: [backup, create, {{ quote $target }}, "--endpoint=https://{{ .Release.Name }}.{{ .Release.Namespace }}.svc:4001"]
+              {{- include "raftos.backupContainer" . | nindent 14 }}
+          containers:
+            - name: prune
+              args: [backup, prune, {{ quote $target }}, "--keep={{ $backup.keep | default 7 | int }}"]
+              {{- include "raftos.backupContainer" . | nindent 14 }}
+          volumes:
+            - name: secret
+              secret:
+                secretName: {{ .Release.Name }}
+                defaultMode: 0440
+            - name: tmp
+              emptyDir: {}
+            {{- with $backup.existingClaim }}
+            - name: backup
+              persistentVolumeClaim:
+                claimName: {{ quote . }}
+            {{- end }}
+{{- end }}
