@@ -23,6 +23,7 @@ API_PORT, PEER_PORT = 4001, 4002
 EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - these are compared, and listened on if asked for
 """Hosts that stand for every interface."""
 _PORT = re.compile("[0-9]{1,5}")
+_HOST_NAME = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*", re.IGNORECASE | re.ASCII)
 _LEAST = {
     "request_timeout_ms": 1,
     "down_after_ms": 1_000,
@@ -59,7 +60,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     voters: tuple[Voter, ...]
     """Those the cluster began with; of a member that joined later, those it finds the cluster by."""
     peer_address: str
-    """host:port to listen on for peers; 0.0.0.0 for every interface. Beyond loopback it takes `tls`."""
+    """host:port to listen on for peers; `:port` for every interface. Beyond loopback it takes `tls`."""
     api_address: str
     """host:port to listen on for the API, in the same way."""
     tls: bool = False
@@ -146,7 +147,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     advertise: str
     """The host that others find it by. A name: addresses may change with each start."""
     listen: str
-    """The host to listen on; 0.0.0.0 for every interface."""
+    """host:port to listen on; `:port` for every interface."""
     seeds: tuple[str, ...]
     """The first members of a new cluster, alike on all of them. The first one begins it."""
     service: str = ""
@@ -218,6 +219,21 @@ def next_port(address: str) -> str:
     return f"{host}:{int(port) + 1}"
 
 
+def is_host(text: str) -> bool:
+    """Whether a certificate can hold this: an IP address, or a DNS name with an optional wildcard."""
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return _HOST_NAME.fullmatch(text) is not None
+    return True
+
+
+def remote_host(address: tuple[str, int]) -> str:
+    """The host of a socket address. A dual-stack socket reports IPv4 clients as `::ffff:10.0.0.1`."""
+    host = address[0]
+    return host.removeprefix("::ffff:") if "." in host else host
+
+
 def is_loopback(address: str) -> bool:
     """Whether `host:port` stays on this machine. Raises StartupError where it is no address."""
     host, _ = split_address(address)
@@ -270,22 +286,21 @@ def validate(config: Config) -> Config:
         raise StartupError(_NOT_IN_ITS_PLACE[config.joined].format(config.member_id))
     if not 10 <= config.heartbeat_ms * 3 < config.election_timeout_ms:
         raise StartupError("election_timeout_ms has to be more than three times heartbeat_ms (at least 4 ms)")
-    _check_least(config)
-    if not 1 <= config.snapshot_keep <= MAX_SNAPSHOT_KEEP:
-        raise StartupError(f"snapshot_keep has to be from 1 to {MAX_SNAPSHOT_KEEP}")
+    for setting in (*_LEAST, *_INTERVALS, "snapshot_keep"):
+        check_range(setting, getattr(config, setting))
     return config
 
 
-def _check_least(config: Config) -> None:
-    for setting, least in _LEAST.items():
-        if getattr(config, setting) < least:
-            raise StartupError(f"{setting} has to be at least {least}")
-    for setting in _INTERVALS:
-        interval_ms = getattr(config, setting)
-        if interval_ms != 0 and interval_ms < MIN_INTERVAL_MS:
-            raise StartupError(
-                f"{setting} has to be 0 (never) or at least {MIN_INTERVAL_MS}, which is one second"
-            )
+def check_range(setting: str, value: int) -> None:
+    """Raise StartupError if a numeric setting is out of range."""
+    if value < (least := _LEAST.get(setting, value)):
+        raise StartupError(f"{setting} has to be at least {least}")
+    if setting in _INTERVALS and value != 0 and value < MIN_INTERVAL_MS:
+        raise StartupError(
+            f"{setting} has to be 0 (never) or at least {MIN_INTERVAL_MS}, which is one second"
+        )
+    if setting == "snapshot_keep" and not 1 <= value <= MAX_SNAPSHOT_KEEP:
+        raise StartupError(f"snapshot_keep has to be from 1 to {MAX_SNAPSHOT_KEEP}")
 
 
 _NOT_IN_ITS_PLACE = {

@@ -102,6 +102,7 @@ PARTS = {
         ("tests/deploy/test_kubernetes.py",),
         packages=(
             *CONTAINERS,
+            "curl",
             "containerd",
             "containernetworking-plugins",
             "iproute2",

@@ -16,6 +16,7 @@ from typing import BinaryIO
 
 import click
 
+from raftos.config_env import read_overrides
 from raftos.durable import write_file
 from raftos.errors import Conflict, NotFound
 from raftos.security import keys
@@ -89,6 +90,7 @@ def init(
 
     Prints a join command for other hosts, valid for one hour. You become the cluster's administrator.
     """
+    read_overrides()  # Reject a malformed variable before anything changes.
     home = Home(data_dir or default_folder())
     with home.exclusively():
         if home.config_file.exists():
@@ -157,6 +159,7 @@ def join(
     shown = given_token(token, token_file)
     found = host or asyncio.run(lan.find(shown.pin))
     endpoint = endpoint_of(found, tls=shown.pin != keys.PLAIN)
+    read_overrides()  # Reject a malformed variable before anything changes.
     home = Home(data_dir or default_folder())
     with home.exclusively():
         if home.plan() is None:

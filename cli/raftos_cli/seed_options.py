@@ -17,10 +17,10 @@ import click
 import msgspec
 
 from raftos.config import API_PORT, Start, split_address, with_port
+from raftos.config_env import ADDRESSES, read_overrides, variable_of
 from raftos.errors import InvalidInput, StartupError
 from raftos_cli.common.base import Text
 
-EVERY_INTERFACE = "0.0.0.0"  # noqa: S104 - both ports speak TLS and ask for credentials
 VARIABLES = {
     "seeds": "RAFTOS_SEEDS",
     "service": "RAFTOS_SERVICE",
@@ -39,7 +39,7 @@ _OPTIONS = {
     ),
     "listen": (
         "HOST",
-        "With --seeds: the address to listen on.  [default: 0.0.0.0:4001, and 4002 for peers]",
+        "With --seeds: the address to listen on.  [default: :4001 (IPv4 and IPv6), and 4002 for peers]",
     ),
     "secret_file": ("FILE", "With --seeds: the secret of the cluster, 32 bytes as hex."),
     "incarnation": ("ID", "With --seeds: an id that changes when the host is replaced, such as a pod's uid."),
@@ -53,6 +53,7 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "--tasks/--no-tasks",
         default=None,
         envvar="RAFTOS_TASKS",
+        show_envvar=True,
         help="Whether this node runs tasks.  [default: the previous setting, initially on]",
     )(command)
     for name, (metavar, text) in reversed(_OPTIONS.items()):
@@ -70,20 +71,27 @@ def start_of(folder: Path, name: str | None, tasks: bool | None, given: Mapping[
             "--seeds needs --secret-file FILE (or RAFTOS_SECRET_FILE), the same on all members; `openssl "
             "rand -hex 32` generates a secret"
         )
-    listen = with_port(given["listen"] or EVERY_INTERFACE, API_PORT)
-    port = _checked(listen)
+    if conflicts := [variable_of(setting) for setting in read_overrides() if setting in ADDRESSES]:
+        raise InvalidInput(
+            f"{conflicts[0]} cannot be combined with --seeds; use RAFTOS_LISTEN or RAFTOS_ADVERTISE"
+        )
+    listen = with_port(given["listen"] or "", API_PORT)
+    port = _checked("listen", listen)
     listed = [each.strip() for each in (given["seeds"] or "").split(",")]
     seeds = list(dict.fromkeys(with_port(each, port) for each in listed if each))
     advertise = with_port(given["advertise"] or _own_host(seeds), port)
-    for host in (*seeds, advertise):
-        _checked(host)
+    for seed in seeds:
+        _checked("seeds", seed)
+    _checked("advertise", advertise)
+    if service := with_port(given["service"], port) if given["service"] else "":
+        _checked("service", service)
     start = Start(
         folder=str(folder),
         name=name or _name_of(advertise),
         advertise=advertise,
         listen=listen,
         seeds=tuple(seeds),
-        service=with_port(given["service"], port) if given["service"] else "",
+        service=service,
         secret_file=str(Path(given["secret_file"]).absolute()),
         incarnation=given["incarnation"] or "",
         cluster=given["cluster"] or "main",
@@ -92,14 +100,19 @@ def start_of(folder: Path, name: str | None, tasks: bool | None, given: Mapping[
     return msgspec.json.encode(start).decode()
 
 
-def _checked(host: str) -> int:
+def _checked(option: str, host: str) -> int:
     """The port of `host:port`. Raises InvalidInput."""
+    source = f"--{option} (or {VARIABLES[option]})"
     try:
         name, port = split_address(host)
     except StartupError as error:
-        raise InvalidInput(error.message) from None
-    if not (re.fullmatch(r"[\w.-]+", name, re.ASCII) or _is_address(name)) or not 0 < port < 65_535:
-        raise InvalidInput(f"{host!r} is not a valid host; write it like db1 or db1:4001")
+        raise InvalidInput(f"{source}: {error.message}") from None
+    everywhere = option == "listen" and not name
+    if (
+        not (everywhere or re.fullmatch(r"[\w.-]+", name, re.ASCII) or _is_address(name))
+        or not 0 < port < 65_535
+    ):
+        raise InvalidInput(f"{source}: {host!r} is not a valid host; write it like db1 or db1:4001")
     return port
 
 

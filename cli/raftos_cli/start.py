@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 
 from raftos.config import AgentConfig, Config
+from raftos.config_env import read_overrides
 from raftos.errors import InvalidInput
 from raftos.home import home
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
@@ -93,6 +94,7 @@ def start(
     created by `raftos init` or `raftos join`. With --seeds, running the same command on every host bootstraps
     the cluster.
     """
+    read_overrides()  # Reject a malformed variable before anything changes.
     home = Home(data_dir or default_folder())
     if place["seeds"] and not (through or agent):
         if learner or port or rejoin or prepare:

@@ -21,6 +21,7 @@ from raftos.security.acceptor import Acceptor, bind
 from raftos.security.throttle import AuthThrottle
 
 GRACE_S = 1.0
+DRAIN_S = 0.25
 PATIENCE_S = 10.0
 """How long a connection may take to begin."""
 
@@ -59,6 +60,30 @@ def listen(address: str) -> socket.socket:
             f"cannot listen on {address} for the API: {error.strerror}; "
             "choose another api_address or free the port"
         ) from error
+
+
+class Port:
+    """Listens from the first `open` until `close`, so connections queue between one server and the next."""
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self._listener: socket.socket | None = None
+
+    def open(self) -> socket.socket:
+        """Return a duplicate of the listening socket, for the caller to close. Raises StartupError."""
+        self._listener = self._listener or listen(self._address)
+        return self._listener.dup()
+
+    def take(self) -> socket.socket:
+        """Like `open`, for the last server: the port closes when the caller closes the socket."""
+        listener = self.open()
+        self.close()
+        return listener
+
+    def close(self) -> None:
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = None
 
 
 class Shares(set[Connection]):
@@ -131,6 +156,11 @@ class Server:
             excess_bytes -= held[connection]
             if excess_bytes <= 0:
                 break
+
+    async def drain(self) -> None:
+        """Stop accepting, and give connections that were just accepted time to send their request."""
+        self._arrivals.stop_accepting()
+        await asyncio.sleep(DRAIN_S)
 
     async def close(self) -> None:
         """Accept no more, let requests at hand end within a second, then close every connection."""

@@ -153,20 +153,32 @@ class Files:
             if not ours:  # What was set aside of it goes as the chunk would.
                 self.gc.release([name])
 
+    def _zone(self) -> str:
+        """The label `zone`. An invalid one must not keep this disk from being enrolled."""
+        zone = self._member.config.labels.get("zone", "")
+        try:
+            files.Enroll(self.peers.own_id, zone, self.store.disk.capacity_bytes).validate()
+        except RaftosError as error:
+            _log.warning("file placement ignores the zone label", reason=error.message)
+            return ""
+        return zone
+
     async def _enroll(self) -> None:
         """Tell the cluster that this member keeps chunks, unless it knows."""
         own_id = self.peers.own_id
         capacity_bytes = self.store.disk.capacity_bytes
+        zone = self._zone()
         while True:
             try:
                 known = await self.groups.ask(files.Stores(), fresh=True)
                 # One that was to leave, and starts again, stays after all; whoever removes it says so again.
                 if not any(
-                    (each.member, each.capacity_bytes, each.leaving) == (own_id, capacity_bytes, False)
+                    (each.member, each.zone, each.capacity_bytes, each.leaving)
+                    == (own_id, zone, capacity_bytes, False)
                     for each in known.items
                 ):
                     deadline = time.monotonic() + self._member.config.request_timeout_ms / 1000
-                    command = files.Enroll(own_id, capacity_bytes=capacity_bytes)
+                    command = files.Enroll(own_id, zone, capacity_bytes)
                     await self._member.submit_own(command, deadline)
             except RaftosError as error:
                 _log.debug("this member's disk is not enrolled yet", reason=error.message)

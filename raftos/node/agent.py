@@ -25,6 +25,7 @@ from raftos.agent.router import NodeRouter
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import AgentConfig
+from raftos.config_env import apply_overrides
 from raftos.durable import make_folder, write_json
 from raftos.errors import RaftosError, StartupError
 from raftos.node.local_agent import SYNC_S, load_of, settings_of
@@ -47,7 +48,8 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     core = Core(access, timeout_s=SYNC_S, attempt_timeout_s=SYNC_S)
     data, probe = Path(config.data_dir), LoadSampler()
     lock = _lock(data)
-    agent = Agent(settings_of(config, data, "", access), core, data / "agent", lambda: load_of(probe))
+    settings = settings_of(apply_overrides(config), data, "", access)
+    agent = Agent(settings, core, data / "agent", lambda: load_of(probe))
     machines = NodeRouter(config.name, agent, core, access)
     errands = CallHandler(machines.served, access)
     agent.on_errands = errands.take

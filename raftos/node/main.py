@@ -22,25 +22,24 @@ import socket
 import sqlite3
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
 
 import msgspec
-import psutil
 import structlog
 import uvloop
 
 from raftos.agent.load_sampler import LoadSampler
 from raftos.api.app import App
 from raftos.api.auth import Gate
-from raftos.api.server import Server, listen
+from raftos.api.server import Port, Server
 from raftos.client import lan
 from raftos.client.contexts import Target
-from raftos.config import EVERYWHERE, Config, Start, is_loopback, load, load_agent, split_address
+from raftos.config import Config, Start, is_loopback, load, load_agent
+from raftos.config_env import apply_overrides
 from raftos.consensus.base import Expelled, Role
 from raftos.consensus.driver import Driver
 from raftos.consensus.startup import open_data
@@ -57,6 +56,7 @@ from raftos.node.background import Background
 from raftos.node.bootstrap.discovery import find_cluster
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.directory import DataDirectory, read_secrets
+from raftos.node.hostnames import certificate_names
 from raftos.node.journal_marker import JournalMarker
 from raftos.node.local_agent import LocalAgent, user_of
 from raftos.node.logs import configure_logs
@@ -97,10 +97,11 @@ def main(arguments: list[str] | None = None) -> int:
         if given.start is not None:
             _find_and_serve(msgspec.json.decode(given.start, type=Start))
         elif (agent := load_agent(given.config)) is not None:
-            configure_logs(agent.log_level, agent.name)
+            configure_logs(apply_overrides(agent).log_level, agent.name)
             uvloop.run(serve_tasks(agent, given.config))
         else:
-            _serve(given.config, load(given.config))
+            config = apply_overrides(load(given.config))
+            _serve(given.config, config, Port(config.api_address))
     except RaftosError as error:
         sys.stderr.write(f"raftos: {error.message}\n")
         if isinstance(error, Fault):
@@ -113,18 +114,21 @@ def main(arguments: list[str] | None = None) -> int:
 
 def _find_and_serve(start: Start) -> None:
     """Run a member once it belongs to a cluster. Raises StartupError."""
-    configure_logs("info", start.name)
-    config = uvloop.run(find_cluster(start))
-    if config is not None:
-        folder = Folder(start)
-        _serve(folder.config_file, config, folder.belongs)
+    folder = Folder(start)
+    preview = folder.preview()
+    user_of(preview)  # Reject an unknown user before joining a cluster.
+    configure_logs(preview.log_level, start.name)
+    with closing(Port(start.listen)) as port:
+        config = uvloop.run(find_cluster(start, port))
+        if config is not None:
+            _serve(folder.config_file, folder.effective(config), port, folder.belongs)
 
 
-def _serve(file: Path, config: Config, belongs: Callable[[], None] | None = None) -> None:
+def _serve(file: Path, config: Config, port: Port, belongs: Callable[[], None] | None = None) -> None:
     configure_logs(config.log_level, config.name)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
-    uvloop.run(run(config, JournalMarker(file, config), belongs))
+    uvloop.run(run(config, JournalMarker(file, config), port, belongs))
 
 
 def _allow_many_connections() -> None:
@@ -133,7 +137,9 @@ def _allow_many_connections() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
-async def run(config: Config, begun: JournalMarker, belongs: Callable[[], None] | None = None) -> None:
+async def run(
+    config: Config, begun: JournalMarker, port: Port, belongs: Callable[[], None] | None = None
+) -> None:
     """Serve until SIGTERM or SIGINT. Raises StartupError, or Fault when this member may not go on.
 
     `belongs()` is called once the cluster has taken this member for one of its own.
@@ -143,7 +149,7 @@ async def run(config: Config, begun: JournalMarker, belongs: Callable[[], None] 
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     secrets = read_secrets(Path(config.secret_file))
     user_of(config)  # It may refuse the configuration, and nothing has been written yet.
-    with DataDirectory(config) as directory, listen(config.api_address) as listener:
+    with DataDirectory(config) as directory, port.take() as listener:
         directory.claim()
         async with running(config, secrets, directory, listener, begun) as driver:
             gc.freeze()  # What the start made stays; the collector need not look at it again.
@@ -256,25 +262,7 @@ def _certificates(config: Config, secrets: tuple[bytes, ...]) -> Certificates | 
         return None
     from raftos.security.certificates import Certificates  # A cluster without TLS starts sooner without it.
 
-    return Certificates(secrets, _names(config))
-
-
-def _names(config: Config) -> Iterator[str]:
-    """Every name and address that somebody may ask this member's API under."""
-    host, _ = split_address(config.api_address)
-    yield from (
-        *config.names,
-        config.name,
-        urlsplit(config.told_endpoint).hostname or "",
-        socket.gethostname(),
-    )
-    if host in EVERYWHERE:
-        for addresses in psutil.net_if_addrs().values():
-            yield from (
-                each.address for each in addresses if each.family in {socket.AF_INET, socket.AF_INET6}
-            )
-    else:
-        yield host
+    return Certificates(secrets, certificate_names(config))
 
 
 def _addresses(machine: Machine) -> dict[str, str]:

@@ -17,6 +17,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
+from raftos.config import remote_host
 from raftos.security import tls
 
 MAX_WAITING = 1_024
@@ -32,13 +33,18 @@ _TLS_HANDSHAKE = b"\x16"
 
 
 def bind(host: str, port: int) -> socket.socket:
-    """A socket that listens, of the first address that a host has. Raises OSError."""
-    family, *_, address = socket.getaddrinfo(
-        host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-    )[0]
+    """Listen on the host's first address. Raises OSError.
+
+    An empty host means all IPv4 and IPv6 addresses, or only IPv4 if the system has no IPv6.
+    """
+    dual_stack = not host and socket.has_dualstack_ipv6()
+    host = "::" if dual_stack else host or "0.0.0.0"  # noqa: S104 - the caller asked for every interface
+    family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if dual_stack:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         listener.bind(address)
         listener.listen(BACKLOG)
     except OSError:
@@ -80,6 +86,10 @@ class Acceptor:
     def start(self) -> None:
         self._accepting = asyncio.create_task(self._accept(), name="accept")
 
+    def stop_accepting(self) -> None:
+        """Leave new connections in the socket's backlog. Handshakes in progress continue."""
+        self._accepting.cancel()
+
     async def close(self) -> None:
         """Stop listening, and drop whoever has no protocol yet."""
         self._turned_away = _nobody
@@ -98,11 +108,11 @@ class Acceptor:
                 if error.errno in _NO_ROOM:
                     await asyncio.sleep(PAUSE_S)
                 continue  # Or it has gone already.
-            if not self._has_room(_host(remote)):
+            if not self._has_room(remote_host(remote)):
                 arrived.close()
-                self._turned_away(_host(remote), "there are too many connections")
+                self._turned_away(remote_host(remote), "there are too many connections")
                 continue
-            self._waiting.enter(loop.create_task(self._receive(arrived, _host(remote))))
+            self._waiting.enter(loop.create_task(self._receive(arrived, remote_host(remote))))
 
     async def _receive(self, arrived: socket.socket, remote: str) -> None:
         try:
@@ -150,11 +160,6 @@ class _Line:
             oldest.cancel()
         self.tasks[task] = None
         task.add_done_callback(lambda _: self.tasks.pop(task, None))
-
-
-def _host(remote: tuple[str, int]) -> str:
-    """The address without its port, which is another one each time."""
-    return str(remote[0])
 
 
 def _this_task() -> asyncio.Task[None]:

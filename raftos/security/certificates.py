@@ -15,7 +15,6 @@ authority vouches for the first, so that a client which knows either of them is 
 from __future__ import annotations
 
 import os
-import re
 import ssl
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
@@ -26,6 +25,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from raftos.config import is_host
 from raftos.security import tls
 from raftos.security.keys import base32, derive
 
@@ -37,7 +37,6 @@ _HEAD_START = timedelta(days=7)
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 _DERIVED_BYTES = 48
 """More than a key has, so that none is likelier than another (FIPS 186-5, A.2.1)."""
-_HOST_NAME = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*", re.IGNORECASE)
 _SIGNS_CERTIFICATES = x509.KeyUsage(
     digital_signature=False,
     content_commitment=False,
@@ -157,7 +156,7 @@ def _general_names(names: Iterable[str]) -> list[x509.GeneralName]:
         try:
             found[x509.IPAddress(ip_address(name.partition("%")[0]))] = None
         except ValueError:
-            if _HOST_NAME.fullmatch(name):
+            if is_host(name):
                 found[x509.DNSName(name)] = None
     return list(found)
 

@@ -28,7 +28,7 @@ LONGEST_FILE_LINES = 600
 
 # What each part may import, in the order data flows, from the user to the disk. A dotted name is a part
 # within a folder: it answers for itself, and others may import it if they may import the folder.
-FOUNDATION = {"config", "durable", "body_reader", "levels", "errors", "home", "textinput"}
+FOUNDATION = {"config", "config_env", "durable", "body_reader", "levels", "errors", "home", "textinput"}
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
     "cli": {"package", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION},
@@ -55,7 +55,7 @@ MAY_IMPORT = {
         "histogram", "levels", "config", "errors",
     },
     "api.openapi": {"api.routes", "api.http", "member", "state", "rpc", "errors"},
-    "api.http": {"body_reader", "rpc", "state", "errors"},
+    "api.http": {"config", "body_reader", "rpc", "state", "errors"},
     "files": {
         "body_reader", "chunks", "client", "member", "state", "rpc", "security.keys", "durable", "errors",
     },
@@ -85,8 +85,8 @@ MAY_IMPORT = {
         "consensus.base", "consensus.configuration", "consensus.journal", "state.command", "levels", "errors"
     },
     "state": {"levels", "config", "durable", "errors"},
-    "security.certificates": {"security.keys", "security.tls"},
-    "security.acceptor": {"security.tls"},
+    "security.certificates": {"config", "security.keys", "security.tls"},
+    "security.acceptor": {"config", "security.tls"},
     "security.jwt": {"security.keys"},
     "security.keys": set(),
     "security.passwords": set(),
@@ -94,6 +94,7 @@ MAY_IMPORT = {
     "security.tls": set(),
     "security": set(),
     "chunks": {"durable", "errors"},
+    "config_env": {"config", "errors"},
     "config": {"textinput", "errors"},
     "textinput": {"errors"},
     "aliases": set(),

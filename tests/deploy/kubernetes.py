@@ -28,7 +28,7 @@ from tests.network.namespaces import Switch, inside
 CONTROL = "control"
 DOMAIN = "cluster.local"
 SERVICES = "10.96.0.0/16"
-VOLUMES = 8
+VOLUMES = 12
 """Of each machine; a volume is bound to one claim for ever."""
 STORAGE_CLASS = "local"
 
@@ -309,6 +309,10 @@ class Kubernetes:
     def inside(self, *command: str | Path) -> list[str | Path]:
         """A command that reaches the cluster."""
         return ["ip", "netns", "exec", self._switch.namespace(CONTROL), *command]
+
+    def on_node(self, name: str) -> str:
+        """A shell prefix that runs a command in a node's network namespace."""
+        return f"ip netns exec {self._switch.namespace(name)}"
 
     def run(self, script: str, folder: Path = Path(), *, stdin: str = "") -> str:
         """The output of a shell's script, each command of which has to succeed."""

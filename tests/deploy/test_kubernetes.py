@@ -24,6 +24,8 @@ PAGES = sorted(ROOT.glob("docs/operations/*.md"))
 REGISTRY = "registry.example/raftos"
 VERSIONS = (f"{REGISTRY}:0.2.0", f"{REGISTRY}:0.3.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
+RELEASE = "14b60f5"
+SMALL = "resources.requests.cpu=50m"
 IN_FLIGHT = 16
 MEMBERS = "app.kubernetes.io/component=member"
 READY = "kubectl rollout status --timeout=120s statefulset raftos"
@@ -39,8 +41,10 @@ ALIAS = said("alias raftos='kubectl").splitlines()[0]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Kubernetes]:
-    """Three machines, and members installed as the page says."""
+def machines(
+    tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
+) -> Iterator[Kubernetes]:
+    """Three Kubernetes nodes that have the image."""
     if reason := namespaces.cannot():
         pytest.skip(reason)
     tools.install()
@@ -55,9 +59,27 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReq
     for file in (folder / "deploy").rglob("members.yaml"):
         file.write_text(file.read_text().replace('cpu: "1"', "cpu: 50m"))
     with kubernetes(folder, images, VERSIONS) as made:
-        follow(made, "docker push", without="docker")
-        follow(made, "kubectl create namespace")
         yield made
+
+
+@pytest.fixture(scope="module")
+def cluster(machines: Kubernetes) -> Kubernetes:
+    """Members installed with kustomize, as documented."""
+    follow(machines, "docker push", without="docker")
+    follow(machines, "kubectl create namespace")
+    return machines
+
+
+@pytest.fixture
+def empty(machines: Kubernetes) -> Iterator[Kubernetes]:
+    """The current namespace is `shop`, and holds only a cluster secret."""
+    before = machines.kubeconfig.read_text()
+    machines.run("kubectl create namespace shop\nkubectl config set-context --current --namespace shop")
+    machines.run("kubectl create secret generic raftos --from-literal=secret=$(openssl rand -hex 32)")
+    yield machines
+    print(machines.tried("kubectl get pods -o wide; kubectl logs --all-containers -l job-name").stdout)
+    machines.run("kubectl delete namespace shop --timeout=120s")
+    machines.kubeconfig.write_text(before)
 
 
 @pytest.fixture
@@ -93,6 +115,7 @@ def test_what_is_done_while_the_cluster_serves(cluster: Kubernetes, writers: Wri
         "kubectl rollout status --timeout=60s daemonset raftos-agent",
     )
     cluster.wait(f"{ALIAS}\n[ $(raftos task submit --wait -- whoami) = nobody ]")
+    follow(cluster, '"affinity": null', READY)  # Five members will share three nodes.
     follow(cluster, "kubectl set image")
     follow(cluster, None, f"kubectl scale statefulset raftos --replicas=5\n{READY}")
     follow(cluster, "node remove raftos-4")
@@ -132,7 +155,64 @@ def from_workstation(cluster: Kubernetes, commands: str) -> str:
     return follow(cluster, None, "\n".join(lines))
 
 
-def test_a_backup_restores_keys_and_files_on_new_volumes(cluster: Kubernetes) -> None:
+def test_chart_upgrade_keeps_members_that_share_a_node(empty: Kubernetes) -> None:
+    """Local volumes bind two members of the released chart to one node."""
+    released = empty.folder / "released"
+    released.mkdir()
+    empty.run(f"git archive {RELEASE}:deploy/helm/raftos | tar -x -C {released}", ROOT)
+    empty.run("kubectl taint node m3 reserved:NoSchedule\nkubectl label node m3 kubernetes.io/hostname-")
+    try:
+        empty.run(f"helm install raftos {released} --set image={VERSIONS[0]},{SMALL}\n{READY}")
+    finally:
+        empty.run(
+            "kubectl taint node m3 reserved-\nkubectl label --overwrite node m3 kubernetes.io/hostname=m3"
+        )
+    follow(empty, None, "raftos kv put greeting hello")
+    assert "WARNING" in follow(empty, "helm upgrade", READY)
+    assert follow(empty, None, "raftos kv get greeting") == "hello\n"
+
+
+def test_chart_serves_tls_and_restores_a_backup(empty: Kubernetes) -> None:
+    values = f"{SMALL},etcd.enabled=true,backup.enabled=true,backup.existingClaim=backups"
+    values += ",extraEnv[0].name=RAFTOS_NAMES,extraEnv[0].value=raftos.example"
+    follow(empty, None, f"{said('helm install').strip()} --set '{values}'\n{READY}")
+    assert "requiredDuring" in follow(empty, None, said("helm upgrade").strip() + " --dry-run=server")
+    check_certificates(empty)
+    check_backup_and_restore(empty)
+    check_backup_job(empty)
+
+
+def check_certificates(cluster: Kubernetes) -> None:
+    """Run curl in a node's network, where service addresses are routed."""
+    follow(cluster, None, "raftos token ca > ca.pem")
+    service = cluster.run("kubectl get service raftos -o jsonpath={.spec.clusterIP}")
+    pod = cluster.run("kubectl get pod raftos-0 -o jsonpath={.status.podIP}")
+
+    def curl(name: str, address: str, port: int = 4001, path: str = "readyz") -> int:
+        options = f"--fail --noproxy '*' --max-time 10 --cacert ca.pem --resolve {name}:{port}:{address}"
+        command = f"{cluster.on_node('m1')} curl {options} https://{name}:{port}/{path}"
+        return cluster.tried(command, cluster.folder).returncode
+
+    for name, address in (("raftos", service), ("raftos-members", pod), ("raftos-0.raftos-members", pod)):
+        for suffix in ("", ".shop", ".shop.svc", ".shop.svc.cluster.local"):
+            assert curl(name + suffix, address) == 0, name + suffix
+    assert curl("raftos.example", service) == 0
+    assert curl("raftos.shop.svc", service, 2379, "version") == 0
+    assert curl("raftos.other.svc", service) == 60  # The certificate does not match.
+
+
+def check_backup_job(cluster: Kubernetes) -> None:
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    cluster.apply(
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"}, "spec": spec}
+    )
+    follow(cluster, "--from=cronjob", "kubectl wait --for=condition=Complete job/backup-now --timeout=60s")
+    (marker,) = cluster.folder.glob("m*/volumes/*/raftos/raftos-backup.json")
+    tools.output(tools.program("raftos"), "backup", "verify", marker.parent)
+    assert sum(pack.stat().st_size for pack in marker.parent.glob("packs/*")) > 9_000_000
+
+
+def check_backup_and_restore(cluster: Kubernetes) -> None:
     follow(cluster, None, "raftos kv put greeting hello")
     follow(cluster, None, "head -c 9000000 /dev/urandom > data.bin\nraftos fs put - /data.bin < data.bin")
     from_workstation(cluster, said("command raftos backup create") + "\n" + said("--state-file"))

@@ -86,8 +86,8 @@ class Seat(msgspec.Struct):
 
     @property
     def listens_on(self) -> str:
-        """The address to listen on."""
-        return self.host if is_loopback(f"{_bracketed(self.host)}:1") else "0.0.0.0"  # noqa: S104 - it takes TLS
+        """The host to listen on; empty for all IPv4 and IPv6 addresses."""
+        return self.host if is_loopback(f"{_bracketed(self.host)}:1") else ""
 
     def voter(self) -> Voter:
         """This member as others are told of it."""

@@ -26,6 +26,7 @@ import structlog
 
 from raftos.api.http.request_body import Intake
 from raftos.api.http.responses import Block, Outlet, Response, StreamAnswer, TookTooLong, error_answer
+from raftos.config import remote_host
 from raftos.errors import InvalidInput, RaftosError, TooLarge
 from raftos.rpc.base import NOBODY, Identity
 
@@ -123,7 +124,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self.remote = str((transport.get_extra_info("peername") or ("",))[0])
+        self.remote = remote_host(transport.get_extra_info("peername") or ("", 0))
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(self._serve())
         self._task.add_done_callback(self._served)

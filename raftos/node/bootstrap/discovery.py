@@ -25,15 +25,16 @@ import msgspec
 import structlog
 
 from raftos.api.bootstrap import BootstrapApp
-from raftos.api.server import Server, listen
+from raftos.api.server import Port, Server
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.config import Config, Start, Voter, split_address
+from raftos.config import Config, Start, Voter
 from raftos.errors import Busy, Conflict, NotEnabled, RaftosError, StartupError
 from raftos.node.bootstrap import decision
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.bootstrap.seeds import SeedClient
 from raftos.node.directory import read_secrets
+from raftos.node.hostnames import certificate_names
 from raftos.rpc.cluster import (
     JOIN,
     MEMBERS,
@@ -61,7 +62,7 @@ STRANGERS_S = 3.0
 _log = structlog.get_logger(__name__)
 
 
-async def find_cluster(start: Start) -> Config | None:
+async def find_cluster(start: Start, port: Port) -> Config | None:
     """The configuration of the member to run; None if it was told to stop. Raises StartupError."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -69,7 +70,7 @@ async def find_cluster(start: Start) -> Config | None:
     secrets = read_secrets(Path(start.secret_file))
     folder = Folder(start)
     with folder.exclusively():
-        search = asyncio.create_task(_search(start, secrets, folder))
+        search = asyncio.create_task(_search(start, secrets, folder, port))
         stopped = asyncio.create_task(stop.wait())
         await asyncio.wait([search, stopped], return_when=asyncio.FIRST_COMPLETED)
         stopped.cancel()
@@ -80,8 +81,8 @@ async def find_cluster(start: Start) -> Config | None:
         return search.result()
 
 
-async def _search(start: Start, secrets: Sequence[bytes], folder: Folder) -> Config:
-    certificates = Certificates(secrets, (split_address(start.advertise)[0],))
+async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: Port) -> Config:
+    certificates = Certificates(secrets, certificate_names(folder.preview()))
     access = Target(
         (start.endpoint,),
         str(administrator(secrets[0], pin_of(certificates.authorities_pem))),
@@ -92,13 +93,15 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder) -> Con
         return folder.addressed(config)
     seeker = Bootstrapper(start, folder, access)
     room = BootstrapApp(seeker.seed, lambda: seeker.reason, secrets, certificates.authorities_pem)
-    with listen(start.listen) as listener:
+    with port.open() as listener:
         server = Server(room, listener, certificates.api)
         server.start()
         try:
             if folder.is_removed:
                 await seeker.sit_out()
-            return await seeker.seek()
+            config = await seeker.seek()
+            await server.drain()
+            return config
         finally:
             await server.close()
             await seeker.close()

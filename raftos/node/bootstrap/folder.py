@@ -27,6 +27,7 @@ from pathlib import Path
 import msgspec
 
 from raftos.config import Config, Start, Voter, load, next_port, split_address
+from raftos.config_env import apply_overrides
 from raftos.durable import make_folder, sync_folder, write_file, write_json
 from raftos.errors import StartupError
 from raftos.node.directory import REMOVED
@@ -119,8 +120,27 @@ class Folder:
 
     def settle(self, cluster: str, cluster_id: str, voters: tuple[Voter, ...], *, joined: bool) -> Config:
         """Make this the folder of a member, durably."""
-        start, own_id = self._start, self.own_id()
-        config = Config(
+        config = self._new_config(cluster, cluster_id, self.own_id(), voters, joined=joined)
+        self.belongs()
+        return self.addressed(config)
+
+    def preview(self) -> Config:
+        """The settings that this member will run with; ids are empty before bootstrap. Writes nothing."""
+        return self.effective(
+            self._with_options(self.config() or self._new_config("", "", "", (), joined=True))
+        )
+
+    def effective(self, config: Config) -> Config:
+        """Add what is never saved: the environment and the service's name. Raises StartupError."""
+        config, service = apply_overrides(config), self._start.service
+        names = (*config.names, split_address(service)[0]) if service else config.names
+        return msgspec.structs.replace(config, names=names)
+
+    def _new_config(
+        self, cluster: str, cluster_id: str, own_id: str, voters: tuple[Voter, ...], *, joined: bool
+    ) -> Config:
+        start = self._start
+        return Config(
             cluster=cluster,
             cluster_id=cluster_id,
             member_id=own_id,
@@ -133,13 +153,18 @@ class Folder:
             api_address=start.listen,
             tls=True,
         )
-        self.belongs()
-        return self.addressed(config)
 
     def addressed(self, config: Config) -> Config:
         """The configuration with the addresses and paths of this start, written down if they are others."""
+        today = self._with_options(config)
+        if today != config or not self.config_file.exists():
+            with self._writing():
+                write_json(self.config_file, today)
+        return today
+
+    def _with_options(self, config: Config) -> Config:
         start = self._start
-        today = msgspec.structs.replace(
+        return msgspec.structs.replace(
             config,
             name=start.name,
             data_dir=str(self._data),
@@ -148,13 +173,8 @@ class Folder:
             peer_address=next_port(start.listen),
             advertised_endpoint=start.endpoint,
             advertised_peer_address=start.peer_address,
-            names=(split_address(start.service)[0],) if start.service else (),
             tasks=config.tasks if start.tasks is None else start.tasks,
         )
-        if today != config or not self.config_file.exists():
-            with self._writing():
-                write_json(self.config_file, today)
-        return today
 
     # And back.
 

@@ -26,7 +26,7 @@ def test_a_start_needs_little_besides_its_seeds(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr("socket.gethostname", lambda: "db1")
     start = start_of()
     assert start.seeds == ("db1.x:4001", "db2.x:5001")
-    assert (start.advertise, start.name, start.listen) == ("db1.x:4001", "db1", "0.0.0.0:4001")
+    assert (start.advertise, start.name, start.listen) == ("db1.x:4001", "db1", ":4001")
     assert (start.endpoint, start.peer_address) == ("https://db1.x:4001", "db1.x:4002")
     assert start_of(advertise="::1", listen="[::]:7001").advertise == "[::1]:7001"
 
