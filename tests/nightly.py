@@ -136,7 +136,17 @@ PARTS = {
         "the image, a cluster of containers, systemd's, Prometheus' and Kubernetes' view of `deploy/`",
         ("tests/deploy",),
         # Its environment alone has what judges the manifests.
-        (("tox", "run", "-e", "deploy", "--", "tests/deploy/test_manifests.py"),),
+        (
+            (
+                "tox",
+                "run",
+                "-e",
+                "deploy",
+                "--",
+                "tests/deploy/test_manifests.py",
+                "tests/deploy/test_chart.py",
+            ),
+        ),
         packages=(*CONTAINERS, "prometheus", "systemd"),
         workers=0,
     ),
