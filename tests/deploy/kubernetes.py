@@ -105,7 +105,6 @@ class Kubernetes:
         self._start_control()
         for name in self.machines:
             self.start_machine(name)
-        self.wait("kubectl get --raw /readyz")
         self.apply(*self._storage())
         for name in self.machines:
             self.wait(f"kubectl wait --for=condition=Ready node/{name} --timeout=10s")
@@ -145,6 +144,7 @@ class Kubernetes:
             f"--token-auth-file={folder / 'tokens'}", "--authorization-mode=RBAC", "--allow-privileged",
             "--kubelet-preferred-address-types=InternalIP",
         )  # fmt: skip
+        self.wait("kubectl get --raw /readyz")  # The controller manager exits if the API server is late.
         self._run(
             "kube-controller-manager", config, "--leader-elect=false", "--node-monitor-grace-period=10s",
             f"--service-account-private-key-file={folder / 'accounts.pem'}",
