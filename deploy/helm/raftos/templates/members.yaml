@@ -126,7 +126,7 @@ spec:
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: {{ .Values.shareMachines | ternary "ScheduleAnyway" "DoNotSchedule" }}
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
               {{- include "raftos.labels" (list . "member") | nindent 14 }}

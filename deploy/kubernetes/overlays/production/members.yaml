@@ -13,11 +13,11 @@ spec:
               memory: 1Gi
             limits:
               memory: 2Gi
-      # Spread members evenly over nodes and zones.
+      # Only preferences: a required spread can keep a member from the node that has its volume.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: &labels
               app.kubernetes.io/name: raftos
