@@ -142,7 +142,7 @@ def test_three_machines_become_a_cluster_by_one_pasted_line(tmp_path: Path) -> N
         for wrong in (
             f"{used[:-1]}{'a' if used[-1] != 'a' else 'b'}",
             used.replace("raftos_", "raftos_a")[:75],
-            "x",
+            "xyzzy",
         ):
             assert wrong not in d.refuses("join", switch.address("a"), "--token", wrong, *again)
         time.sleep(0.5)
