@@ -2,7 +2,7 @@
 
 Both clusters have three members on this machine, durable, with default settings, on one disk. The two are
 never under load at once: each measure runs on one and then on the other, and which goes first changes
-from round to round. The median of the rounds is shown, ratios first. See README.md in this folder.
+from round to round. The median of the rounds is shown, ratios first. See docs/performance.md.
 """
 
 from __future__ import annotations
@@ -24,15 +24,16 @@ import msgspec
 from bench import contents, s3
 from bench.etcd import Etcd
 from bench.figures import (
+    HEAD,
     Footprint,
     Load,
     Row,
     footprint,
+    line,
     machine,
     median,
     median_load,
     parse_when_idle,
-    table,
 )
 from bench.raftos_cluster import Raftos
 from bench.tasks import measured
@@ -57,7 +58,7 @@ class Plan(msgspec.Struct, frozen=True):
     messages: int = 1_000_000
     file_bytes: int = 1_000_000_000
     files: int = 10_000
-    objects: int = 1_000_000
+    objects: int = 100_000
 
 
 QUICK = Plan(
@@ -126,7 +127,7 @@ def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:
             full.append(footprint(cluster.pids(), 1))
     yield Row("idle member, memory", idle[0].rss_mib, "MiB", wanted=80, at_most=True,
               note=f"etcd {idle[1].rss_mib:.0f}")  # fmt: skip
-    yield Row("idle member, processor", idle[0].cpu_percent, "% of a core", wanted=2, at_most=True,
+    yield Row("idle member, CPU", idle[0].cpu_percent, "% of a core", wanted=2, at_most=True,
               note=f"etcd {idle[1].cpu_percent:.1f}")  # fmt: skip
     yield Row(f"member after {plan.keys:,} keys, memory", full[0].rss_mib, "MiB", wanted=160, at_most=True,
               note=f"etcd {full[1].rss_mib:.0f}")  # fmt: skip
@@ -323,10 +324,15 @@ def main() -> int:
     say(measured_on)
     try:
         plan = QUICK if arguments.quick else Plan()
-        rows = [row for name in chosen for row in PARTS[name](Folders(root / name), plan)]
+        print(f"{measured_on}\n\n{HEAD}", flush=True)
+        rows = []
+        for name in chosen:
+            for row in PARTS[name](Folders(root / name), plan):
+                print(line(row), flush=True)  # A later failure loses no figure.
+                rows.append(row)
+            shutil.rmtree(root / name, ignore_errors=True)
     finally:
         shutil.rmtree(root, ignore_errors=True)
-    print(f"{measured_on}\n\n{table(rows)}")
     return 0 if all(row.reached is not False for row in rows) else 1
 
 

@@ -119,7 +119,7 @@ def large(ours: Raftos, root: Path, size_bytes: int, rounds: int) -> Iterator[Ro
         found.note("sent again, MiB", sent / 2**20)
     yield Row(f"put of {mb:,.0f} MB, against `cp` to three folders and `sync`", found["put, MB/s"], "MB/s",
               peer=found["cp to three, MB/s"], wanted=0.4)  # fmt: skip
-    yield Row("the same: processor time of all members", found["processor, s"], "s",
+    yield Row("the same: CPU time of all members", found["processor, s"], "s",
               wanted=6 * size_bytes / 1e9, at_most=True)  # fmt: skip
     yield Row(f"get of {mb:,.0f} MB to a file, against `cp` and `sync`", found["get, MB/s"], "MB/s",
               peer=found["cp to one, MB/s"], wanted=0.5)  # fmt: skip

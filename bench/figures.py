@@ -34,7 +34,7 @@ class Load(msgspec.Struct, frozen=True):
 
 
 class Footprint(msgspec.Struct, frozen=True):
-    """What one member takes: resident memory, and processor time as a share of one core."""
+    """What one member takes: resident memory, and CPU time as a share of one core."""
 
     rss_mib: float
     cpu_percent: float
@@ -108,7 +108,7 @@ def _number(value: float | None) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
 
 
-HEAD = "| | ratio | wanted | raftos | peer | unit | |\n|---|---|---|---|---|---|---|"
+HEAD = "| | ratio | target | raftos | peer | unit | |\n|---|---|---|---|---|---|---|"
 
 
 def line(row: Row) -> str:
@@ -120,11 +120,6 @@ def line(row: Row) -> str:
     verdict = {True: "", False: " (missed)", None: ""}[row.reached]
     cells = (row.what, ratio, wanted + verdict, _number(row.ours), _number(row.peer), row.unit, row.note)
     return "| " + " | ".join(cells) + " |"
-
-
-def table(rows: Sequence[Row]) -> str:
-    """The rows as a Markdown table."""
-    return "\n".join([HEAD, *map(line, rows)])
 
 
 def parse_when_idle(parser: argparse.ArgumentParser) -> argparse.Namespace:

@@ -5,7 +5,7 @@
 For writes of 400 bytes (one command in flight) and 80 KB (256 in flight): pwrite and fdatasync on a file
 that every write extends, on one whose size is grown ahead in steps of 1 MiB (sparse), and on one filled
 with zeros ahead; then the journal itself, encoding included. At last what a start costs: reading a journal of
-100 MB in 300 000 entries, in processor time. FOLDER has to be on the disk of interest.
+100 MB in 300 000 entries, in CPU time. FOLDER has to be on the disk of interest.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def encoding(folder: Path, size_bytes: int, count: int) -> None:
 
 
 def reading(folder: Path, size_bytes: int, count: int) -> None:
-    """Opening a journal of many entries, in microseconds of processor time an entry."""
+    """Opening a journal of many entries, in microseconds of CPU time an entry."""
     identity = Identity("bench", "bench")
     journal = Journal.open(FileStorage(folder / "reading"), identity)
     data = os.urandom(size_bytes)

@@ -2,7 +2,7 @@
 
     tox -e bench -- --only s3
 
-Both go to one member and take turns. Small objects are judged by the processor time of all members.
+Both go to one member and take turns. Small objects are judged by the CPU time of all members.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
             time.sleep(QUIET_S)  # The last copies are made a moment later.
             used_s = processor_s(pids) - before_s - idle * (time.perf_counter() - began_s)
             found.note(f"{way}, ms of members", used_s * 1000 / count)
-    yield Row(f"16 KiB objects through boto3, {AT_ONCE} in flight: members' processor time, against the SDK",
+    yield Row(f"16 KiB objects through boto3, {AT_ONCE} in flight: members' CPU time, against the SDK",
               found["boto3, ms of members"], "ms each", peer=found["SDK, ms of members"], wanted=1.3,
               at_most=True)  # fmt: skip
 

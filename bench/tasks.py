@@ -81,7 +81,7 @@ def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
 
 def idle(cluster: Raftos, seconds: float) -> Iterator[Row]:
     found: dict[str, Any] = cluster.machines("idle", seconds, "--pid", str(cluster.pids()[0]))
-    yield Row("leader with 1,000 idle machines, processor", found["cpu_percent"], "% of a core", wanted=15,
+    yield Row("leader with 1,000 idle machines, CPU", found["cpu_percent"], "% of a core", wanted=15,
               at_most=True, note=f"the log grew by {found['entries']} entries")  # fmt: skip
 
 
