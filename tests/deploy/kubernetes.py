@@ -193,6 +193,8 @@ class Kubernetes:
             MACHINE,
         )
         with inside(self._switch.namespace(name)), (folder / "machine.log").open("ab") as log:
+            # A node has no default route, and needs some route before kube-proxy can translate an address.
+            subprocess.run(("ip", "route", "replace", SERVICES, "via", self.address), check=True)
             for other in self.machines:
                 if other != name:
                     there = ("via", self._switch.address(other))
