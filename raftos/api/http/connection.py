@@ -343,6 +343,10 @@ class Connection(asyncio.Protocol):
                 await self._waiter
             request = self._at_hand = self._queue.popleft()
             answer = error_answer(request.refused) if request.refused else await self._answer(request)
+            if self._transport.is_closing():  # The client has gone, and uvloop would raise on a write.
+                if isinstance(answer, StreamAnswer):
+                    answer.close()
+                return
             unread = request.intake is not None and not request.intake.is_read
             goes_on = request.keep_alive and not unread and not (self._ending and not self._queue)
             if isinstance(answer, StreamAnswer) and request.method != "HEAD":
