@@ -63,15 +63,15 @@ def install():
     shutil.chown(CONFIG / "secret", "raftos")
     shutil.copytree("/source/deploy/systemd", UNITS, dirs_exist_ok=True)
     (UNITS / f"{AGENT}.service.d").mkdir()
-    (UNITS / f"{AGENT}.service.d/limits.conf").write_text("[Service]\nMemoryMax=500M\nCPUQuota=150%\n")
+    (UNITS / f"{AGENT}.service.d/limits.conf").write_text("[Service]\nMemoryMax=500M\nCPUQuota=90%\n")
     run("systemctl", "start", "raftos")
     wait_for("the member", lambda: socket.create_connection(("vm", 4001))).close()
     os.environ.update(RAFTOS_SEEDS="vm", RAFTOS_SECRET_FILE=str(CONFIG / "secret"))
-    create = ("/opt/raftos/bin/raftos", "token", "create", "--timeout", "2m", "--role")
-    (CONFIG / "agent-token").write_text(run(*create, "agent"))
+    client = raftos.Client(timeout_s=120, attempt_timeout_s=30)
+    (CONFIG / "agent-token").write_text(client.access.create_token("agent").token)
     (CONFIG / "agent-token").chmod(0o400)
     run("systemctl", "start", AGENT)
-    return raftos.Client(["https://vm:4001"], token=run(*create, "admin"), timeout_s=60)
+    return client
 
 
 def start_task(client, name):
@@ -122,7 +122,7 @@ def main():
     assert "219/CGROUP" not in run("journalctl", "--unit", AGENT)
 
     node = client.machines.show("worker")
-    assert node.capacity == {"cpu": 1500, "memory": 500 * MIB}, node
+    assert node.capacity == {"cpu": 900, "memory": 500 * MIB}, node
     print(PASSED)
 
 

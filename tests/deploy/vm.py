@@ -69,7 +69,9 @@ def run_module(module: str, folder: Path, timeout_s: float) -> str:
     [kernel] = CACHE.glob("boot/vmlinuz-*")
     console = folder / "console"
     command = [
-        qemu, "-accel", "tcg", "-m", "2048", "-smp", "2", "-nic", "none", "-display", "none", "-no-reboot",
+        qemu, "-accel", "tcg", "-m", "2048", "-nic", "none", "-display", "none", "-no-reboot",
+        # The guest's clock counts instructions, so a busy host causes no timeouts in the guest.
+        "-icount", "shift=0",
         "-serial", f"file:{console}", "-kernel", kernel, "-initrd", _build_initrd(module, folder),
         "-append", "console=ttyS0 quiet panic=-1 mitigations=off systemd.show_status=0",
     ]  # fmt: skip
