@@ -61,7 +61,9 @@ def live(home: Path) -> None:
     said("raftos kv put config/colour blue", home)
     time.sleep(12)
     said("raftos dev restart 3", home)
-    said("raftos task submit -- sh -c 'for step in 1 2 3 4 5 6; do echo epoch $step; sleep 4; done'", home)
+    said("raftos task submit -- python3 evaluate.py", home)
+    script = r'for n in $(seq 9); do printf "epoch $n \033[32mok\033[0m\n"; sleep 4; done'
+    said(f"raftos task submit --memory 512M -- sh -c '{script}'", home)
     time.sleep(15)
 
 
@@ -70,10 +72,10 @@ def take_dashboard(page: Page, home: Path) -> None:
     page.goto(said("raftos dashboard --print", home))
     page.get_by_role("heading", name="Activity").wait_for()
     time.sleep(3)
-    page.set_viewport_size({"width": 1280, "height": 760})
+    page.set_viewport_size({"width": 1280, "height": 860})
     page.screenshot(path=FOLDER / "dashboard.png")
     page.get_by_role("link", name="Tasks", exact=True).click()
-    page.locator(".rows a").first.click()
+    page.locator(".list .rows a").first.click()
     page.get_by_text("epoch 3").wait_for()
     page.screenshot(path=FOLDER / "dashboard-task.png")
 

@@ -1,7 +1,7 @@
-"""Samples this host's CPU, memory and network load.
+"""Samples this host's CPU, memory and network load, and free disk space.
 
 `sample` is called at intervals by whoever owns the clock; `load` gives the last sample at once, so
-asking for the status never waits for a measurement. All but the memory is the mean since the sample
+asking for the status never waits for a measurement. CPU and network are the mean since the sample
 before.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 import psutil
 
@@ -16,7 +17,8 @@ SAMPLE_INTERVAL_S = 2.0
 
 
 class LoadSampler:
-    def __init__(self) -> None:
+    def __init__(self, data_dir: str | None = None) -> None:
+        self._data_dir = data_dir
         psutil.cpu_percent(interval=None)  # The first call only starts the measurement.
         self._own = psutil.Process()
         self._own.cpu_percent(interval=None)
@@ -45,3 +47,7 @@ class LoadSampler:
             "sent_bytes_per_s": int((self._network.bytes_sent - before.bytes_sent) / gone_s),
             "daemon_percent": round(self._own.cpu_percent(interval=None) / (psutil.cpu_count() or 1), 1),
         }
+        if self._data_dir is not None:
+            with suppress(OSError):  # The figures are left out; writes report a failing disk.
+                disk = psutil.disk_usage(self._data_dir)
+                self._load |= {"disk_free_bytes": disk.free, "disk_total_bytes": disk.total}

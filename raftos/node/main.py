@@ -202,7 +202,7 @@ async def running(
             addresses=_addresses(machine),
             version=version("raftos-cluster"),
         )
-        probe = LoadSampler()
+        probe = LoadSampler(config.data_dir)
         member = Member(
             config,
             driver,

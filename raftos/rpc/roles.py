@@ -23,7 +23,7 @@ _ADDED: dict[Role, str] = {
         metrics batch beacons
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
-        tasks.show tasks.list tasks.logs
+        tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
         etcd.range etcd.changes etcd.lease etcd.leases
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk
@@ -33,7 +33,7 @@ _ADDED: dict[Role, str] = {
         kv.put kv.delete kv.delete_prefix kv.txn kv.touch kv.lock kv.renew kv.unlock
         chat.create chat.archive chat.post chat.edit chat.redact chat.mark beacons.announce
         etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact
-        tasks.submit tasks.extend tasks.cancel tasks.retry
+        tasks.submit tasks.extend tasks.cancel tasks.retry tasks.definition
         chunks.group chunks.lacking chunks.store
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore

@@ -44,7 +44,7 @@ function Frame() {
         <a href=${`#/${each}`} aria-current=${each === name ? "page" : null}><${Icon} name=${each} /><span>${label}</span></a>`)}
       <span class="grow"></span>
       <button class="quiet" onClick=${() => { palette.value = true; }}><${Icon} name="search" /><span>Go to <kbd>Ctrl K</kbd></span></button>
-      <button class="quiet" onClick=${signOut} title=${me.value ? `${me.value.name}, ${me.value.role}` : ""}><${Icon} name="out" /><span>Sign out</span></button>
+      <button class="quiet sign-out" onClick=${signOut} title=${me.value ? `${me.value.name}, ${me.value.role}` : ""}><${Icon} name="out" /><span>Sign out</span></button>
       <p class=${`link ${trouble.value ? "bad" : streaming.value ? "ok" : ""}`}><i></i><span>${trouble.value ? "waiting" : `live, via ${via.value}`}</span></p>
     </nav>
     <main id="main" tabindex="-1">

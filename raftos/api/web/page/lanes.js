@@ -100,6 +100,19 @@ export function Lane({ name, figure, most, tall }) {
     </span>`;
 }
 
+const ceiling = (figure, values) => (figure === "cpu_percent" ? 100 : Math.max(figure === "daemon_percent" ? 5 : 1000, 1.3 * Math.max(...values)));
+
+/** A tall lane with a value axis and a time axis. */
+export function Chart({ name, figure, most, write }) {
+  const top = most ?? ceiling(figure, history.value.nodes[name]?.[figure] ?? []);
+  return html`
+    <div class="chart">
+      <p class="y-axis">${[top, top / 2, 0].map((value) => html`<span>${write(value)}</span>`)}</p>
+      <${Lane} tall name=${name} figure=${figure} most=${most} />
+      <p class="axis"><span>${Math.round(span.value / 60_000)} min ago</span><span>now</span></p>
+    </div>`;
+}
+
 function paint(canvas, { width: wide, height: high }, name, figure, most) {
   const { times, nodes, step_ms } = history.value, lane = nodes[name], blocks = runs.value, scale = devicePixelRatio || 1;
   if (!wide || !lane) return;
@@ -109,7 +122,7 @@ function paint(canvas, { width: wide, height: high }, name, figure, most) {
   const pen = canvas.getContext("2d"), floor = high - 6, values = lane[figure], gap_ms = 5 * step_ms;
   pen.scale(scale, scale);
   const at = (ms) => wide - ((newest.value - ms) / span.value) * wide, x = (index) => at(times[index]);
-  const top = most ?? (figure === "cpu_percent" ? 100 : Math.max(figure === "daemon_percent" ? 5 : 1000, 1.3 * Math.max(...values)));
+  const top = most ?? ceiling(figure, values);
   const y = (index) => floor - 1 - (floor - 3) * Math.min(1, values[index] / top);
   const joins = (index) => times[index] - times[index - 1] < gap_ms;
 

@@ -49,6 +49,17 @@ export const since = (ms) => ago(ms).replace(/ (s|min|h)$/, "$& ago");
 export const lasted = (ms) =>
   ms < 1000 ? `${ms} ms` : ms < 60_000 ? `${(ms / 1000).toFixed(1)} s` : `${Math.floor(ms / 60_000)} min ${Math.round((ms % 60_000) / 1000)} s`;
 
+/** An amount of a resource, given in the units of a task's `needs`. */
+export const amount = (name, value) =>
+  name === "cpu" ? `${value / 1000} ${value === 1000 ? "core" : "cores"}` : name === "memory" ? bytes(value) : number(value);
+export const labels = (pairs) => Object.entries(pairs).map((pair) => pair.join("=")).join(", ");
+
+const quoted = (word) => (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+/** A command line that is safe to paste: the operand is neither shell syntax nor an option. */
+export const shell = (program, operand) => `${program} ${operand.startsWith("-") ? "-- " : ""}${quoted(operand)}`;
+/** A task's command in shell syntax. */
+export const typed = (argv) => (argv.length === 3 && argv[0] === "sh" && argv[1] === "-c" ? argv[2] : argv.map(quoted).join(" "));
+
 /** An address of this page; each part may hold anything. */
 export const to = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
 

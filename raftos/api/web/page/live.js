@@ -22,7 +22,8 @@ export const trouble = signal(null); // why nothing new arrives
 export const streaming = signal(false);
 export const feed = signal([]);
 export const history = signal({ step_ms: POLL_MS, times: [], commit_index: [], nodes: {} });
-export const via = computed(() => status.value?.nodes.find((node) => node.endpoint === location.origin)?.name ?? location.host);
+const member = signal(null); // the name of the member that serves this page, whatever its address
+export const via = computed(() => member.value ?? status.value?.nodes.find((node) => node.endpoint === location.origin)?.name ?? location.host);
 
 const LADDER = ["viewer", "user", "operator", "admin"];
 /** Whether a button for this role is worth showing; the server judges all the same. */
@@ -77,8 +78,8 @@ export function useAnswer(name, fields, topic) {
       }
     };
     renew();
-    const stop = on(topic, () => { timer ??= setTimeout(renew, GATHER_MS); });
-    return () => { gone = true; clearTimeout(timer); stop(); };
+    const stop = topic && on(topic, () => { timer ??= setTimeout(renew, GATHER_MS); });
+    return () => { gone = true; clearTimeout(timer); stop?.(); };
   }, [name, JSON.stringify(fields)]);
   return found;
 }
@@ -207,8 +208,9 @@ function longer(known, more) {
 /** The member that served this page is gone: go on at the first other one that answers, at the same place. */
 async function moveOn() {
   const nodes = status.value?.nodes ?? [];
-  if (!nodes.some((node) => node.endpoint === location.origin)) return; // Behind a proxy, which alone knows the way.
-  const others = nodes.map((node) => node.endpoint).filter((endpoint) => endpoint && endpoint !== location.origin);
+  // A proxy that changes the scheme, such as `raftos dashboard` with TLS, fails over by itself.
+  const others = nodes.filter((node) => node.name !== via.value && node.endpoint?.startsWith(location.protocol)).map((node) => node.endpoint);
+  if (!others.length) return;
   try {
     const next = await Promise.any(others.map(async (endpoint) => {
       await fetch(`${endpoint}/livez`, { mode: "no-cors", signal: AbortSignal.timeout(1500) });
@@ -216,7 +218,7 @@ async function moveOn() {
     }));
     location.replace(`${next}/#enter=${code ?? ""}${location.hash.replace(/^#/, "")}`);
   } catch {
-    trouble.value = "No member is responding";
+    trouble.value = "No member is reachable";
   }
 }
 
@@ -250,15 +252,9 @@ async function stream(aborted) {
       }
       if (!answer.ok) throw new Error(answer.status);
       streaming.value = true;
-      const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
-      let begun = "";
-      for (;;) {
-        const { value, done } = await reader.read();
-        if (done) break;
+      for await (const messages of read(answer)) {
         alive();
-        const blocks = (begun + value).split("\n\n");
-        begun = blocks.pop();
-        take(blocks);
+        take(messages);
       }
     } catch { /* The status says what is wrong. */ }
     clearTimeout(timer);
@@ -267,38 +263,80 @@ async function stream(aborted) {
   }
 }
 
+/** The server-sent events of a response, in batches of `{id, event, data}`. */
+async function* read(answer) {
+  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  const field = (line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 1).trim()];
+  let begun = "";
+  for (;;) {
+    const { value, done } = await reader.read();
+    if (done) return;
+    const blocks = (begun + value).split("\n\n");
+    begun = blocks.pop();
+    yield blocks.map((block) => Object.fromEntries(block.split("\n").map(field)));
+  }
+}
+
+const PAGE_REVISIONS = 1000, ALL_RETAINED = -1e15;
+
+/** A page of events that ends at revision `until`, or now. `older` is the next page's `until`; 0 after the last. */
+export async function pastEvents(until) {
+  const finished = new AbortController(), events = [];
+  const open = (since) => fetch(`/v1/events?consistency=stale&since=${since}`, {
+    headers: credential(), signal: AbortSignal.any([finished.signal, AbortSignal.timeout(15_000)]),
+  });
+  try {
+    let older = until && Math.max(0, until - PAGE_REVISIONS), answer = await open(older ?? -PAGE_REVISIONS);
+    if (answer.status === 410) [older, answer] = [0, await open(ALL_RETAINED)];
+    if (!answer.ok) throw new Refused((await answer.json()).error, answer.status);
+    for await (const messages of read(answer)) {
+      for (const message of messages.filter((each) => each.event)) {
+        const event = JSON.parse(message.data);
+        if (message.event === "end") throw new Refused(event.error);
+        if (message.event === "bookmark" || event.revision > until) {
+          older ??= event.revision <= PAGE_REVISIONS ? 0 : (events[0] ?? event).revision - 1;
+          return { events, older, until: until ?? event.revision };
+        }
+        events.push(event);
+      }
+    }
+    throw new Error("the connection closed before all events arrived");
+  } finally {
+    finished.abort();
+  }
+}
+
 let gathered = [], soon = null;
 /** What members tell each other about contents of files, and how far people have read, is no news to anybody. */
 const SMALL = /^(files\.(stored|placed|released)|chat\.marked)$/;
 
-function take(blocks) {
-  for (const block of blocks) {
-    const found = {};
-    for (const line of block.split("\n")) {
-      const at = line.indexOf(":");
-      found[line.slice(0, at)] = line.slice(at + 1).trim();
-    }
+function take(messages) {
+  for (const found of messages) {
+    if (found.event === "bookmark") member.value = JSON.parse(found.data).member;
     if (found.id) last = found.id;
     if (!found.event || found.event === "bookmark" || found.event === "end") continue;
     const event = JSON.parse(found.data);
-    if (!SMALL.test(event.type)) gathered.push(event);
+    gathered.push(event);
     for (const [topic, heard] of listeners) if (event.type.startsWith(topic)) heard(event);
   }
   soon ??= setTimeout(() => {
     soon = null;
-    if (gathered.length) feed.value = lines(feed.value, gathered);
+    if (gathered.length) feed.value = lines(feed.value, gathered).slice(-MOST_LINES);
     gathered = [];
   }, GATHER_MS);
 }
 
 /** Writes of one minute and kind are one line, so that they do not push away what matters. */
-function lines(known, events) {
-  const found = known.slice(-MOST_LINES);
+export function lines(known, events) {
+  const found = [...known];
   for (const event of events) {
+    if (SMALL.test(event.type)) continue;
     const many = /^(kv|tasks|files)\./.test(event.type);
-    const at = many ? found.findLastIndex((line) => line.type === event.type && event.time_ms - line.began < 60_000) : -1;
+    // Each failed submission keeps its own line.
+    const alike = (line) => line.type === event.type && line.state === event.state && (event.state !== "failed" || line.id === event.id);
+    const at = many ? found.findLastIndex((line) => alike(line) && event.time_ms - line.began < 60_000) : -1;
     const [before] = at < 0 ? [] : found.splice(at, 1);
     found.push({ ...event, began: before?.began ?? event.time_ms, count: (before?.count ?? 0) + (event.tasks?.length ?? 1) });
   }
-  return found.slice(-MOST_LINES);
+  return found;
 }

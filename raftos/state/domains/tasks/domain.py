@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from raftos.levels import TASKS_SINCE
 from raftos.state.domain import Domain
+from raftos.state.domains.tasks import summaries
 from raftos.state.domains.tasks.apply import (
     apply_assign,
     apply_explain,
@@ -173,8 +174,15 @@ DOMAIN = Domain(
         Settle: apply_settle,
         Trim: apply_trim,
     },
-    queries={Show: show, List: list_tasks},
-    answers=ANSWERS,
+    queries={
+        Show: show,
+        List: list_tasks,
+        summaries.ListSubmissions: summaries.list_submissions,
+        summaries.Summarize: summaries.summarize,
+        summaries.GetReservations: summaries.get_reservations,
+        summaries.GetDefinition: summaries.get_definition,
+    },
+    answers={**ANSWERS, **summaries.ANSWERS},
     events=(
         TasksSubmitted,
         TasksReleased,

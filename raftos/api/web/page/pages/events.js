@@ -1,17 +1,52 @@
-// What happened, the newest first, as far as this page heard of it.
+// The retained events, newest first, loaded a page at a time.
 
-import { Command, Empty, html, useState } from "../lib.js";
-import { feed } from "../live.js";
+import { Command, Empty, html, useEffect, useState } from "../lib.js";
+import { lines, on, pastEvents } from "../live.js";
 import { Line } from "./overview.js";
 
+const GATHER_MS = 500, MAX_LIVE = 20_000;
+
+/** Past and live events, oldest first. After a gap, or too many live events, it starts again at the latest page. */
+function useEvents() {
+  const [past, setPast] = useState(null), [live, setLive] = useState([]), [problem, setProblem] = useState(null), [busy, setBusy] = useState(true);
+  const load = async (known) => {
+    setBusy(true);
+    try {
+      const page = await pastEvents(known?.older);
+      setPast((now) => (!known ? page : now === known ? { ...page, until: known.until, events: [...page.events, ...known.events] } : now));
+      setProblem(null);
+    } catch (error) {
+      if (!known) setPast(null);
+      setProblem(error.message);
+    }
+    setBusy(false);
+  };
+  useEffect(() => {
+    let heard = [], timer = null;
+    const stop = on("", (event) => {
+      if (event.missed || heard.length === MAX_LIVE) {
+        heard = [];
+        load();
+      } else heard.push(event);
+      timer ??= setTimeout(() => { timer = null; setLive([...heard]); }, GATHER_MS);
+    });
+    load();
+    return () => { stop(); clearTimeout(timer); };
+  }, []);
+  const events = past ? [...past.events, ...live.filter((event) => event.revision > past.until)] : live;
+  return { events, problem, busy, more: past?.older === 0 ? null : () => load(past) };
+}
+
 export function Events() {
-  const [topic, setTopic] = useState("");
-  const lines = feed.value.filter((event) => JSON.stringify(event).includes(topic)).reverse();
+  const [topic, setTopic] = useState(""), { events, problem, busy, more } = useEvents();
+  const shown = lines([], topic ? events.filter((event) => JSON.stringify(event).includes(topic)) : events).reverse();
   return html`
     <section class="card">
       <header><h1>Events</h1><input id="find" class="filter" type="search" placeholder="Filter …" aria-label="Filter events" value=${topic} onInput=${(event) => setTopic(event.target.value)} /></header>
-      ${lines.length ? html`<ol class="feed">${lines.map((event) => html`<${Line} key=${`${event.began}${event.type}${event.revision}`} event=${event} />`)}</ol>`
-        : html`<${Empty} title=${topic ? `No event matches “${topic}”` : "No events yet"} />`}
+      ${shown.length ? html`<ol class="feed">${shown.map((event) => html`<${Line} event=${event} />`)}</ol>`
+        : !busy && html`<${Empty} title=${topic ? `No event matches “${topic}”` : "No events yet"} />`}
+      ${problem && html`<p class="problem">${problem}</p>`}
+      ${more && html`<button class="quiet wide" disabled=${busy} onClick=${more}>${busy ? "Loading …" : "Show older events"}</button>`}
     </section>
     <p class="hint">All retained and new events: <${Command}>raftos events --since 0 -f<//></p>`;
 }

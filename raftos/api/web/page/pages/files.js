@@ -1,6 +1,6 @@
 // Files: a folder's entries, put there by dragging, fetched by a click, with their versions and where the copies are.
 
-import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, since, to, useState } from "../lib.js";
+import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, shell, since, to, useState } from "../lib.js";
 import { command, credential, may, useAnswer } from "../live.js";
 
 const PAGE = 500;
@@ -62,8 +62,8 @@ function Folder({ path }) {
       <header><${Trail} path=${path} />
         ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => put([...event.target.files])} /></label>`}</header>
       <${Said} said=${said} />${problem && html`<p class="problem">${problem}</p>`}
-      ${answer && !answer.items.length ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>raftos fs put photo.jpg ${under(path, "")}<//><//>` : html`<ul class="rows">${(answer?.items ?? []).map(row)}</ul>`}
-      ${answer?.next && html`<p class="hint">There are more: <${Command}>raftos fs ls ${path}<//></p>`}
+      ${answer && !answer.items.length ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(answer?.items ?? []).map(row)}</ul>`}
+      ${answer?.next && html`<p class="hint">There are more: <${Command}>${shell("raftos fs ls", path)}<//></p>`}
       ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
     </section>`;
 }

@@ -1,9 +1,10 @@
 // Keys: found by the beginning of their name, changed without overwriting anybody.
 
-import { Command, Empty, Icon, Back, Said, Split, bytes, html, number, to, useEffect, useRef, useState, wall } from "../lib.js";
+import { Command, Empty, Icon, Back, Said, Split, bytes, html, number, shell, to, useEffect, useRef, useState, wall } from "../lib.js";
 import { command, may, on, query } from "../live.js";
 
 const PAGE = 100, MOST = 500, GATHER_MS = 500, TYPING_MS = 120;
+const ABSENT = { version: 0 };
 
 export function Keys({ rest }) {
   const chosen = rest.length ? rest.join("/") : undefined; // Whoever types an address leaves slashes as they are.
@@ -48,31 +49,54 @@ export function Keys({ rest }) {
 function Key({ name, fresh }) {
   const isNew = name === "", [known, setKnown] = useState(null), [text, setText] = useState(""), [key, setKey] = useState(""), [said, setSaid] = useState(null);
   const request = useRef(null); // The id of a write whose outcome is unknown: the same again counts once.
-  const isOwn = known && text !== (known.value ?? "");
+  const [theirs, setTheirs] = useState(null), [saving, setSaving] = useState(false); // `theirs` conflicts with the form's text.
+  const current = useRef();
+  current.current = { known, text, theirs };
+  const read = (consistency) => query("kv/get", { key: name, consistency }).catch((error) => {
+    if (error.code === "not_found") return ABSENT;
+    throw error;
+  });
+  const adopt = (found) => { setKnown(found); setTheirs(null); setSaid(null); request.current = null; };
+  const take = (found) => { adopt(found); setText(found.value ?? ""); };
   useEffect(() => {
-    if (isNew) return;
-    query("kv/get", { key: name }).then((found) => {
-      if (!isOwn) {
-        setKnown(found);
-        setText(found.value ?? "");
-      } else if (found.version !== known.version) {
-        setSaid({ bad: `Another client wrote version ${found.version} meanwhile. Your edit is still here.`, more: html` <${Theirs} found=${found} take=${() => { setKnown(found); setText(found.value ?? ""); setSaid(null); }} keep=${() => { setKnown(found); setSaid(null); }} />` });
-      }
-    }, (error) => setSaid({ bad: error.code === "not_found" && known ? "Another client deleted it meanwhile. Your edit is still here." : error.message }));
-  }, [name, fresh]);
+    if (isNew || saving) return undefined;
+    let gone = false;
+    read("stale").then((found) => {
+      const form = current.current;
+      if (gone || found === form.known || found.revision <= (form.theirs ?? form.known)?.revision) return;
+      const untouched = !form.theirs && found !== ABSENT && form.text === (form.known?.value ?? "");
+      if (!form.known || untouched || found.value === form.text) take(found);
+      else setTheirs(found);
+    }, (error) => gone || setSaid({ bad: error.message }));
+    return () => { gone = true; };
+  }, [name, fresh, saving]);
+  // A retried write returns its original result, so only a read shows whether the value is still the latest.
+  const verify = async (done) => {
+    try {
+      const found = await read("linearizable");
+      if (found.version === done.version && found.value === text) {
+        adopt(found);
+        setSaid({ ok: `Saved as version ${done.version}.` });
+      } else setTheirs(found);
+    } catch (error) {
+      setSaid({ bad: `Version ${done.version} was written, but may no longer be the latest: ${error.message}` });
+    }
+  };
   const save = async (event) => {
     event.preventDefault();
-    const wanted = { key: isNew ? key : name, value: text, expect_version: isNew ? 0 : known?.version ?? 0, ...(request.current ? { request_id: request.current } : {}) };
+    const wanted = { key: isNew ? key : name, value: text, expect_version: known?.version ?? 0, ...(request.current ? { request_id: request.current } : {}) };
+    setSaving(true);
+    setSaid(null);
     try {
       const done = await command("kv/put", wanted);
       request.current = null;
-      setKnown({ ...known, ...done, value: text });
-      setSaid({ ok: `Saved as version ${done.version}: a majority has it on disk.` });
       if (isNew) location.hash = to("keys", key);
+      else await verify(done);
     } catch (error) {
       request.current = error.message.match(/request_id ([0-9a-f-]{36})/)?.[1] ?? null;
       setSaid({ bad: error.message });
     }
+    setSaving(false);
   };
   const remove = async () => {
     if (!confirm(`Delete ${name}?`)) return;
@@ -83,24 +107,28 @@ function Key({ name, fresh }) {
       setSaid({ bad: error.message });
     }
   };
-  const facts = known && `version ${known.version} · revision ${number(known.revision)}${known.expires_ms ? ` · expires ${wall(known.expires_ms).toLocaleTimeString()}` : ""}`;
+  const facts = known === ABSENT ? "does not exist" : known && `version ${known.version} · revision ${number(known.revision)}${known.expires_ms ? ` · expires ${wall(known.expires_ms).toLocaleTimeString()}` : ""}`;
   return html`
     <form class="card pane" onSubmit=${save}>
       <header><${Back} page="keys" /><h2>${isNew ? "A new key" : name}</h2>${known && html`<small>${facts}</small>`}</header>
-      ${isNew && html`<label>Key<input required value=${key} onInput=${(event) => setKey(event.target.value)} /></label>`}
+      ${isNew && html`<label>Key<input required value=${key} onInput=${(event) => { setKey(event.target.value); request.current = null; }} /></label>`}
       ${known?.value_base64 ? html`<p class="hint grow">Not text: ${bytes(Math.floor(known.value_base64.length * 0.75))}.</p>` : html`
         <label class="grow"><span class="unseen">Value</span>
-          <textarea spellcheck="false" readonly=${!may("user")} value=${text} onInput=${(event) => { setText(event.target.value); request.current = null; }}></textarea></label>`}
-      <${Said} said=${said} />
+          <textarea spellcheck="false" readonly=${!may("user") || !(isNew || known)} value=${text} onInput=${(event) => { setText(event.target.value); request.current = null; }}></textarea></label>`}
+      ${!(theirs && said?.ok) && html`<${Said} said=${said} />`}
+      ${theirs && html`<${Theirs} found=${theirs} take=${() => take(theirs)} keep=${() => adopt({ ...theirs, value_base64: null })} />`}
       <footer>
-        ${may("user") && !known?.value_base64 && html`<button class="button">Save</button>`}
-        ${may("user") && known && html`<button type="button" class="quiet danger" onClick=${remove}>Delete</button>`}
-        <span class="grow"></span>${!isNew && html`<${Command}>raftos kv get ${name}<//>`}
+        ${may("user") && !known?.value_base64 && html`<button class="button" disabled=${saving}>Save</button>`}
+        ${may("user") && known?.version > 0 && html`<button type="button" class="quiet danger" onClick=${remove}>Delete</button>`}
+        <span class="grow"></span>${!isNew && html`<${Command}>${shell("raftos kv get", name)}<//>`}
       </footer>
     </form>`;
 }
 
 const Theirs = ({ found, take, keep }) => html`
-  <details><summary>Theirs</summary><pre>${found.value ?? "not text"}</pre></details>
-  <button type="button" class="quiet" onClick=${take}>Take theirs</button>
-  <button type="button" class="quiet" onClick=${keep}>Keep mine</button>`;
+  <div role="alert">
+    <p class="problem">${found === ABSENT ? "The key was deleted" : `Another client wrote version ${found.version}`} meanwhile. Your edit is still here.</p>
+    ${found !== ABSENT && html`<details open><summary>Theirs</summary><pre>${found.value ?? "not text"}</pre></details>`}
+    <button type="button" class="quiet" onClick=${take}>Take theirs</button>
+    <button type="button" class="quiet" onClick=${keep}>Keep mine</button>
+  </div>`;

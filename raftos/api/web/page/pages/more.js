@@ -52,10 +52,14 @@ export function More({ own, rest: [name] }) {
     ${forms("Change", posts, "post")}`;
 }
 
+const isDate = (name, value) => /_(ms|at)$/.test(name) && value > 1e12;
+/** A field's name without `_ms`: its values are shown as dates, or with their unit. */
+const heading = (name) => words(name.replace(/_ms$/, ""));
+
 function shown(name, value) {
   if (value == null || value === "") return "–";
-  if (/_(ms|at)$/.test(name) && value > 1e12) return new Date(value).toLocaleString();
-  if (typeof value === "number") return number(value);
+  if (isDate(name, value)) return new Date(value).toLocaleString();
+  if (typeof value === "number") return `${number(value)}${name.endsWith("_ms") ? " ms" : ""}`;
   return typeof value === "object" ? JSON.stringify(value) : String(value);
 }
 
@@ -63,13 +67,13 @@ function shown(name, value) {
 function Answer({ answer }) {
   const { items } = answer, facts = Object.entries(answer);
   if (!Array.isArray(items)) {
-    return facts.length ? html`<dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${words(label)}</dt><dd>${shown(label, fact)}</dd></div>`)}</dl>` : html`<p>Done</p>`;
+    return facts.length ? html`<dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${heading(label)}</dt><dd>${shown(label, fact)}</dd></div>`)}</dl>` : html`<p>Done</p>`;
   }
   if (!items.length) return html`<${Empty} title="Nothing here" />`;
   const rows = items.slice(0, MOST).map((item) => (item && typeof item === "object" ? item : { item })), columns = Object.keys(Object.assign({}, ...rows));
   return html`
     <div class="scroll" tabindex="0"><table>
-      <thead><tr>${columns.map((column) => html`<th>${words(column)}</th>`)}</tr></thead>
+      <thead><tr>${columns.map((column) => html`<th>${heading(column)}</th>`)}</tr></thead>
       <tbody>${rows.map((row) => html`<tr>${columns.map((column) => html`<td>${shown(column, row[column])}</td>`)}</tr>`)}</tbody>
     </table></div>${(items.length > MOST || answer.cursor) && html`<p class="hint">There are more.</p>`}`;
 }

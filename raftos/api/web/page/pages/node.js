@@ -1,8 +1,8 @@
 // One node: what it carries, how far it is, what runs there, and what can be done about it.
 
-import { Command, Empty, Icon, Loading, bytes, html, number, percent, to, useState } from "../lib.js";
+import { Command, Empty, Icon, Loading, amount, bytes, html, labels, number, percent, shell, to, useState } from "../lib.js";
 import { command, may, status, useAnswer } from "../live.js";
-import { Figure, Lane } from "../lanes.js";
+import { Chart, Figure } from "../lanes.js";
 import { Lead, STATES } from "./overview.js";
 import { Rows } from "./tasks.js";
 
@@ -12,10 +12,11 @@ export function Node({ rest: [name] }) {
   if (!node) return html`<section class="card"><${Empty} title=${`There is no node ${name ?? ""}`}><a href="#/overview">All nodes</a><//></section>`;
   const late = node.applied_index == null ? null : now.commit_index - node.applied_index;
   const chart = (title, figure, write, most) => html`
-    <div><h2>${title}<b><${Figure} name=${name} figure=${figure} write=${write} /></b></h2><${Lane} tall name=${name} figure=${figure} most=${most} /></div>`;
+    <div><h2>${title}<b><${Figure} key=${name} name=${name} figure=${figure} write=${write} /></b></h2><${Chart} write=${write} name=${name} figure=${figure} most=${most} /></div>`;
   const facts = [
     ["Endpoint", node.endpoint], ["Version", node.version], ["Applied", number(node.applied_index)],
-    ["On disk", number(node.synced_index)], ["Id", node.id],
+    ["Synced", number(node.synced_index)], ["Id", node.id],
+    ["Disk", node.load?.disk_total_bytes && `${bytes(node.load.disk_free_bytes)} free of ${bytes(node.load.disk_total_bytes)}`],
   ];
   return html`
     <header class=${`verdict ${node.state === "alive" ? "ok" : "bad"}`}>
@@ -30,9 +31,25 @@ export function Node({ rest: [name] }) {
       ${chart("Received", "received_bytes_per_s", (each) => `${bytes(each)}/s`)}
       ${chart("Sent", "sent_bytes_per_s", (each) => `${bytes(each)}/s`)}
     </section>
+    <${Resources} name=${name} />
     <${Running} name=${name} />
     <section class="card"><dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact || "–"}</dd></div>`)}</dl></section>
-    <p class="hint">In a terminal: <${Command}>raftos node show ${node.name}<//></p>`;
+    <p class="hint">In a terminal: <${Command}>${shell("raftos node show", name)}<//></p>`;
+}
+
+function Resources({ name }) {
+  const agent = useAnswer("agents/list", {}, "agents.").answer?.items.find((each) => each.name === name);
+  const { answer } = useAnswer("tasks/reservations", { node: name }, "tasks.");
+  if (!agent || !answer) return null;
+  return html`
+    <section class="card"><header><h2>Resources</h2></header>
+      <div class="scroll" tabindex="0"><table>
+        <thead><tr><th>Resource</th><th>Capacity</th><th>Reserved</th><th>Queued</th></tr></thead>
+        <tbody>${Object.keys(agent.capacity).map((resource) => html`
+          <tr><td>${resource}</td>${[agent.capacity, answer.running, answer.assigned].map((totals) => html`<td>${amount(resource, totals[resource] ?? 0)}</td>`)}</tr>`)}</tbody>
+      </table></div>
+      <dl class="facts"><div><dt>Labels</dt><dd>${labels({ node: name, ...agent.labels })}</dd></div></dl>
+    </section>`;
 }
 
 function Running({ name }) {
@@ -50,5 +67,5 @@ function Drain({ name }) {
     try { await command(agent.draining ? "agents/undrain" : "agents/drain", { name }); setProblem(""); } catch (error) { setProblem(error.message); }
   };
   return html`${problem && html`<span class="problem">${problem}</span>`}
-    <button class="quiet" onClick=${go} title=${`raftos node ${agent.draining ? "undrain" : "drain"} ${name}`}>${agent.draining ? "Undrain" : "Drain"}</button>`;
+    <button class="quiet" onClick=${go} title=${shell(`raftos node ${agent.draining ? "undrain" : "drain"}`, name)}>${agent.draining ? "Undrain" : "Drain"}</button>`;
 }

@@ -1,8 +1,9 @@
 // The answer to "is all well?", in words first; then who carries what; then what happened.
 
-import { Command, Empty, Icon, Loading, ago, bytes, html, number, percent, to, useInView, useState, wall } from "../lib.js";
+import { Command, Empty, Icon, Loading, ago, bytes, html, number, percent, shell, to, useInView, useState, wall } from "../lib.js";
 import { command, feed, history, may, status } from "../live.js";
 import { Figure, Lane, Pointer, Spark, processor, shares, span } from "../lanes.js";
+import { TaskSummary } from "./tasks.js";
 
 const FEW = 12; // More nodes have lower rows.
 
@@ -39,6 +40,7 @@ export function Overview() {
     <div class=${`verdict ${is.level}`} role="status"><span class="lamp"></span><div><h1>${is.title}</h1><p>${is.text}</p></div></div>
     ${now.alarms.filter((alarm) => is.level === "ok" || !TOLD_ABOVE.includes(alarm.alarm)).map((alarm) => html`
       <div class="alarm"><${Icon} name="warn" /><p><strong>${alarm.alarm}</strong> ${alarm.node && html`<b>${alarm.node}</b> `}${alarm.message}</p></div>`)}
+    <${TaskSummary} />
     <${Figures} />
     <${Nodes} nodes=${now.nodes} />
     <${Activity} />`;
@@ -62,8 +64,8 @@ function Figures() {
     </div>`;
 }
 
-export const STATES = { alive: "", unreachable: "silent", down: "down", joining: "joining", removed: "removed" };
-const ROLES = { leader: "leads", follower: "follows", learner: "learns", agent: "runs tasks", none: "" };
+export const STATES = { alive: "", unreachable: "unreachable", down: "down", joining: "joining", removed: "removed" };
+const roleOf = (node) => (node.role === "none" ? "" : node.role);
 
 const { compare } = new Intl.Collator("en", { numeric: true });
 
@@ -79,7 +81,7 @@ function Nodes({ nodes }) {
   const many = nodes.length > FEW;
   return html`
     <section class="card">
-      <header><h2>Nodes</h2><p class="legend"><i class="led"></i>leads <i class="calm"></i>follows <i class="gone"></i>silent <i class="ran"></i>tasks</p></header>
+      <header class="wrap"><h2>Nodes</h2><p class="legend"><i class="led"></i>leader <i class="calm"></i>follower <i class="gone"></i>unreachable <i class="ran"></i>tasks</p></header>
       <div class=${many ? "lanes dense" : "lanes"}>
         <ul>${ordered(nodes).map((node) => html`<${Row} key=${node.id} node=${node} many=${many} />`)}</ul>
         <p class="axis"><span>${Math.round(span.value / 60_000)} min ago</span><span>now</span></p>
@@ -98,7 +100,7 @@ function Row({ node, many }) {
       <div class="who">
         <a href=${to("nodes", node.name)}>${node.name}</a>
         ${node.role === "leader" && html`<span class="crown"><${Icon} name="crown" label="leader" /></span>`}
-        <small>${STATES[node.state] || ROLES[node.role]}${!many && html`<${Lead} node=${node} />`}</small>
+        <small>${STATES[node.state] || roleOf(node)}${!many && html`<${Lead} node=${node} />`}</small>
       </div>
       ${(isSeen || !many) && html`
         <${Lane} name=${node.name} />
@@ -114,7 +116,7 @@ export function Lead({ node }) {
     try { await command("leader/transfer", { target: node.name }); } catch { /* The status shows who leads. */ }
     setBusy(false);
   };
-  return html`<button class="quiet lead" disabled=${busy} onClick=${go} title=${`raftos leader transfer ${node.name}`}>${busy ? "…" : "Make leader"}</button>`;
+  return html`<button class="quiet lead" disabled=${busy} onClick=${go} title=${shell("raftos leader transfer", node.name)}>${busy ? "…" : "Make leader"}</button>`;
 }
 
 // What happened
@@ -144,11 +146,12 @@ const SENTENCES = {
   "members.removed": (event) => html`<b>${event.name}</b> was removed`,
   "members.registered": (event) => html`<b>${event.name}</b> joined`,
   "agents.registered": (event) => html`<b>${event.name}</b> runs tasks`,
-  "agents.marked": (event) => html`<b>${event.name}</b> ${event.state === "alive" ? "was undrained" : "was drained"}`,
+  "agents.marked": (event) => html`<b>${event.name}</b> ${event.state === "alive" ? "is back" : "went down"}`,
+  "agents.drained": (event) => html`<b>${event.name}</b> was ${event.draining ? "drained" : "undrained"}`,
   "tasks.submitted": (event) => many(event, html`task ${task(event)} submitted`, (count) => html`${count} submissions of tasks, last ${task(event)}`),
   "tasks.assigned": (event) => many(event, html`task ${task(event)} goes to <b>${event.node}</b>`, (count) => html`${count} tasks placed, last ${task(event)} on <b>${event.node}</b>`),
   "tasks.started": (event) => many(event, html`task ${task(event)} runs on <b>${event.node}</b>`, (count) => html`${count} tasks started, last ${task(event)}`),
-  "tasks.ended": (event) => many(event, html`task ${task(event)} ${event.state}`, (count) => html`${count} tasks ended, last ${task(event)}: ${event.state}`),
+  "tasks.ended": (event) => many(event, html`task ${task(event)} ${event.state}`, (count) => html`${count} tasks ${event.state}, last ${task(event)}`),
   "tasks.returned": (event) => many(event, html`task ${task(event)} is pending again: ${event.why.replaceAll("_", " ")}`, (count) => `${count} tasks are pending again`),
   "cluster.enabled": (event) => `feature level ${event.level} enabled`,
 };
@@ -166,7 +169,7 @@ function Activity() {
   return html`
     <section class="card">
       <header><h2>Activity</h2><a class="quiet" href="#/events">All events</a></header>
-      ${lines.length ? html`<ol class="feed">${lines.map((event) => html`<${Line} key=${`${event.began}${event.type}`} event=${event} />`)}</ol>`
+      ${lines.length ? html`<ol class="feed">${lines.map((event) => html`<${Line} event=${event} />`)}</ol>`
         : html`<${Empty} title="No events yet">Write the first key: <${Command}>raftos kv put greeting hello<//><//>`}
     </section>`;
 }

@@ -1,72 +1,67 @@
 // Tasks: what runs where, why something waits, and its output as it comes.
 
-import { Back, Command, Empty, Icon, Said, Split, ago, html, lasted, number, since, to, useEffect, useLayoutEffect, useRef, useState } from "../lib.js";
+import { Back, Command, Empty, Icon, Said, Split, ago, amount, bytes, html, labels, lasted, number, shell, signal, since, to, typed, useEffect, useLayoutEffect, useRef, useState } from "../lib.js";
 import { command, may, useAnswer } from "../live.js";
+import { Terminal } from "../terminal.js";
+import { Resubmit, Submit } from "./submit.js";
 
-const STATES = ["running", "pending", "failed", "succeeded", "cancelled"];
+const STATES = ["running", "pending", "assigned", "failed", "succeeded", "cancelled"];
 const OPEN = new Set(["pending", "assigned", "running"]);
-const PAGE = 100, MOST = 500, WAIT_MS = 900, KEPT_BYTES = 400_000;
+const PAGE = 100, MOST = 500, WAIT_MS = 900, TYPING_MS = 150;
+
+const stateFilter = signal("");
 
 /** Tasks as a list of links. */
 export const Rows = ({ items, chosen }) => html`
   <ul class="rows tasks">${items.map((task) => html`
     <li key=${task.id}><a href=${to("tasks", task.id)} aria-current=${chosen === task.id}>
-      <${State} state=${task.state} /><span><b>${task.id}</b> ${task.command.replace(/^sh -c '(.*)'$/s, "$1")}</span><small>${task.node ?? ""} ${ago(task.since_ms)}</small></a></li>`)}</ul>`;
+      <${State} state=${task.state} /><span><b>${task.id}</b> ${task.command.replace(/^sh -c '(.*)'$/s, "$1")}${task.states && html`
+        <small class="parts">${Object.entries(task.states).map(([state, count]) => `${number(count)} ${state}`).join(", ")}</small>`}</span><small>${task.node ?? ""} ${ago(task.since_ms)}</small></a></li>`)}</ul>`;
 
 const State = ({ state }) => html`<i class=${`state ${state}`} title=${state}><span class="unseen">${state}</span></i>`;
 
-export function Tasks({ rest: [chosen] }) {
-  const [state, setState] = useState(""), [limit, setLimit] = useState(PAGE);
-  const { answer, problem } = useAnswer("tasks/list", { state, limit }, "tasks.");
+/** Task counts and the latest failures, for the overview. */
+export function TaskSummary() {
+  const { answer, problem } = useAnswer("tasks/summary", {}, "tasks.");
+  return html`
+    <section class="card" aria-label="Task summary">
+      <header class="wrap"><h2>Tasks</h2><p>${answer && STATES.filter((state) => answer.states[state] || !["assigned", "cancelled"].includes(state)).map((state) => html`
+        <a class="count" href="#/tasks" onClick=${() => { stateFilter.value = state; }}><i class=${`state ${answer.states[state] ? state : ""}`}></i>${number(answer.states[state])} ${state}</a>`)}</p></header>
+      ${problem && html`<p class="problem">${problem}</p>`}
+      ${answer?.states.failed > 0 && html`<${Failures} />`}
+    </section>`;
+}
+
+function Failures() {
+  const { answer } = useAnswer("tasks/submissions", { state: "failed", limit: 3 }, "tasks.");
+  return html`<p class="hint">Latest failures</p><${Rows} items=${answer?.items ?? []} />`;
+}
+
+export function Tasks({ rest: [chosen, action] }) {
+  const state = stateFilter.value, [search, setSearch] = useState(""), [cursors, setCursors] = useState([]), typing = useRef();
+  const { answer, problem } = useAnswer("tasks/submissions", { state, search, limit: PAGE, cursor: cursors.at(-1) }, "tasks.");
+  useEffect(() => () => { stateFilter.value = ""; clearTimeout(typing.current); }, []);
+  const filter = ({ target }) => {
+    clearTimeout(typing.current);
+    typing.current = setTimeout(() => { setSearch(target.value.trim()); setCursors([]); }, TYPING_MS);
+  };
   const list = html`
     <section class="card list">
       <header><h1>Tasks</h1>${may("user") && html`<a class="button" href="#/tasks/"><${Icon} name="plus" />Run</a>`}</header>
-      <select aria-label="Filter by state" value=${state} onChange=${(event) => setState(event.target.value)}>
+      <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Command, id or owner …" aria-label="Filter tasks" onInput=${filter} /></label>
+      <select aria-label="Filter by state" value=${state} onChange=${(event) => { stateFilter.value = event.target.value; setCursors([]); }}>
         <option value="">All</option>${STATES.map((each) => html`<option value=${each}>${each}</option>`)}
       </select>
       ${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !answer.items.length ? html`
-        <${Empty} title=${state ? `No ${state} tasks` : "No tasks yet"}>${!state && html`Submit a task: <${Command}>raftos task submit -- python3 train.py<//>`}<//>`
+        <${Empty} title=${search ? `No match for “${search}”${answer.cursor || cursors.length ? " on this page" : ""}` : state ? `No ${state} tasks` : "No tasks yet"}>${!state && !search && html`Submit a task: <${Command}>raftos task submit -- python3 train.py<//>`}<//>`
         : html`<${Rows} items=${answer?.items ?? []} chosen=${chosen} />`}
-      ${answer?.cursor && limit < MOST && html`<button class="quiet wide" onClick=${() => setLimit(limit + PAGE)}>Show more</button>`}
+      ${cursors.length > 0 && html`<button class="quiet wide" onClick=${() => setCursors(cursors.slice(0, -1))}>Newer tasks</button>`}
+      ${answer?.cursor && html`<button class="quiet wide" onClick=${() => setCursors([...cursors, answer.cursor])}>Older tasks</button>`}
     </section>`;
   const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a task">or run a command on the cluster.<//></section>`
-    : chosen === "" ? html`<${Submit} />` : html`<${Task} key=${chosen} id=${chosen} />`;
+    : chosen === "" ? html`<${Submit} />` : action === "copy" ? html`<${Resubmit} key=${chosen} id=${chosen} />` : html`<${Task} key=${chosen} id=${chosen} />`;
   return html`<${Split} chosen=${chosen !== undefined} list=${list} pane=${pane} />`;
-}
-
-const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
-/** A command as one types it. */
-const typed = (argv) => (argv.length === 3 && argv[0] === "sh" && argv[1] === "-c" ? argv[2] : argv.map(quoted).join(" "));
-
-let like = null; // The task that the next form begins with.
-
-function Submit() {
-  const [said, setSaid] = useState(null), [from] = useState(like);
-  useEffect(() => { like = null; }, []);
-  const go = async (event) => {
-    event.preventDefault();
-    const { line, count, cpu, node } = event.target.elements;
-    const spec = {
-      argv: ["sh", "-c", line.value], needs: { cpu: Math.round(Number(cpu.value) * 1000) },
-      ...(node.value ? { where: { node: node.value } } : {}),
-    };
-    try {
-      const done = await command("tasks/submit", { spec, ...(count.value > 1 ? { count: Number(count.value) } : {}) });
-      location.hash = to("tasks", done.id);
-    } catch (error) {
-      setSaid({ bad: error.message });
-    }
-  };
-  return html`
-    <form class="card pane form" onSubmit=${go}>
-      <header><${Back} page="tasks" /><h2>Run a command</h2></header>
-      <label><span>Command</span><input name="line" required autofocus placeholder="python3 train.py" defaultValue=${from && typed(from.argv)} /><small>In shell syntax.</small></label>
-      <label><span>Number of tasks</span><input name="count" type="number" min="1" max="1000" defaultValue=${from?.count ?? 1} /><small>Each task gets its index in RAFTOS_TASK_INDEX.</small></label>
-      <label><span>Cores</span><input name="cpu" type="number" min="0" step="0.1" defaultValue=${(from?.needs.cpu ?? 1000) / 1000} /></label>
-      <label><span>Node</span><input name="node" placeholder="any node" defaultValue=${from?.where.node} /></label>
-      <${Said} said=${said} /><button class="button">Run</button>
-    </form>`;
 }
 
 function Task({ id }) {
@@ -78,6 +73,9 @@ function Task({ id }) {
   const facts = [
     ["Node", task.node && html`<a href=${to("nodes", task.node)}>${task.node}</a>`], ["Attempt", task.attempt || null],
     ["Exit code", task.exit_code], ["Ran", task.usage && lasted(task.usage.wall_ms ?? 0)], ["Submitted", `${since(task.created_ms)}${task.owner ? ` by ${task.owner}` : ""}`],
+    ["Requested", Object.entries(task.needs).map(([name, value]) => `${amount(name, value)}${name === "cpu" ? "" : ` ${name}`}`).join(", ")],
+    ["Node labels", labels(task.where) || null], ["Priority", task.priority], ["Item", task.item],
+    ["CPU time", task.usage && lasted(task.usage.cpu_ms ?? 0)], ["Peak memory", task.usage && bytes(task.usage.peak_memory)],
   ].filter(([, fact]) => fact != null);
   return html`
     <section class="card pane">
@@ -93,8 +91,8 @@ function Task({ id }) {
       <footer>
         ${may("user") && OPEN.has(task.state) && html`<button class="quiet danger" onClick=${act("cancel")}>Cancel</button>`}
         ${may("user") && ["failed", "cancelled"].includes(task.state) && html`<button class="quiet" onClick=${act("retry")}>Run again</button>`}
-        ${may("user") && html`<a class="quiet" href="#/tasks/" onClick=${() => { like = task; }}>Run another like it</a>`}
-        <span class="grow"></span><${Command}>raftos task logs -f ${id}<//>
+        ${may("user") && html`<a class="quiet" href=${to("tasks", id, "copy")}>Run another like it</a>`}
+        <span class="grow"></span><${Command}>${shell("raftos task logs -f", id)}<//>
       </footer>
     </section>`;
 }
@@ -117,6 +115,7 @@ function Log({ id, attempt }) {
     if (!attempt) return undefined;
     let gone = false;
     (async () => {
+      const terminal = new Terminal();
       let after = 0, first = true;
       while (!gone) {
         try {
@@ -124,7 +123,8 @@ function Log({ id, attempt }) {
           if (gone) return;
           first = false;
           after = page.next;
-          if (page.pieces.length) setPieces((old) => fitting([...old, ...page.pieces.map(written)]));
+          for (const piece of page.pieces) terminal.write(piece.stream, contents(piece));
+          if (page.pieces.length) setPieces(terminal.runs());
           setProblem(null);
           if (page.ended) return;
         } catch (error) {
@@ -140,20 +140,11 @@ function Log({ id, attempt }) {
   useLayoutEffect(() => { if (stays.current && box.current) box.current.scrollTop = box.current.scrollHeight; }, [pieces]);
   return html`
     <pre class="log grow" role="log" aria-label="Output" tabindex="0" ref=${box} onScroll=${({ target }) => { stays.current = target.scrollHeight - target.scrollTop - target.clientHeight < 40; }}>${
-      pieces.map((piece) => html`<span class=${piece.stream}>${piece.text}</span>`)}${!pieces.length && html`<span class="gap">${attempt ? "No output yet" : "Not started yet"}</span>`}</pre>
+      pieces.map((piece) => html`<span class=${piece.stream} style=${piece.style}>${piece.text}</span>`)}${!pieces.length && html`<span class="gap">${attempt ? "No output yet" : "Not started yet"}</span>`}</pre>
     ${problem && html`<p class="problem">${problem}</p>`}`;
 }
 
-const decoder = new TextDecoder();
-
-function written(piece) {
-  if (piece.stream === "gap") return { stream: "gap", text: `\n… ${number(piece.missing_bytes)} bytes were discarded …\n` };
-  const text = piece.data ?? (piece.data_base64 ? decoder.decode(Uint8Array.from(atob(piece.data_base64), (letter) => letter.charCodeAt(0))) : "");
-  return { stream: piece.stream, text };
-}
-
-function fitting(pieces) {
-  let size = pieces.reduce((sum, piece) => sum + piece.text.length, 0), from = 0;
-  while (size > KEPT_BYTES && from < pieces.length - 1) size -= pieces[from++].text.length;
-  return pieces.slice(from);
+function contents(piece) {
+  if (piece.data_base64) return Uint8Array.from(atob(piece.data_base64), (letter) => letter.charCodeAt(0));
+  return new TextEncoder().encode(piece.stream === "gap" ? `\n… ${number(piece.missing_bytes)} bytes were discarded …\n` : piece.data ?? "");
 }
