@@ -125,7 +125,10 @@ SELECT id, ifnull(key, ''), kept FROM submissions WHERE id < ?1 AND (?2 IS NULL 
     AND state BETWEEN ?2 AND ?3
 )) ORDER BY id DESC
 """
-_ENDED = "SELECT total(count - open - failed - cancelled), total(failed), total(cancelled) FROM submissions"
+# While a large array is being trimmed, its `count` can fall below its other counters.
+_ENDED = """
+SELECT total(max(count - open - failed - cancelled, 0)), total(failed), total(cancelled) FROM submissions
+"""
 _OPEN = "SELECT state, count(*) FROM tasks WHERE state < 4 GROUP BY state"
 _ON_NODE = """
 SELECT state, count(*), kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
