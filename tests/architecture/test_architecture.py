@@ -128,6 +128,7 @@ DOMAIN_FILES = (
     "apply_placement",
     "queries",
     "walk",
+    "summaries",
     "domain",
 )
 

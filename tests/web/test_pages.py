@@ -130,6 +130,9 @@ def test_node_shows_resources_labels_disk_and_axes(page):
     expect(fact(page, "Disk")).to_contain_text("B free of")
     expect(page.locator(".y-axis").first.locator("span")).to_have_text(["100%", "50%", "0%"])
     expect(page.locator(".chart .axis").first).to_contain_text("min ago")
+    page.set_viewport_size({"width": 360, "height": 740})
+    axis, plot = (page.locator(part).first.bounding_box() for part in (".y-axis", ".chart .lane"))
+    assert (axis["y"], axis["height"]) == pytest.approx((plot["y"], plot["height"]), abs=6)
     call(page, "command", "tasks/cancel", id=task)
     expect(cells.nth(2)).to_have_text("0 cores")
 
@@ -188,12 +191,14 @@ def test_phone_has_legend_date_headings_and_sign_out(page, home):
 
 
 def test_retried_save_does_not_hide_a_newer_value(page, home):
-    call(page, "command", "kv/put", key="raced", value="first")
+    with page.expect_response("**/kv/put") as first:
+        call(page, "command", "kv/put", key="raced", value="first")
+    now_ms = int(first.value.headers["raftos-time"])
     visit(page, "keys/raced")
     page.get_by_label("Value").fill("mine")
 
     def commit_with_unknown_outcome(route):
-        request_id = str(uuid.uuid4())
+        request_id = str(uuid.UUID(f"{now_ms:012x}70008{1:015x}"))  # Version 7, in cluster time.
         assert route.fetch(post_data={**route.request.post_data_json, "request_id": request_id}).ok
         printed("raftos kv put raced newer", home)
         route.fulfill(status=504, json={"error": {"message": f"outcome unknown (request_id {request_id})"}})

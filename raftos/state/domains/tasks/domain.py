@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 from raftos.levels import TASKS_SINCE
 from raftos.state.domain import Domain
-from raftos.state.domains.tasks import summaries
 from raftos.state.domains.tasks.apply import (
     apply_assign,
     apply_explain,
@@ -21,6 +20,17 @@ from raftos.state.domains.tasks.apply import (
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
 from raftos.state.domains.tasks.queries import due, list_tasks, show
 from raftos.state.domains.tasks.spec import MAX_KEPT
+from raftos.state.domains.tasks.summaries import (
+    SUMMARY_ANSWERS,
+    GetDefinition,
+    GetReservations,
+    ListSubmissions,
+    Summarize,
+    get_definition,
+    get_reservations,
+    list_submissions,
+    summarize,
+)
 from raftos.state.domains.tasks.vocabulary import (
     ANSWERS,
     Assign,
@@ -177,12 +187,12 @@ DOMAIN = Domain(
     queries={
         Show: show,
         List: list_tasks,
-        summaries.ListSubmissions: summaries.list_submissions,
-        summaries.Summarize: summaries.summarize,
-        summaries.GetReservations: summaries.get_reservations,
-        summaries.GetDefinition: summaries.get_definition,
+        ListSubmissions: list_submissions,
+        Summarize: summarize,
+        GetReservations: get_reservations,
+        GetDefinition: get_definition,
     },
-    answers={**ANSWERS, **summaries.ANSWERS},
+    answers={**ANSWERS, **SUMMARY_ANSWERS},
     events=(
         TasksSubmitted,
         TasksReleased,

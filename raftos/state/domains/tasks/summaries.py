@@ -112,7 +112,7 @@ class TaskDefinition(msgspec.Struct, frozen=True):
     after: tuple[str, ...]
 
 
-ANSWERS: Answers = {
+SUMMARY_ANSWERS: Answers = {
     ListSubmissions: SubmissionPage,
     Summarize: TaskSummary,
     GetReservations: Reservations,
