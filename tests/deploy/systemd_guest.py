@@ -78,8 +78,7 @@ def start_task(client, name):
     """Start a task that holds 40 of its 64 MiB, and return its id and pid."""
     link = SHARED / name
     argv = ["python3", "-c", ALLOCATE, str(link)]
-    # Under emulation the agent takes longer to start than the default lease lasts.
-    task = client.tasks.submit(argv, needs={"cpu": 250, "memory": 64 * MIB}, lost_after_s=120, losses=0)
+    task = client.tasks.submit(argv, needs={"cpu": 250, "memory": 64 * MIB}, losses=0)
     pid = wait_for(f"task {name}", link.readlink)
     wait_for("its memory limit", lambda: has_limit(pid))
     return task.id, pid
