@@ -5,6 +5,7 @@ import re
 import shlex
 import subprocess
 import uuid
+from unittest.mock import ANY
 from urllib.parse import quote
 
 import pytest
@@ -117,8 +118,10 @@ def test_terminal_accepts_output_split_at_any_byte(page):
         "long\rX\nlong\r\x1b[KY": [["Xong\nY", ""]],
         "\x1b]0;title\x07\x1b[?25l\x1b(Ba": [["a", ""]],
         "\x1b[38;5;196ma\x1b[38;2;1;2;3mb\x1b[mc": [["a", "rgb(255,0,0)"], ["b", "rgb(1,2,3)"], ["c", ""]],
+        "\x1b[38:2:0:1:2:3ma\x1b[38:2::4:5:6;58;5;0mb": [["a", "rgb(1,2,3)"], ["b", "rgb(4,5,6)"]],
     }.items():
         assert page.evaluate(script, text) == runs
+    assert "earlier output" in page.evaluate(script, "\n" * 10_001)[0][0]
 
 
 def test_node_shows_resources_labels_disk_and_axes(page):
@@ -156,7 +159,24 @@ def test_run_another_keeps_the_specification(page):
     with page.expect_response("**/tasks/submit") as sent:
         page.get_by_role("button", name="Run", exact=True).click()
     assert sent.value.ok
-    assert sent.value.request.post_data_json == {"spec": spec, **options}
+    assert sent.value.request.post_data_json == {"spec": spec, "key": ANY, **options}
+
+
+def test_retry_after_a_lost_response_submits_once(page):
+    submitted = []
+
+    def lose_response(route):
+        submitted.append(route.fetch().json()["id"])
+        route.abort()
+
+    visit(page, "tasks/")
+    page.route("**/tasks/submit", lose_response, times=1)
+    page.get_by_label("Command").fill("true")
+    with page.expect_event("requestfailed", lambda request: request.url.endswith("tasks/submit")):
+        page.get_by_role("button", name="Run", exact=True).click()
+    with page.expect_response("**/tasks/submit") as sent:
+        page.get_by_role("button", name="Run", exact=True).click()
+    assert submitted == [sent.value.json()["id"]]
 
 
 def test_new_command_runs_in_a_shell(page):

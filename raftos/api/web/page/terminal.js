@@ -3,7 +3,9 @@
 
 const TOKENS = /\x1b\[([0-?]*)[ -/]*([@-~])|\x1b\][^\x07\x1b\n]*(?:\x07|\x1b\\)|\x1b[ -/]*[0-~]|([^\x00-\x08\x0a-\x1f\x7f]+)|[^]/g;
 const UNFINISHED = /\x1b(?:\[[0-?]{0,64}|\][^\x07\x1b\n]{0,2048}\x1b?|[ -/]?)$/;
+const COLOUR_SPACE = /([345]8:2):\d*(?=(?::\d+){3})/g;
 const MAX_CHARACTERS = 400_000, MAX_RUNS = 10_000, MAX_COLUMNS = 20_000;
+const TRUNCATED = { text: "… for earlier output, use `raftos task logs` …\n", stream: "gap", style: {} };
 const ATTRIBUTES = {
   1: { fontWeight: "bold" }, 3: { fontStyle: "italic" }, 4: { textDecoration: "underline" },
   22: { fontWeight: "" }, 23: { fontStyle: "" }, 24: { textDecoration: "" }, 39: { color: "" }, 49: { backgroundColor: "" },
@@ -17,12 +19,13 @@ function indexed(index) {
 }
 
 function restyled(before, parameters) {
-  const codes = parameters.replaceAll("::", ":").split(/[;:]/).map(Number);
+  const codes = parameters.replace(COLOUR_SPACE, "$1").split(/[;:]/).map(Number);
   let style = { ...before };
   while (codes.length) {
     const code = codes.shift(), group = Math.floor(code / 10), digit = code % 10;
     if (code === 0) style = {};
     else if (code in ATTRIBUTES) Object.assign(style, ATTRIBUTES[code]);
+    else if (code === 58) codes.splice(0, codes[0] === 5 ? 2 : 4); // Underline colour.
     else if ([3, 4, 9, 10].includes(group)) {
       const colour = digit < 8 ? indexed(digit) : codes.shift() === 5 ? indexed(codes.shift()) : `rgb(${codes.splice(0, 3)})`;
       // Backgrounds are translucent, so that text stays legible in both themes.
@@ -47,6 +50,7 @@ export class Terminal {
   #line = [];
   #column = 0;
   #streams = {};
+  #truncated = false;
 
   /** Append bytes to a stream; each stream has its own style. */
   write(stream, data) {
@@ -80,11 +84,12 @@ export class Terminal {
     this.#column = 0;
   }
 
-  /** The latest output as `{text, stream, style}`; older output is discarded. */
+  /** The latest output as `{text, stream, style}`; a notice replaces older output. */
   runs() {
     let size = 0;
     const cut = this.#finished.findLastIndex((run) => (size += run.text.length) > MAX_CHARACTERS);
+    this.#truncated ||= cut >= 0 || this.#finished.length > MAX_RUNS;
     this.#finished = this.#finished.slice(cut + 1).slice(-MAX_RUNS);
-    return merged([...this.#finished, ...this.#line]);
+    return merged([...(this.#truncated ? [TRUNCATED] : []), ...this.#finished, ...this.#line]);
   }
 }

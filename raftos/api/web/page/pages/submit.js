@@ -1,10 +1,12 @@
 // The form that submits a task, empty or filled with the definition of an earlier one.
 
-import { Back, Said, html, number, to, typed, useState } from "../lib.js";
+import { Back, Said, html, number, to, typed, useRef, useState } from "../lib.js";
 import { command, useAnswer } from "../live.js";
 
 const MAX_COUNT = 1000;
 const BLANK = { spec: { argv: [] }, env: [], items: [], count: null };
+
+const newKey = () => `dashboard-${crypto.getRandomValues(new BigUint64Array(1))[0].toString(16)}`;
 
 export function Resubmit({ id }) {
   const { answer, problem } = useAnswer("tasks/definition", { id });
@@ -15,6 +17,7 @@ export function Resubmit({ id }) {
 
 export function Submit({ from = BLANK }) {
   const [said, setSaid] = useState(null), [edited, setEdited] = useState(false);
+  const key = useRef(null); // Kept until the form changes, so that a retry after a lost response submits once.
   const { spec: { argv, needs: { cpu = 1000, ...needs } = {}, where: { node, ...where } = {}, ...spec }, env, items, count, ...options } = from;
   const go = async (event) => {
     event.preventDefault();
@@ -22,6 +25,7 @@ export function Submit({ from = BLANK }) {
     try {
       const other = JSON.parse(form.get("options") || "{}");
       const done = await command("tasks/submit", {
+        key: key.current ??= newKey(),
         ...other,
         ...(items.length ? { items } : size > 1 || count ? { count: size } : {}),
         spec: {
@@ -40,7 +44,7 @@ export function Submit({ from = BLANK }) {
   // An edited command runs in a shell, which would execute the items that replace its placeholders.
   const fixed = items.length > 0;
   return html`
-    <form class="card pane form" onSubmit=${go}>
+    <form class="card pane form" onSubmit=${go} onInput=${() => { key.current = null; }}>
       <header><${Back} page="tasks" /><h2>Run a command</h2></header>
       <label><span>Command</span><textarea name="line" rows="2" required autofocus spellcheck="false" readonly=${fixed} placeholder="python3 train.py" defaultValue=${typed(argv)} onInput=${() => setEdited(true)}></textarea>
         <small>${fixed ? "Runs once for each of the original items." : "In shell syntax."}</small></label>

@@ -105,7 +105,8 @@ const Attempts = ({ attempts }) => html`
 
 function Parts({ id }) {
   const { answer } = useAnswer("tasks/list", { id, limit: MOST }, "tasks.");
-  return html`<div class="scroll grow"><${Rows} items=${answer?.items ?? []} /></div>`;
+  return html`<div class="scroll grow"><${Rows} items=${answer?.items ?? []} /></div>
+    ${answer?.items.length === MOST && html`<small>At most ${MOST} tasks of an array are listed here.</small>`}`;
 }
 
 /** The output, from the position that the page before ended at; so nothing is missed or doubled at another member. */
