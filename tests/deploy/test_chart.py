@@ -37,7 +37,31 @@ def test_image_is_a_string_or_a_map(values, image):
 
 
 @pytest.mark.parametrize(
-    "value", ["replicaCount=5", "image.tga=1", "agent.tolerate=1", "etcd.port=4001", "backup.enabled=true"]
+    ("values", "image"),
+    [
+        ("image=r:5000/x:1,agent.image.pullPolicy=Always", "r:5000/x:1"),
+        ("image=r:5000/x:1@sha256:ab,agent.image.tag=gpu", "r:5000/x:gpu"),
+        ("image.tag=v1,image.digest=sha256:ab,agent.image.pullPolicy=Always", "raftos:v1@sha256:ab"),
+        ("image.tag=v1,image.digest=sha256:ab,agent.image.repository=gpu", "gpu:v1"),
+    ],
+)
+def test_agent_image_inherits_what_it_does_not_set(values, image):
+    (agents,) = (each for each in parsed(chart(f"agents=true,{values}")) if each["kind"] == "DaemonSet")
+    assert container(agents)["image"] == image
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "replicaCount=5",
+        "image.tga=1",
+        "agent.tolerate=1",
+        "etcd.port=4001",
+        "backup.enabled=true",
+        "storage.size=50GB",
+        "backup.schedule=daily",
+        "image.repository=r/x:1",
+    ],
 )
 def test_invalid_value_is_named(value):
     command = (program("helm"), "template", CHART, "--set", value)

@@ -11,11 +11,18 @@ Pod settings shared by members, agents and backups.
 {{- if kindIs "string" $image -}}
 image: {{ quote $image }}
 {{- else }}
-{{- if kindIs "map" $root.Values.image }}
-{{- $image = merge (deepCopy $image) (omit $root.Values.image "digest") }}
+{{- $shared := $root.Values.image | default dict }}
+{{- $differs := or $image.repository $image.tag $image.digest | empty | not }}
+{{- if kindIs "map" $shared }}
+{{- $image = merge (deepCopy $image) ($differs | ternary (omit $shared "digest") $shared) }}
+{{- else if and $differs (not $image.repository) }}
+{{- $image = set (deepCopy $image) "repository" (regexReplaceAll "(:[^:/@]+)?(@.*)?$" $shared "") }}
 {{- end }}
 {{- $tag := $image.tag | default $root.Chart.AppVersion }}
-{{- $name := printf "%s:%v" ($image.repository | default "raftos") (kindIs "string" $tag | ternary $tag (int64 $tag)) -}}
+{{- $name := printf "%s:%v" ($image.repository | default "raftos") (kindIs "string" $tag | ternary $tag (int64 $tag)) }}
+{{- if and (kindIs "string" $shared) (not $differs) }}
+{{- $name = $shared }}
+{{- end -}}
 image: {{ list $name $image.digest | compact | join "@" | quote }}
 {{- with $image.pullPolicy }}
 imagePullPolicy: {{ . }}
