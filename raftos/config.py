@@ -285,7 +285,9 @@ def validate(config: Config) -> Config:
     if config.joined == (config.member_id in ids):
         raise StartupError(_NOT_IN_ITS_PLACE[config.joined].format(config.member_id))
     if not 10 <= config.heartbeat_ms * 3 < config.election_timeout_ms:
-        raise StartupError("election_timeout_ms has to be more than three times heartbeat_ms (at least 4 ms)")
+        raise StartupError(
+            "heartbeat_ms has to be at least 4, and election_timeout_ms more than three times heartbeat_ms"
+        )
     for setting in (*_LEAST, *_INTERVALS, "snapshot_keep"):
         check_range(setting, getattr(config, setting))
     return config

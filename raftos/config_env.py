@@ -72,7 +72,12 @@ def _parse(text: str, kind: Any) -> Any:
     if text.startswith(("{", "[")):
         return msgspec.json.decode(text, type=kind)
     items = [item.strip() for item in text.split(",") if item.strip()]
-    return msgspec.convert(_pairs(items) if container is dict else items, kind, strict=False)
+    if container is tuple:
+        return msgspec.convert(items, kind, strict=False)
+    try:
+        return msgspec.convert(_pairs(items), kind, strict=False)
+    except msgspec.ValidationError as error:
+        raise ValueError("amounts must be whole numbers without a unit; memory is in bytes") from error
 
 
 def _pairs(items: list[str]) -> dict[str, str]:

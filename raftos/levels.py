@@ -12,6 +12,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 | 3     | 0.2.0   | kv writes under `lock/`; the state hash covers an error's code instead of its text |
 |       |         | file history after `rm -r`, replication after `mv` and `cp`, `files.drop`         |
 |       |         | agent levels, task output limits and sizes, the reason of a dropped result        |
+|       |         | GPU load in heartbeats                                                            |
 
 A level on main never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.

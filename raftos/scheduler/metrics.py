@@ -108,6 +108,8 @@ def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
     ready.update({number: count for number, queue in cache.queues.items() if (count := queue.most()) > 0})
     needed = dict.fromkeys(STANDARD_RESOURCES, 0)
     for number, count in ready.items():
+        if "node" in cache.queues[number].demand.where:  # A new node would not start it.
+            continue
         for resource, amount in cache.queues[number].demand.needs.items():
             if resource in needed or len(needed) < MAX_RESOURCES:
                 needed[resource] = needed.get(resource, 0) + amount * count
