@@ -13,7 +13,7 @@ import tempfile
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from bench.figures import Row, machine, median, parse_when_idle, table
+from bench.figures import HEAD, Row, line, machine, median, parse_when_idle
 from bench.raftos_cluster import Raftos
 from raftos import AsyncClient
 from tools import browser
@@ -77,7 +77,7 @@ def main() -> int:
     arguments = parse_when_idle(parser)
     print(machine())
     rows = [measure(layout, arguments.rounds) for layout in LAYOUTS]
-    print(table(rows))
+    print(HEAD, *map(line, rows), sep="\n")
     return 0 if all(row.reached for row in rows) else 1
 
 

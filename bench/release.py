@@ -11,7 +11,7 @@ from bench.figures import median, parse_when_idle
 from bench.raftos_cluster import Raftos
 from tests.compat.releases import SECOND, build
 
-ROUNDS, ROUND_S = 7, 3.0
+ROUNDS, ROUND_S = 16, 2.0
 
 
 def main() -> None:

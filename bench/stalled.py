@@ -1,4 +1,4 @@
-"""Small requests beside 50 stalled transfers on one member: `python -m bench.stalled [DEV START OPTIONS]`.
+"""Small requests beside 50 stalled transfers on one member: `python -m bench.stalled [--tls]`.
 
 Targets: a small GET takes at most 3 times its idle time, and the member stays under 250 MiB.
 Exits 1 if a target is missed.
