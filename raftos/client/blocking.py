@@ -31,6 +31,15 @@ Value = TypeVar("Value")
 Work = Coroutine[Any, Any, Value]
 
 
+def unlock(future: Future[Any]) -> None:
+    """Release the future's lock if this thread still holds it.
+
+    A future takes its lock in Python code, so Ctrl-C can leave it held and block the event loop for ever.
+    """
+    with suppress(RuntimeError):
+        future._condition.release()  # noqa: SLF001
+
+
 class Background:
     """An event loop on a thread of its own, from the first call until `stop`.
 
@@ -48,6 +57,7 @@ class Background:
         try:
             return future.result()
         finally:
+            unlock(future)
             future.cancel()  # Matters only if the wait was interrupted, as by Ctrl-C.
 
     def start(self, work: Work[Value]) -> Future[Value]:

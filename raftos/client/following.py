@@ -16,14 +16,14 @@ import functools
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar
 
 import msgspec
 
 from raftos.client import at_fork
-from raftos.client.blocking import Background, Blocking
+from raftos.client.blocking import Background, Blocking, unlock
 from raftos.client.core import Core
 from raftos.errors import InvalidInput, RaftosError
 
@@ -301,9 +301,14 @@ class Following(Followed[Value]):
         """Let something arrive; whether something did. Interrupted, it is taken up again by the next call."""
         if self._coming is None:
             self._coming = self._background.start(self._following.news())
-        wait([self._coming])
-        coming, self._coming = self._coming, None
-        news = coming.result()
+        coming = self._coming
+        try:
+            with suppress(CancelledError):
+                coming.exception()  # Waits until it is done.
+            self._coming = None
+            news = coming.result()
+        finally:
+            unlock(coming)
         self._arrivals.add(news)
         return bool(news)
 
