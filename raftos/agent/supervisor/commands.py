@@ -111,10 +111,11 @@ class Commands:
             # First on record, then begun: so the next keeper finds it, whenever this one may end.
             self._record.note(starting(order, of, mark, self.containment.kind))
             is_ours = order.folder is None
+            began_s = boot_s()  # A short command may end before `launch` returns.
             with self._reserve.released():
                 pid = launch(order.argv, environment(of, own), order.place, group, given, of, is_ours=is_ours)
             on_failure.pop_all()
-        self._follow(Run(order, of, group, pid), reads)
+        self._follow(Run(order, of, group, pid, began_s), reads)
 
     def _follow(self, run: Run, reads: list[int]) -> None:
         name = run.order.run

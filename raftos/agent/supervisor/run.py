@@ -105,7 +105,7 @@ class Usage:
 
 
 class Run:
-    def __init__(self, order: Order, user: User, group: Group, pid: int) -> None:
+    def __init__(self, order: Order, user: User, group: Group, pid: int, began_s: float) -> None:
         self.order = order
         self.user = user
         self.group = group
@@ -114,7 +114,7 @@ class Run:
         self.open_streams: set[int] = set()
         self.output = None if order.output is None else Writer(Path(order.output), order.output_limit_bytes)
         self.usage = Usage()
-        self.began_s = boot_s()
+        self.began_s = began_s
         self.began_ms = time.time_ns() // 1_000_000
         self.closing_s = 0.0
         self._reason: Reason | None = None
