@@ -178,7 +178,8 @@ def test_the_port_a_member_has_changes_nothing(raftos: Raftos, cluster: list[str
     before = (folder / "member.json").stat()
     with daemon_of(folder), socket.create_server(("127.0.0.1", int(wanted))):
         assert raftos(*start, "--port", wanted).exit_code == 0
-    assert (folder / "member.json").stat() == before
+    after = (folder / "member.json").stat()
+    assert (after.st_ino, after.st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
     assert joined(folder).api_address == f"127.0.0.1:{wanted}"
 
 

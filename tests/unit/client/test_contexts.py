@@ -207,7 +207,8 @@ def test_a_context_learns_the_members_once(cluster: list[str]) -> None:
     written = contexts.contexts_file().stat()
     with Client() as client:
         client.status()
-    assert contexts.contexts_file().stat() == written
+    after = contexts.contexts_file().stat()
+    assert (after.st_ino, after.st_ctime_ns) == (written.st_ino, written.st_ctime_ns)
 
 
 def test_a_context_forgets_members_that_left_and_nothing_else() -> None:
