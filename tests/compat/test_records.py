@@ -122,6 +122,10 @@ def test_logs_contain_every_command_of_level_2():
 def current_surface(tmp_path_factory):
     with running_cluster(tmp_path_factory.mktemp("surface"), 1) as cluster:
         cluster.start()
+        wait_until(
+            "the scheduler's metrics",
+            lambda: b"raftos_agents_down" in cluster.request(cluster.members[0], "/metrics").body,
+        )
         bodies = [
             cluster.request(cluster.members[0], path).body.decode() for path in ("/openapi.json", "/metrics")
         ]
