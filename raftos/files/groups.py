@@ -144,7 +144,7 @@ def majority(group: files.GroupHolders) -> int:
 
 
 async def choose(groups: Groups, copies: int, own_id: str = "") -> int:
-    """A group with so many copies. Raises NotReady where no group has holders yet.
+    """A group with this replica count. Raises NotReady where no group has holders yet.
 
     The fewest holders that are down, then this member among them, then any: so the load is spread.
     """

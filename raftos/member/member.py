@@ -3,7 +3,7 @@
 Everything a user asks of this member comes through here, whichever door it came in by: HTTP, a batch, a
 gateway. The door says who asks (`Identity`); whether they may is decided here (`allow`), once for all doors.
 
-**Writes** are checked, and then agreed on under request ids (`proposer.py`).
+**Writes** are validated, and then committed under request ids (`proposer.py`).
 
 **Reads.** Linearizable queries of one turn share one read barrier; stale ones skip it and say how
 old they may be. A point query (one row by its key) is answered on the loop, everything that scans

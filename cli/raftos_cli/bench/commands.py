@@ -24,7 +24,7 @@ bench = Group(
     """,
 )
 @click.option(
-    "--tasks", "count", type=WholeNumber(1, 100_000), default=1_000, show_default=True, help="So many."
+    "--tasks", "count", type=WholeNumber(1, 100_000), default=1_000, show_default=True, help="Task count."
 )
 @click.option(
     "--nodes",

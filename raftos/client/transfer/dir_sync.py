@@ -146,7 +146,7 @@ async def _compare(files: RemoteFiles, here: dict[str, Path], there: dict[str, E
 
 def _sha256_of(file: Path, size_bytes: int) -> str:
     """The SHA-256 of a file of this size; empty for one of another, or that cannot be read."""
-    with suppress(OSError):  # Whoever sends it meets the same, and goes on with the others.
+    with suppress(OSError):  # The upload hits the same error and continues with other files.
         if file.stat().st_size == size_bytes:
             with file.open("rb") as opened:
                 return file_digest(opened, "sha256").hexdigest()

@@ -77,7 +77,7 @@ def replicate_folder(
     if context.level < FILE_REPLICATION_SINCE or folder.copies is not None or not folder.files:
         return
     copies = rules_of(chain).copies
-    # While a scan is under way, a renamed folder could otherwise escape it.
+    # During a scan, a renamed folder could otherwise escape it.
     if copies > copies_before or db.execute(_NEXT_FOLDER).fetchone():
         db.execute(_QUEUE_FOLDER, (folder.number, copies))
 
