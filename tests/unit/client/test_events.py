@@ -194,6 +194,7 @@ async def test_followers_spread_over_the_members() -> None:
                 async with client.events():
                     pass
         assert [len(teller.asked) for teller in listed] == [3, 3, 3]
+        random.seed(1)  # Each new client starts at a random member.
         for _ in range(30):
             async with client_of(listed) as client, client.events():
                 pass
