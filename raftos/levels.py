@@ -13,17 +13,18 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | file history after `rm -r`, replication after `mv` and `cp`, `files.drop`         |
 |       |         | agent levels, task output limits and sizes, the reason of a dropped result        |
 |       |         | GPU load in heartbeats                                                            |
+| 4     | 0.3.0   | principals, task credentials, access policies, secrets, triggers, services        |
 
 A level on main never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-LEVEL = 3
+LEVEL = 4
 """The level of this version."""
 
 FIRST_LEVEL = 1
 
-FORMAT = 11
+FORMAT = 12
 """The format of a state in which this version's level is enabled."""
 
 BASE_FORMAT = 10
@@ -65,6 +66,21 @@ FILE_HISTORY_SINCE = 3
 
 FILE_REPLICATION_SINCE = 3
 """From this level on a moved, copied or restored file gets the copies that its new folder asks for."""
+
+PRINCIPALS_SINCE = 4
+"""From this level on a task belongs to a principal, and can have a credential."""
+
+POLICIES_SINCE = 4
+"""From this level on there are access policies, and chat records the verified login."""
+
+SECRETS_SINCE = 4
+"""From this level on the cluster stores secrets."""
+
+TRIGGERS_SINCE = 4
+"""From this level on there are triggers."""
+
+SERVICES_SINCE = 4
+"""From this level on there are services."""
 
 
 def unknown(level: int) -> str:

@@ -90,7 +90,7 @@ class Credentials:
             found = None if login == keys.ADMINISTRATOR else self.find(login)
             if found is None and login != keys.ADMINISTRATOR:
                 return None
-            who = Identity(found.name, found.role, login, found.expires_ms) if found else HOLDER
+            who = self._identity(found, login) if found else HOLDER
             if len(self._signers) >= MAX_REMEMBERED:
                 self._signers.clear()
             known = who, tuple(keys.s3_secret(secret, login) for secret in self.secrets)
@@ -134,7 +134,10 @@ class Credentials:
         found = self.find(credential.id)
         if found is None or not hmac.compare_digest(found.hash, keys.hashed(credential)):
             return None
-        return Identity(found.name, found.role, credential.id, found.expires_ms)
+        return self._identity(found, credential.id)
+
+    def _identity(self, found: Credential, login: str) -> Identity:
+        return Identity(found.name, found.role, login, found.expires_ms, principal=found.principal)
 
     def _legacy(self, token: str) -> Identity | None:
         right = token.isascii() and any(hmac.compare_digest(token, known) for known in self._legacy_tokens)
@@ -152,4 +155,4 @@ class Credentials:
         if found is None:
             return None
         expires_ms = min(expires_ms, found.expires_ms or expires_ms)
-        return Identity(found.name, found.role, claims.sid, expires_ms, by_jwt=True)
+        return msgspec.structs.replace(self._identity(found, claims.sid), expires_ms=expires_ms, by_jwt=True)

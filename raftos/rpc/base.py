@@ -17,7 +17,7 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar
 import msgspec
 
 from raftos.errors import RaftosError
-from raftos.state.domains.access import Role
+from raftos.state.domains.access import CLUSTER_PRINCIPAL, Role
 
 JSON = "application/json"
 
@@ -39,6 +39,15 @@ class Identity(msgspec.Struct, frozen=True):
     """Where it asks from, for the audit."""
     by_jwt: bool = False
     """Whether it showed a JWT. Others may have seen that, so nothing is made of it that lasts longer."""
+    principal: str = ""
+    """Who it acts for: `user:NAME`, `token:ID` or `cluster` (the holder of the cluster secret)."""
+    attempt: tuple[int, int] | None = None
+    """For a task credential: the id of the task and the fencing token of its attempt."""
+
+    @property
+    def is_delegated(self) -> bool:
+        """Whether it showed a JWT or a task credential, which act for a principal with fewer rights."""
+        return self.by_jwt or self.attempt is not None
 
     @property
     def is_holder(self) -> bool:
@@ -48,12 +57,12 @@ class Identity(msgspec.Struct, frozen=True):
     @property
     def may_learn_secret(self) -> bool:
         """Whether it may do what tells the cluster's secret, which is good for ever."""
-        return self.role == "admin" and not self.by_jwt
+        return self.role == "admin" and not self.is_delegated
 
 
 NOBODY = Identity("")
 """Somebody without a credential: health checks, and readers of the API's description."""
-HOLDER = Identity("admin", "admin")
+HOLDER = Identity("admin", "admin", principal=CLUSTER_PRINCIPAL)
 """Whoever knows the cluster's secret."""
 MEMBER = Identity("member", "admin")
 """A member of the cluster itself: its planners, and what it does on the way to what it was asked for."""

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from raftos import levels
 from raftos.errors import StartupError
+from raftos.state import format12
 
 Action = str | Callable[[sqlite3.Connection], None]
 """One SQL statement, or a deterministic function."""
@@ -47,6 +48,7 @@ MIGRATIONS: Sequence[Migration] = (
             ) STRICT""",
         ),
     ),
+    Migration(12, 4, format12.ACTIONS),
 )
 
 FROM_FIRST_RELEASE = """

@@ -7,4 +7,4 @@ resources:
 images:
   - name: raftos
     newName: raftos
-    newTag: 0.2.0
+    newTag: 0.3.0

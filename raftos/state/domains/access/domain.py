@@ -231,7 +231,8 @@ FROM tokens LEFT JOIN users ON users.name = tokens.user
 _LISTED_ONE = _LISTED + " WHERE tokens.id = ?"
 _NEWEST = _LISTED + " ORDER BY created DESC, tokens.id LIMIT ?"
 _CREDENTIAL = """
-SELECT hash, tokens.name, ifnull(users.role, tokens.role), expires_ms
+SELECT hash, tokens.name, ifnull(users.role, tokens.role), expires_ms,
+    ifnull('user:' || tokens.user, 'token:' || ifnull(source, tokens.id))
 FROM tokens LEFT JOIN users ON users.name = tokens.user WHERE tokens.id = ?
 """
 _PASSWORD = "SELECT password FROM users WHERE name = ?"  # noqa: S105 - it says where to find a hash

@@ -47,6 +47,8 @@ MAX_ID_BYTES = 16
 MAX_PASSWORD_BYTES = 256
 INVITATION = re.compile("join([a-z2-7]{8})")
 """The id of an invitation: the second until which it is good, in base32."""
+CLUSTER_PRINCIPAL = "cluster"
+"""The principal of the holder of the cluster secret. The others are `user:NAME` and `token:ID`."""
 _HASH = re.compile("[0-9a-f]{64}")
 
 Role = Literal["viewer", "user", "operator", "admin", "member", "agent"]
@@ -253,6 +255,7 @@ class Credential(msgspec.Struct, frozen=True):
     name: str
     role: Role
     expires_ms: int | None
+    principal: str = ""
 
 
 class Revoked(msgspec.Struct, frozen=True):
