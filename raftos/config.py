@@ -12,6 +12,7 @@ from typing import Literal
 
 import msgspec
 
+from raftos.durable import write_json
 from raftos.errors import InvalidInput, StartupError
 from raftos.textinput import read_text
 
@@ -99,6 +100,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """This machine runs tasks."""
     task_user: str | None = None
     """The user of the system that tasks run as: by default the daemon's own, and `nobody` if that is root."""
+    task_uid_base: int = 0
+    """Each principal's tasks run with a uid of their own, from this one up; 0: all run as `task_user`."""
+    task_home_dir: str | None = None
+    """The directory for the homes of those uids; by default one in /var/tmp."""
+    task_accounts: dict[str, str] = {}
+    """Existing system accounts for the tasks of these raftos users."""
+    task_address: str | None = None
+    """The host at which other nodes reach this node's tasks; detected by default."""
     resources: dict[str, int] = {}
     """Countable things this machine has for tasks, besides or instead of those it finds."""
     labels: dict[str, str] = {}
@@ -184,9 +193,36 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     authority: str = ""
     """The certificate of the cluster, as PEM."""
     task_user: str | None = None
+    task_uid_base: int = 0
+    task_home_dir: str | None = None
+    task_accounts: dict[str, str] = {}
+    task_address: str | None = None
     resources: dict[str, int] = {}
     labels: dict[str, str] = {}
     log_level: Literal["debug", "info", "warning", "error"] = "info"
+
+
+_ALWAYS_SAVED = """
+    cluster cluster_id member_id name data_dir secret_file voters peer_address api_address tls
+    advertised_peer_address advertised_endpoint names heartbeat_ms election_timeout_ms request_timeout_ms
+    down_after_ms joined snapshot_log_bytes snapshot_interval_ms snapshot_keep lagging_entries
+    lagging_after_ms clock_skew_ms scan_interval_ms tasks task_user resources labels etcd_listen etcd_open
+    etcd_keep_history_s log_level endpoints token authority
+"""
+"""The settings of version 0.1.0."""
+
+
+def save(path: Path, config: Config | AgentConfig) -> None:
+    """Write a configuration durably. Raises OSError.
+
+    Newer settings are left out at their defaults, because a release rejects settings that it does not know.
+    """
+    values = msgspec.to_builtins(config)
+    for field in msgspec.structs.fields(config):
+        default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+        if field.name not in _ALWAYS_SAVED.split() and getattr(config, field.name) == default:
+            values.pop(field.name, None)
+    write_json(path, values)
 
 
 def load_agent(path: Path) -> AgentConfig | None:

@@ -70,6 +70,9 @@ FILE_REPLICATION_SINCE = 3
 PRINCIPALS_SINCE = 4
 """From this level on a task belongs to a principal, and can have a credential."""
 
+GROUPS_SINCE = 4
+"""From this level on nodes have an address, and a failed group of tasks is retried."""
+
 POLICIES_SINCE = 4
 """From this level on there are access policies, and chat records the verified login."""
 

@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 import click
+import msgspec
 
-from raftos.config import AgentConfig, Config
+from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
 from raftos.config_env import read_overrides
 from raftos.errors import InvalidInput
 from raftos.home import home
@@ -101,7 +102,7 @@ def start(
             raise InvalidInput("--learner, --port, --rejoin and --prepare cannot be combined with --seeds")
         run_process("--start", start_of(home.folder, name, tasks, place))
     if agent or home.agent() is not None:
-        _begin_agent(run, home, through, name)
+        _begin_agent(run, home, through, name, place["advertise"])
         if not prepare:
             run_daemon(home)
         return
@@ -137,10 +138,15 @@ def _as_of_today(run: Invocation, home: Home, before: Config, port: int | None, 
     return config if tasks is None else home.with_tasks(config, runs=tasks)
 
 
-def _begin_agent(run: Invocation, home: Home, through: tuple[str, ...], name: str | None) -> None:
+def _begin_agent(
+    run: Invocation, home: Home, through: tuple[str, ...], name: str | None, host: str | None
+) -> None:
     """Make the folder that of an agent, which reaches the cluster by what is given here or was before."""
     from raftos.client import contexts
 
+    address = split_address(with_port(host, API_PORT))[0] if host else None
+    if address is not None and not is_host(address):
+        raise InvalidInput(f"--advertise {host!r} is not a host name or IP address")
     with home.exclusively():
         known = home.agent()
         if known is None and home.config_file.exists():
@@ -149,6 +155,8 @@ def _begin_agent(run: Invocation, home: Home, through: tuple[str, ...], name: st
             require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
             access = contexts.resolve(list(through or run.endpoints) or None, run.context)
             known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
+        if address not in {None, known.task_address}:
+            save(home.config_file, msgspec.structs.replace(known, task_address=address))
     run.output.data(
         {
             "name": known.name,

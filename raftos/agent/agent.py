@@ -29,7 +29,10 @@ import msgspec
 import structlog
 
 from raftos.agent import lease_renewer
+from raftos.agent.accounts import Accounts
+from raftos.agent.address import find_address
 from raftos.agent.attempts import Allocation, Attempts, attempt_of
+from raftos.agent.environment import environment
 from raftos.agent.exec import SESSION
 from raftos.agent.gpu_sampler import GpuSampler
 from raftos.agent.output_store import OutputStore
@@ -38,7 +41,7 @@ from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
 from raftos.client.contexts import Target
 from raftos.errors import InvalidInput, RaftosError
-from raftos.levels import AGENT_LEVELS_SINCE, GPU_LOAD_SINCE, TASK_OUTPUT_SINCE
+from raftos.levels import AGENT_LEVELS_SINCE, GPU_LOAD_SINCE, GROUPS_SINCE, TASK_OUTPUT_SINCE
 from raftos.rpc import agents
 from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
 from raftos.rpc.base import Given, Verb, Wanted
@@ -61,6 +64,8 @@ RETRY_S = 0.5
 REFUSED_S = 2.0
 """How soon a machine that may not take part asks again: each time costs the cluster a command."""
 LOST_S = 5.0
+ADDRESS_REFRESH_S = 30.0
+ADDRESS_WAIT_S = 0.5
 MOST_SYNCS = 4
 """So many may be under way."""
 TIME_LIMIT_CODE = 124
@@ -90,6 +95,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The folder in which each command finds one of its own; `user` has to be able to enter it."""
     access: Target | None = None
     """The way to the cluster for whoever renews leases while this daemon is away; None: nobody does."""
+    accounts: Accounts = Accounts()
+    advertised: str = ""
+    """The host at which other nodes reach its tasks; empty to detect the address."""
 
 
 class Agent:
@@ -134,6 +142,9 @@ class Agent:
         self._heard_s = boot_s()
         """When the cluster answered last."""
         self._is_lost = False
+        self._endpoints = settings.access.endpoints if settings.access else ()
+        self._address = ""
+        self._address_looked_up = asyncio.Event()
 
     @property
     def user(self) -> str | None:
@@ -167,6 +178,9 @@ class Agent:
             await asyncio.to_thread(self.output_store.find, self._attempts.is_running)
             self._spawn(self._renew_overdue_leases(), self._chores)
             self._spawn(self._gpus.run(), self._chores)
+            self._spawn(self._follow_address(), self._chores)
+            with suppress(TimeoutError):  # A slow resolver must not delay lease renewals.
+                await asyncio.wait_for(self._address_looked_up.wait(), ADDRESS_WAIT_S)
             while True:
                 self._due.clear()
                 self._spawn(self._sync(), self._syncs)
@@ -190,6 +204,13 @@ class Agent:
         task.add_done_callback(among.discard)
 
     # Talking to the cluster.
+
+    async def _follow_address(self) -> None:
+        while True:
+            found = await asyncio.to_thread(find_address, self._settings.advertised, self._endpoints)
+            self._address = found or self._address
+            self._address_looked_up.set()
+            await asyncio.sleep(ADDRESS_REFRESH_S if found else REFUSED_S)
 
     async def _renew_overdue_leases(self) -> None:
         while True:
@@ -268,7 +289,9 @@ class Agent:
             self._memory_limit = {MEMORY_LIMIT: "kernel" if here.limits_memory else "measured"}
         about = self._settings.about
         level = self.supervisor.level if self._cluster_level >= AGENT_LEVELS_SINCE else msgspec.UNSET
-        return msgspec.structs.replace(about, labels={**self._memory_limit, **about.labels}, level=level)
+        address = self._address if self._address and self._cluster_level >= GROUPS_SINCE else msgspec.UNSET
+        labels = {**self._memory_limit, **about.labels}
+        return msgspec.structs.replace(about, labels=labels, level=level, address=address)
 
     def _has_more_than(self, sync: Sync) -> bool:
         """Whether there is something the cluster was not told with this sync."""
@@ -290,13 +313,21 @@ class Agent:
 
     def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None:
         spec, needs = assigned.spec, taken.needs
+        account = self._settings.accounts.choose(assigned.origin, self._settings.user)
+        variables = environment(
+            assigned,
+            taken,
+            has_gpus=bool(self._settings.gpus),
+            address=self._address,
+            endpoints=self._endpoints,
+        )
         self.supervisor.start(Order(
             run=run,
             argv=[
                 word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv
             ],
-            environment={**environment(assigned, taken, has_gpus=bool(self._settings.gpus)), **spec.env},
-            user=self._settings.user,
+            environment={**variables, **spec.env},
+            user=account.user, uid=account.uid, home=account.home,
             folder=spec.cwd,
             scratch=str(self._settings.work / run),
             output=str(self.supervisor.folder / "output" / run),
@@ -366,27 +397,6 @@ async def first_of(helper: asyncio.Task[None], awaited: Coroutine[Any, Any, Any]
         waiting.cancel()
     if helper.done():
         helper.result()
-
-
-def environment(assigned: Assigned, taken: Allocation, *, has_gpus: bool) -> dict[str, str]:
-    """The variables by which a task knows itself; docs/configuration.md lists them."""
-    _, _, number = assigned.task.partition(".")
-    own = {
-        "RAFTOS_TASK_ID": assigned.task,
-        "RAFTOS_TASK_ATTEMPT": str(assigned.attempt),
-        "RAFTOS_TASK_TOKEN": str(assigned.token),
-        "RAFTOS_TASK_INDEX": str(int(number or 1) - 1),
-        "RAFTOS_TASK_COUNT": str(assigned.count),
-    }
-    if assigned.item is not None:
-        own["RAFTOS_TASK_ITEM"] = assigned.item
-    if assigned.head is not None:
-        own["RAFTOS_TASK_HEAD"] = assigned.head
-    if has_gpus:
-        own["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, taken.gpus))
-    for name, port in taken.ports.items():
-        own[f"RAFTOS_TASK_PORT_{name.upper().replace('-', '_')}"] = str(port)
-    return own
 
 
 def ended_of(event: Ended) -> agents.Ended:

@@ -30,6 +30,7 @@ from raftos.state.domains.tasks.spec import (
     MAX_ARRAY,
     MAX_COUNT,
     MAX_ITEMS_BYTES,
+    Access,
     Spec,
     check_argument_size,
     without_hints,
@@ -90,12 +91,14 @@ class AsyncTasks:
         replace: str = "{}",
         output_limit_bytes: int | None = None,
         large_output: bool = False,
+        access: Access | None = None,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
         `needs` gives the resources to reserve: `cpu` in thousandths of a core, `memory` in bytes, others as
         counts. `where` selects node labels (`node` is its name). Reusing a `key` returns the existing
-        submission. A relative `cwd` is resolved at the client.
+        submission. A relative `cwd` is resolved at the client. With `access`, each attempt gets a token with
+        at most that role, so `Client()` works inside the task. `count` defaults to `together`.
 
         A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
         the cluster (else NotEnabled) and the node. `large_output` raises it to 1 GiB only where supported.
@@ -104,6 +107,8 @@ class AsyncTasks:
         `placeholders` adds `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`; `replace` is used instead of `{}`. All
         items are validated before any is sent. Raises InvalidInput, NotFound (`after`), LimitReached.
         """
+        if count is None and items is None and (together or 1) > 1:
+            count = together
         _check_array(count, items, together)
         if items is not None:
             argv = compile_command(argv, items, quote=quote, placeholders=placeholders, replace=replace)
@@ -120,6 +125,7 @@ class AsyncTasks:
             lost_after_ms=_ms(lost_after_s),
             output_limit_bytes=output_limit_bytes,
             large_output=large_output,
+            access=access,
         )
         parts = _parts(count, items, together or 1)
         first = parts[0]

@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from raftos.errors import Conflict, Denied, InvalidInput, RaftosError, Unauthorized
+from raftos.levels import PRINCIPALS_SINCE
 from raftos.member.member import Member
 from raftos.rpc.access import (
     CODE,
@@ -56,7 +57,7 @@ class AccessService:
 
     def __init__(self, member: Member, pin: str) -> None:
         self._member = member
-        self._pin = pin
+        self._pin = member.credentials.pin = pin
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="passwords")
         self._lines: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """By address, where those wait who sent a password from there."""
@@ -113,7 +114,7 @@ class AccessService:
             raise Unauthorized(_STALE_CODE)
         login, request_id = found
         token = keys.mint(self._pin)
-        if login == keys.ADMINISTRATOR:
+        if login == keys.ADMINISTRATOR and self._member.machine.level < PRINCIPALS_SINCE:
             made: Command = CreateToken(token.id, keys.hashed(token), login, "admin", ttl_ms=LOGIN_TTL_MS)
         else:
             made = DeriveToken(token.id, keys.hashed(token), login, LOGIN_TTL_MS)
@@ -194,6 +195,7 @@ class AccessService:
 
 
 def _require_login(who: Identity) -> None:
-    """Raises Denied for a JWT."""
-    if who.by_jwt:
-        raise Denied("a JWT cannot be used for this request; use the login's own token")
+    """Raises Denied for a JWT or a task credential."""
+    if who.is_delegated:
+        kind = "JWT" if who.by_jwt else "task credential"
+        raise Denied(f"a {kind} cannot be used for this request; use the login's own token")

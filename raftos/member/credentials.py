@@ -18,6 +18,7 @@ import msgspec
 from raftos.rpc.base import HOLDER, Identity
 from raftos.security import keys
 from raftos.state.domains.access import Credential
+from raftos.state.domains.tasks.owners import TaskCredential
 
 if TYPE_CHECKING:
     from raftos.security.jwt import Signer
@@ -40,6 +41,8 @@ class Credentials:
         self._legacy_tokens = [secret.hex() for secret in secrets if accept_secret]
         self.secrets = tuple(secrets)
         self.find = find
+        self.find_task: Callable[[int], TaskCredential | None] = lambda _task: None
+        self.pin = keys.PLAIN
         self.cluster = ""
         """The name that JWTs are for."""
         self.ahead_ms: Callable[[], int] = lambda: 0
@@ -74,10 +77,31 @@ class Credentials:
 
     def renewed(self, who: Identity) -> Identity | None:
         """Somebody who was let in a while ago, as they are now; None if that login has ended."""
+        if who.attempt is not None:
+            current = self._task_identity(who.attempt[0])
+            return current if current is not None and current.attempt == who.attempt else None
         if not who.token:
             return who
         found = self.find(who.token)
         return None if found is None else msgspec.structs.replace(who, role=found.role)
+
+    def task_token(self, task: int, fencing_token: int, principal: str) -> str:
+        """The token of one attempt of a task."""
+        return str(keys.task_credential(self.secrets[0], self.pin, task, fencing_token, principal))
+
+    def _task_identity(self, task: int) -> Identity | None:
+        found = self.find_task(task)
+        if found is None:
+            return None
+        return msgspec.structs.replace(self._identity(found.rights, ""), attempt=(task, found.fencing_token))
+
+    def _compared_to_task(self, credential: keys.Credential) -> Identity | None:
+        task = keys.task_in(credential)
+        who = None if task is None else self._task_identity(task)
+        if who is None or who.attempt is None:
+            return None
+        expected = (keys.task_credential(secret, "", *who.attempt, who.principal) for secret in self.secrets)
+        return who if any(hmac.compare_digest(credential.secret, each.secret) for each in expected) else None
 
     def s3_keys(self, login: str) -> tuple[str, str]:
         """The access key and the secret key of a login, by the id of its token."""
@@ -133,7 +157,7 @@ class Credentials:
                 return Identity("invitation", "member", expires_ms=until_s * 1000 - self.ahead_ms())
         found = self.find(credential.id)
         if found is None or not hmac.compare_digest(found.hash, keys.hashed(credential)):
-            return None
+            return self._compared_to_task(credential)
         return self._identity(found, credential.id)
 
     def _identity(self, found: Credential, login: str) -> Identity:

@@ -22,6 +22,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, Literal, TypeVar, TypeVarTuple
 
 import msgspec
@@ -58,6 +59,7 @@ from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
 from raftos.state.domains import access, agents, files, members, tasks
 from raftos.state.domains.access.domain import find
+from raftos.state.domains.tasks import owners
 from raftos.state.features import required_level
 from raftos.state.machine import Machine, Reader
 
@@ -104,7 +106,8 @@ class Member:
         """It was told to stop: it finishes what it has, and wants nothing new."""
         self._quarantine = trust or Quarantine()
         self.credentials = credentials or Credentials()
-        self.credentials.find = self._find_credential
+        self.credentials.find = lambda token_id: self.read_now(lambda db: find(db, token_id))
+        self.credentials.find_task = lambda task: self.read_now(lambda db: owners.credential_of(db, task))
         self.credentials.cluster = config.cluster
         self.credentials.ahead_ms = lambda: machine.ahead_ms
         self.on_done: Done = lambda *_: None
@@ -271,12 +274,14 @@ class Member:
             raise Unauthorized("this request requires a token")
         if who.expires_ms is not None and who.expires_ms <= self.consensus.cluster_time_ms():
             raise Unauthorized("this token has expired; log in again, or ask an admin for another one")
+        if who.attempt and not self.read_now(partial(owners.is_running, attempt=who.attempt)):
+            raise Unauthorized("this task credential is no longer valid: its attempt has ended")
         if internal:
             raise Denied("this command is internal: only members propose it")
         if who.role != "admin" and name not in roles.MAY[who.role]:
             raise Denied(roles.missing(name, who.role))
-        if who.by_jwt and name in roles.LASTING:
-            raise Denied(f"{name} creates something that outlives a JWT; use the login's own token")
+        if who.is_delegated and name in roles.LASTING:
+            raise Denied(f"{name} creates something that outlives a JWT or task; use the login's own token")
 
     def still_allow(self, who: Identity, name: str) -> None:
         """The same for somebody who was let in a while ago, as for a stream. Raises as `allow`, NotReady."""
@@ -295,12 +300,9 @@ class Member:
         level = self.machine.level
         if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):
             raise not_enabled(tag, needed, level, self.records().values())
-        command = command if who is MEMBER else roles.signed(command, who)
+        command = command if who is MEMBER else ownership.with_origin(roles.signed(command, who), who, level)
         command.validate()
         return command
-
-    def _find_credential(self, token_id: str) -> access.Credential | None:
-        return self.read_now(lambda db: find(db, token_id))
 
     def _note_access(self, _applied_index: int = 0) -> None:
         self.credentials.note(self.machine.tallies[access.CHANGES])

@@ -6,6 +6,9 @@
 | retry, extend                   | the owner, admins; for a task that is not isolated, admins only |
 | submit with a key that is taken | the owner, admins                                               |
 
+A task credential counts as the owner only of the work that its own task created, and a JWT only of work
+created with a JWT. For compatibility, a JWT may also change tasks that use no feature above level 3.
+
 The owner and the spec of a submission never change and ids are not reused, so a decision still holds when the
 command is applied. An unknown id is refused here: it could belong to another user by then.
 """
@@ -15,18 +18,47 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Mapping
 
+import msgspec
+
 from raftos.consensus.base import Consensus
 from raftos.errors import Denied, NotFound, RaftosError
+from raftos.levels import PRINCIPALS_SINCE
 from raftos.member.proposer import Write
 from raftos.rpc.base import Identity
+from raftos.state.command import Command
+from raftos.state.domains.access import USER_ROLES, Origin, principals
 from raftos.state.domains.agents import ISOLATED
-from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit, task_of
-from raftos.state.domains.tasks.queries import owner_of_key, submission_of
+from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit, agent_level, name_of, task_of
+from raftos.state.domains.tasks.lifecycle import Kept
+from raftos.state.domains.tasks.queries import submission_of, submission_of_key
 from raftos.state.limits import MOST_COLUMN
 
 TaskCommand = Submit | Extend | Cancel | Retry
 Refusals = dict[int, RaftosError]
 Read = Callable[[Callable[[sqlite3.Connection], Refusals]], Refusals]
+
+
+def origin_of(who: Identity) -> Origin:
+    """The origin of work that this caller creates."""
+    if not who.is_delegated:
+        return Origin(who.principal)
+    limit = next((role for role in USER_ROLES if role == who.role), USER_ROLES[0])
+    return Origin(who.principal, limit, "jwt" if who.attempt is None else f"task:{name_of(who.attempt[0])}")
+
+
+def with_origin(command: Command, who: Identity, level: int) -> Command:
+    """The command with its caller in the field `origin`, if it has that field."""
+    if level < PRINCIPALS_SINCE or not hasattr(command, "origin"):
+        return command
+    return msgspec.structs.replace(command, origin=origin_of(who) if who.principal else msgspec.UNSET)
+
+
+def _owns(db: sqlite3.Connection, who: Identity, submission: Kept) -> bool:
+    if submission.origin is None:
+        return submission.owner == who.name and who.attempt is None
+    if who.by_jwt and agent_level(submission.spec) < PRINCIPALS_SINCE:
+        return principals.belongs_to(db, submission.origin, who.principal)
+    return principals.is_owner(db, origin_of(who), submission.origin)
 
 
 def check_id_range(command: Cancel | Retry) -> None:
@@ -75,12 +107,17 @@ def _check_all(db: sqlite3.Connection, who: Identity, commands: Mapping[int, Tas
 def _check(db: sqlite3.Connection, who: Identity, command: TaskCommand) -> None:
     if isinstance(command, Submit):
         assert command.key is not None
-        if (owner := owner_of_key(db, command.key)) not in {None, who.name}:
-            raise Denied(f"the key {command.key!r} belongs to a task of {owner!r}; choose another key")
+        if (holder := submission_of_key(db, command.key)) is not None and not _owns(db, who, holder):
+            raise Denied(f"the key {command.key!r} belongs to a task of {holder.owner!r}; choose another key")
         return
     submission = submission_of(db, command.id)
     action = type(command).__name__.lower()
-    if submission.owner != who.name and who.role != "admin":
+    as_admin = who.role == "admin" and agent_level(submission.spec) < PRINCIPALS_SINCE
+    if not as_admin and not _owns(db, who, submission):
+        if who.is_delegated:
+            raise Denied(
+                f"task {command.id} was not created with this credential; use a login to {action} it"
+            )
         allowed = "its owner, an operator" if isinstance(command, Cancel) else "its owner"
         raise Denied(
             f"task {command.id} belongs to {submission.owner!r}; only {allowed} or an admin can {action} it"

@@ -13,10 +13,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from importlib.metadata import version
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import msgspec
 
 from raftos.agent import capacity
+from raftos.agent.accounts import UID_RANGE, Accounts, can_switch_to
 from raftos.agent.agent import Agent, Settings
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import NodeRouter, RunErrand
@@ -29,6 +31,9 @@ from raftos.state.domains.agents import ISOLATED
 
 UNPRIVILEGED = "nobody"
 SHARED = Path("/var/tmp")  # noqa: S108 - each folder there belongs to root or to one task's user
+PRIVATE_UIDS = "private_uids"
+"""The label, `yes`, of a node that gives each principal its own uid."""
+MIN_UID_BASE, MAX_UID_BASE = 1_000, 2**31 - UID_RANGE
 SYNC_S = 3.5
 """How long one sync is tried, at one member after the other."""
 
@@ -91,12 +96,41 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         user=user,
         work=data / "agent" / "work" if user is None else SHARED / f"raftos-{config.member_id}",
         access=access,
+        accounts=_accounts(config, isolated=user is not None),
+        advertised=config.task_address or urlsplit(endpoint).hostname or "",
     )
+
+
+def _accounts(config: Config | AgentConfig, *, isolated: bool) -> Accounts:
+    base = config.task_uid_base
+    if (base or config.task_accounts) and not isolated:
+        raise StartupError(
+            "task_uid_base and task_accounts need a daemon that runs as root, and a task_user other than "
+            "root; otherwise set task_uid_base to 0 and remove task_accounts"
+        )
+    if base and not (MIN_UID_BASE <= base <= MAX_UID_BASE and can_switch_to(base)):
+        raise StartupError(
+            f"task_uid_base must be 0, or from {MIN_UID_BASE} to {MAX_UID_BASE} and mapped in this "
+            "user namespace"
+        )
+    for account in config.task_accounts.values():
+        try:
+            uid = pwd.getpwnam(account).pw_uid
+        except KeyError:
+            raise StartupError(f"task_accounts: there is no user {account!r} on this machine") from None
+        if uid == 0:
+            raise StartupError(f"task_accounts: {account!r} has uid 0; choose an unprivileged account")
+    homes = Path(config.task_home_dir or SHARED / f"raftos-{config.member_id}-home")
+    if not homes.is_absolute() or (base and not homes.parent.is_dir()):
+        raise StartupError(f"task_home_dir {str(homes)!r} must be an absolute path in an existing directory")
+    return Accounts(base, str(homes), config.task_accounts)
 
 
 def _labels(config: Config | AgentConfig, *, isolated: bool) -> dict[str, str]:
     """The machine's labels. Whether it is isolated follows from how it runs tasks: nobody can claim it."""
-    labels = {label: value for label, value in config.labels.items() if label != ISOLATED}
+    labels = {label: value for label, value in config.labels.items() if label not in {ISOLATED, PRIVATE_UIDS}}
+    if config.task_uid_base:
+        labels[PRIVATE_UIDS] = "yes"
     return {**labels, ISOLATED: "yes"} if isolated else labels
 
 

@@ -44,7 +44,8 @@ from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, O
 from raftos.levels import GPU_LOAD_SINCE, TASKS_SINCE
 from raftos.rpc.base import Verb
 from raftos.state.command import described
-from raftos.state.domains.agents import Level
+from raftos.state.domains.access import Origin
+from raftos.state.domains.agents import Address, Level
 from raftos.state.domains.tasks import Spec, Usage
 from raftos.state.features import since
 
@@ -66,6 +67,7 @@ class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     ] = {}
     labels: Annotated[dict[str, str], described("Labels, matched against a task's `where`.")] = {}
     level: Level = msgspec.UNSET
+    address: Address = msgspec.UNSET
 
 
 class GpuLoad(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -164,6 +166,12 @@ class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         str | None, described("Of tasks that were placed together: the node of the first one.")
     ] = None
     owner: str = ""
+    origin: Origin | None = None
+    rank: Annotated[int | None, described("Its position in its group, from 0.")] = None
+    environment: Annotated[
+        dict[str, str],
+        described("Variables from the leader, such as credentials. The agent never stores them."),
+    ] = {}
 
 
 class Stop(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -21,7 +21,8 @@ import msgspec
 from raftos.histogram import Histogram
 from raftos.levels import TASKS_SINCE
 from raftos.state.domains.agents import Agent
-from raftos.state.domains.tasks import Demand, name_of, task_of
+from raftos.state.domains.tasks import Demand, name_of, rank_of, task_of
+from raftos.state.domains.tasks.lifecycle import PARKED_MS
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from raftos.state.events import EventBatch
 
@@ -261,6 +262,10 @@ class SchedulerCache:
             self.ahead.discard(task)
             started.append((task, self.places[task].attempt))
             self._observe_wait(task, now_ms)
+            together = self.queues[task >> NUMBER_BITS].demand.together or 1
+            if rank_of(task, together) == 0:  # The other ranks wait for the head's ports.
+                for place in filter(None, map(self.places.get, range(task + 1, task + together))):
+                    self._news.setdefault(place.node, [])
 
     def _observe_wait(self, task: int, now_ms: int) -> None:
         self.waits.observe((now_ms - self.queues[task >> NUMBER_BITS].since_ms) / 1000)
@@ -343,13 +348,15 @@ class SchedulerCache:
             del self.lines[line.key]
 
     def _wait(self, task: int, not_before_ms: int, now_ms: int) -> None:
-        if not_before_ms > now_ms:
-            heapq.heappush(self.resting, (not_before_ms, task))
-            self.asleep.add(task)
-            return
-        self.asleep.discard(task)
         queue = self.queues[task >> NUMBER_BITS]
-        queue.waiting[task] = None
+        if not_before_ms > now_ms:
+            if not_before_ms != PARKED_MS:
+                heapq.heappush(self.resting, (not_before_ms, task))
+            self.asleep.add(task)
+            queue.waiting.pop(task, None)
+        else:
+            self.asleep.discard(task)
+            queue.waiting[task] = None
         self._line_up(queue)
 
     def release_due(self, now_ms: int) -> None:

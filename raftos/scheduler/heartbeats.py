@@ -26,7 +26,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftos.errors import UNDECODABLE
-from raftos.levels import LEVEL
+from raftos.levels import GROUPS_SINCE, LEVEL, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, Load, Stop, Sync, Told
 from raftos.scheduler.cache import (
     ASSIGNED,
@@ -39,7 +39,7 @@ from raftos.scheduler.cache import (
 )
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
-from raftos.state.domains.tasks import RESULT_DROPPED, Ending, Starting, name_of, without_hints
+from raftos.state.domains.tasks import RESULT_DROPPED, Ending, Starting, name_of, rank_of, without_hints
 from raftos.state.domains.tasks.queries import Work
 
 LEASE_SHARE = 0.8
@@ -156,7 +156,8 @@ class HeartbeatTracker:
         name = self.cache.names.get(agent_id)
         known = self.cache.nodes[name].agent if name else None
         if known is not None and known.state == "alive" and about == About(
-            known.name, known.endpoint, known.version, known.capacity, known.labels, known.level
+            known.name, known.endpoint, known.version, known.capacity, known.labels, known.level,
+            known.address,
         ):  # fmt: skip
             return []
         wanted = self.cache.nodes.get(about.name)
@@ -278,26 +279,32 @@ class HeartbeatTracker:
         found = self._work_of(task for task, _ in new) if new else {}
         left_bytes = MAX_PART_BYTES  # The next answer has the rest.
         for task, attempt in new:
-            if (work := found.get(task)) is not None and left_bytes > 0:
-                left_bytes -= _size_of(work)
-                yield Assigned(
-                    task=name_of(task),
-                    attempt=attempt,
-                    token=work.token,
-                    granted=self.cache.places[task].state == RUNNING,
-                    spec=without_hints(work.spec, level),
-                    item=work.item,
-                    count=work.count,
-                    head=self._head(task, work.together),
-                    owner=work.owner,
-                )
+            if (work := found.get(task)) is None or left_bytes <= 0:
+                continue
+            rank = rank_of(task, work.together) if work.together > 1 and level >= GROUPS_SINCE else None
+            if rank and work.spec.ports and work.head is None:
+                continue  # The head has not picked its ports yet.
+            left_bytes -= _size_of(work)
+            yield Assigned(
+                task=name_of(task),
+                attempt=attempt,
+                token=work.token,
+                granted=self.cache.places[task].state == RUNNING,
+                spec=without_hints(work.spec, level),
+                item=work.item,
+                count=work.count,
+                head=work.head.node if work.head else self._head(task, work.together),
+                owner=work.owner,
+                origin=work.origin if level >= PRINCIPALS_SINCE else None,
+                rank=rank,
+                environment=work.environment if level >= PRINCIPALS_SINCE else {},
+            )
 
     def _head(self, task: int, together: int) -> str | None:
         """The node of the first of those that were placed together."""
         if together == 1:
             return None
-        number = task & (1 << NUMBER_BITS) - 1
-        place = self.cache.places.get(task - (number - 1) % together)
+        place = self.cache.places.get(task - rank_of(task, together))
         return place.node if place else None
 
     # Who is silent
@@ -397,7 +404,9 @@ def _is_flat(value: Any, depth: int) -> bool:
 
 def _size_of(work: Work) -> int:
     spec = work.spec
-    return sum(map(len, (*spec.argv, *spec.env, *spec.env.values(), work.item or "")))
+    return sum(
+        map(len, (*spec.argv, *spec.env, *spec.env.values(), *work.environment.values(), work.item or ""))
+    )
 
 
 def _parts(items: Iterable[Item], size_of: Callable[[Item], int] = lambda _: 0) -> Iterable[list[Item]]:

@@ -36,6 +36,7 @@ from raftos.rpc.agents import Errand, Load, Sync, Told
 from raftos.rpc.base import MEMBER
 from raftos.scheduler import metrics, placement, stealing
 from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.environment import with_environment
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state import events
 from raftos.state.command import Command
@@ -163,7 +164,8 @@ class SchedulerTerm:
             self._stirred.set()
 
     def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
-        return self._member.read_now(lambda db: work_of(db, numbers))
+        works = self._member.read_now(lambda db: work_of(db, numbers))
+        return {task: with_environment(self._member, task, work) for task, work in works.items()}
 
     # Planning
 

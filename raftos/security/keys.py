@@ -30,6 +30,8 @@ ADMINISTRATOR = "admin"
 """The id of the credential that follows from the secret."""
 INVITATION = "join"
 """How the id of an invitation begins, which follows from the secret too; no minted id is as long."""
+TASK = "run"
+"""How the id of a task credential begins; the task follows, in 13 characters."""
 PLAIN = "plain"
 """The pin of a cluster that has no TLS, and so nothing to know it by."""
 PAGE = "page"
@@ -88,6 +90,20 @@ def invited_until_s(credential: Credential, secret: bytes) -> int | None:
         return None
     until_s = int.from_bytes(base64.b32decode(name.upper()), "big")
     return until_s if hmac.compare_digest(credential.secret, invitation(secret, "", until_s).secret) else None
+
+
+def task_credential(secret: bytes, pin: str, task: int, fencing_token: int, principal: str) -> Credential:
+    """The credential of one attempt of a task. It is stored nowhere."""
+    key = derive(secret, f"raftos task {task} {fencing_token} {principal}", SECRET_BYTES)
+    return Credential(pin, TASK + base32(task.to_bytes(8, "big")), base32(key))
+
+
+def task_in(credential: Credential) -> int | None:
+    """The task that a credential names; None if it is of another kind."""
+    if len(credential.id) != len(TASK) + 13 or not credential.id.startswith(TASK):
+        return None
+    task = int.from_bytes(_raw(credential.id.removeprefix(TASK)), "big")
+    return task if task < 2**63 else None
 
 
 def read(text: str) -> Credential | None:

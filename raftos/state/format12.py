@@ -2,7 +2,13 @@
 
 # Principals
 
-PRINCIPALS = ()
+PRINCIPALS = (
+    "CREATE TABLE principals (name TEXT PRIMARY KEY, number INTEGER NOT NULL) STRICT, WITHOUT ROWID",
+    "CREATE TABLE revoked_principals (number INTEGER PRIMARY KEY) STRICT",
+    "ALTER TABLE submissions ADD COLUMN principal INTEGER",
+    "CREATE INDEX submissions_principal ON submissions (principal) WHERE principal > 0",
+    "CREATE TABLE task_group_restarts (first INTEGER PRIMARY KEY, last INTEGER NOT NULL) STRICT",
+)
 
 # Access policies and verified chat senders
 

@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
-from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_agent, split_address
+from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_agent, save, split_address
 from raftos.durable import make_folder, write_file, write_json
 from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, StartupError
 from raftos.security import keys
@@ -265,6 +265,8 @@ class Home:
         self, name: str, cluster: str, access: Target, *, task_user: str | None = None, agent_id: str = ""
     ) -> AgentConfig:
         """Make this the folder of an agent, or tell the one it is how to reach the cluster now; durably."""
+        from raftos.agent.accounts import DEFAULT_UID_BASE, UID_RANGE, can_switch_to
+
         make_private_folder(self.folder)
         known = self.agent()
         config = AgentConfig(
@@ -275,13 +277,29 @@ class Home:
             endpoints=access.endpoints,
             token=access.token,
             authority=access.authority,
-            task_user=task_user,
+            task_user=task_user or (known.task_user if known else None),
         )
-        write_json(self.config_file, config)
+        if known is not None:  # The operator's settings survive a new enrolment.
+            fields = (
+                "cluster",
+                "member_id",
+                "name",
+                "data_dir",
+                "endpoints",
+                "token",
+                "authority",
+                "task_user",
+            )
+            config = msgspec.structs.replace(known, **{field: getattr(config, field) for field in fields})
+        elif not (task_user or os.environ.get("RAFTOS_TASK_USER")) and can_switch_to(
+            DEFAULT_UID_BASE, UID_RANGE
+        ):
+            config = msgspec.structs.replace(config, task_uid_base=DEFAULT_UID_BASE)
+        save(self.config_file, config)
         return config
 
     def _write(self, config: Config) -> Config:
-        write_json(self.config_file, config)
+        save(self.config_file, config)
         return config
 
     def plan(self) -> Plan | None:

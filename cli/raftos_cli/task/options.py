@@ -131,6 +131,11 @@ _OPTIONS = (
         metavar="K=V",
         help="Set an environment variable; its value is never shown.",
     ),
+    click.option(
+        "--access",
+        type=click.Choice(["viewer", "user"]),
+        help="Give the task a token with at most this role, in RAFTOS_TOKEN.",
+    ),
     click.option("--cwd", metavar="DIR", help="Working directory.  [default: a private directory]"),
     click.option(
         "--output-limit",
@@ -184,6 +189,7 @@ def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
         "parallel": options["parallel"],
         "together": options["together"],
         "env": dict(options["env"]),
+        "access": options["access"],
         "cwd": options["cwd"],
         "needs": needs,
         "where": where,

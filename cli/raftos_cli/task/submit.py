@@ -76,7 +76,7 @@ def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str,
 
     stored, items = client.tasks.show(id), arguments["items"]
     if not items:
-        return (stored.argv, stored.count) != (tuple(words), arguments["count"] or 1)
+        return (stored.argv, stored.count) != (tuple(words), arguments["count"] or arguments["together"] or 1)
     argv = compile_command(words, items, **{name: arguments[name] for name in TEMPLATE_OPTIONS})
     if (stored.argv, stored.count) != (argv, len(items)) or not stored.states:
         return True

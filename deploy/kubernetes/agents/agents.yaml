@@ -41,7 +41,7 @@ spec:
                 fieldRef:
                   fieldPath: spec.nodeName
           terminationMessagePolicy: FallbackToLogsOnError
-          # The agent needs root to run tasks as `nobody`, which cannot read the token.
+          # The agent needs root to run tasks as other users, who cannot read the token.
           securityContext:
             runAsUser: 0
             runAsGroup: 0

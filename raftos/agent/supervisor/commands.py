@@ -92,8 +92,10 @@ class Commands:
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if OWN_DESCRIPTORS + DESCRIPTORS_PER_RUN * len(self.runs) >= limit:
             raise OSError(errno.EMFILE, f"the limit of {limit} open files is reached; raise `ulimit -n`")
-        of, mark = user(order.user), secrets.token_hex(8)
+        of, mark = account_of(order), secrets.token_hex(8)
         own = {**order.environment, MARK: mark}
+        if order.uid is not None:
+            own.setdefault("SHELL", "/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh")
         if order.scratch is not None:
             make_scratch(order.scratch, of)
             own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
@@ -211,6 +213,18 @@ class Commands:
     def stop_all(self, grace_s: float) -> None:
         for run in self.runs.values():
             run.stop("lost", boot_s(), grace_s)
+
+
+def account_of(order: Order) -> User:
+    """The account that runs an order; creates a principal's home if it is missing. Raises OSError."""
+    if order.uid is None or order.home is None:
+        return user(order.user)
+    account = User(order.user or str(order.uid), order.uid, order.uid, [], order.home)
+    try:
+        make_scratch(order.home, account)
+    except FileExistsError:
+        os.chown(order.home, order.uid, order.uid, follow_symlinks=False)
+    return account
 
 
 def make_scratch(folder: str, of: User) -> None:

@@ -28,7 +28,7 @@ from raftos.agent.output import STDERR, Writer
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.containment import Group
 from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_not_found
-from raftos.levels import TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import PRINCIPALS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 
 GRACE_S = 10.0
 """From SIGTERM to SIGKILL."""
@@ -66,10 +66,15 @@ class Order(NamedTuple):
     cpu_weight: int | None = None
     note: Any = None
     output_limit_bytes: int | None = None
+    uid: int | None = None
+    """Run with this uid and gid, which need no entry in /etc/passwd, and create `home` for it."""
+    home: str | None = None
 
     @property
     def level(self) -> int:
         """The lowest level of a keeper that honours every field; an older one ignores unknown fields."""
+        if self.uid is not None:
+            return PRINCIPALS_SINCE
         return TASKS_SINCE if self.output_limit_bytes is None else TASK_OUTPUT_SINCE
 
     @property

@@ -26,7 +26,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftos.config import Config, Start, Voter, load, next_port, split_address
+from raftos.config import Config, Start, Voter, load, next_port, save, split_address
 from raftos.config_env import apply_overrides
 from raftos.durable import make_folder, sync_folder, write_file, write_json
 from raftos.errors import StartupError
@@ -159,7 +159,7 @@ class Folder:
         today = self._with_options(config)
         if today != config or not self.config_file.exists():
             with self._writing():
-                write_json(self.config_file, today)
+                save(self.config_file, today)
         return today
 
     def _with_options(self, config: Config) -> Config:

@@ -7,7 +7,7 @@ import pytest
 from raftos.errors import Denied
 from raftos.rpc.base import Identity
 from raftos.security import keys
-from raftos.state.domains.access import CreateToken
+from raftos.state.domains.access import CreateToken, PutUser
 from raftos.state.domains.tasks import Retry
 from tests.unit.api.harness import Api
 
@@ -17,7 +17,8 @@ ALL = {"submit", "extend", "cancel", "retry"}
 
 async def login(api, name, role):
     token = keys.mint(keys.PLAIN)
-    await api.member.submit_own(CreateToken(token.id, keys.hashed(token), name, role), time.monotonic() + 5)
+    for command in (PutUser(name, role), CreateToken(token.id, keys.hashed(token), name, user=name)):
+        await api.member.submit_own(command, time.monotonic() + 5)
     return f"Bearer {token}"
 
 

@@ -6,12 +6,14 @@ import base64
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import ACCESS_SINCE
+from raftos.levels import ACCESS_SINCE, PRINCIPALS_SINCE
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
+from raftos.state.domains.access import principals
 from raftos.state.domains.access.vocabulary import (
     ANSWERS,
     CHANGES,
+    CLUSTER_LOGIN,
     INVITATION,
     MAX_DERIVED,
     MAX_EXPIRING,
@@ -112,6 +114,7 @@ def apply_remove_user(db: sqlite3.Connection, command: RemoveUser, context: Cont
     if known is None:
         return Rejected("not_found", f"there is no user {shown(command.name)}")
     db.execute(_DELETE_USER, (command.name,))
+    principals.retire(db, f"user:{command.name}", context, cancel_tasks=True)
     context.counts[USERS] -= 1
     context.counts[TOKENS] -= db.execute(_DELETE_LOGINS, (command.name,)).rowcount
     _changed(context)
@@ -146,6 +149,7 @@ def _make_room(db: sqlite3.Connection, oldest: str, given: tuple[str, int], cont
 
 def _delete(db: sqlite3.Connection, token_id: str, context: Context) -> None:
     """Delete a token and all that are derived from it."""
+    principals.retire(db, f"token:{token_id}", context, cancel_tasks=True)
     context.counts[TOKENS] -= db.execute(_DELETE, (token_id,)).rowcount
     _changed(context)
 
@@ -154,13 +158,16 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
     if db.execute(_KNOWN, (command.id,)).fetchone():
         return Rejected("conflict", f"there is a token {shown(command.id)} already; take another id")
     found = db.execute(_SOURCE, (command.source,)).fetchone()
+    if command.source == CLUSTER_LOGIN and context.level >= PRINCIPALS_SINCE:
+        found = (CLUSTER_LOGIN, "admin", None, None, None)
     if found is None or (found[3] is not None and found[3] <= context.time_ms):
         return Rejected("denied", "the login that this comes from has ended; log in again")
     name, role, user, until_ms, source = found
     source = source or command.source
     if context.counts[TOKENS] >= context.most[TOKENS]:
         return Rejected("limit_reached", f"there are {context.counts[TOKENS]} tokens already; revoke some")
-    _make_room(db, _OLDEST_DERIVED, (source, MAX_DERIVED - 1), context)
+    most = MAX_LOGINS if source == CLUSTER_LOGIN else MAX_DERIVED
+    _make_room(db, _OLDEST_DERIVED, (source, most - 1), context)
     expires_ms = context.time_ms + command.ttl_ms
     expires_ms = expires_ms if until_ms is None else min(expires_ms, until_ms)
     row = (command.id, command.hash, name, role, user, context.revision, expires_ms, None, source)
@@ -215,7 +222,11 @@ def apply_use(db: sqlite3.Connection, command: Use, context: Context) -> Result:
 
 
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
-    expired = sum(db.execute(_EXPIRED, (token_id, context.time_ms)).rowcount for token_id in command.ids)
+    expired = 0
+    for token_id in command.ids:
+        if db.execute(_EXPIRED, (token_id, context.time_ms)).rowcount:
+            expired += 1
+            principals.retire(db, f"token:{token_id}", context, cancel_tasks=False)
     context.counts[TOKENS] -= expired
     if expired:
         _changed(context)
@@ -232,7 +243,7 @@ _LISTED_ONE = _LISTED + " WHERE tokens.id = ?"
 _NEWEST = _LISTED + " ORDER BY created DESC, tokens.id LIMIT ?"
 _CREDENTIAL = """
 SELECT hash, tokens.name, ifnull(users.role, tokens.role), expires_ms,
-    ifnull('user:' || tokens.user, 'token:' || ifnull(source, tokens.id))
+    iif(source = 'admin', 'cluster', ifnull('user:' || tokens.user, 'token:' || ifnull(source, tokens.id)))
 FROM tokens LEFT JOIN users ON users.name = tokens.user WHERE tokens.id = ?
 """
 _PASSWORD = "SELECT password FROM users WHERE name = ?"  # noqa: S105 - it says where to find a hash
@@ -317,6 +328,7 @@ DOMAIN = Domain(
     tallies={
         TOKENS: Tally(MAX_TOKENS, ACCESS_SINCE),
         USERS: Tally(MAX_USERS, ACCESS_SINCE),
+        principals.ISSUED: Tally(since=PRINCIPALS_SINCE),
         CHANGES: Tally(since=ACCESS_SINCE),
     },
     due=due,

@@ -32,8 +32,9 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import ACCESS_SINCE
+from raftos.levels import ACCESS_SINCE, PRINCIPALS_SINCE
 from raftos.state.command import Answers, Command, Query, described
+from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text
 
 TOKENS, USERS, CHANGES = "access.tokens", "access.users", "access.changes"
@@ -53,12 +54,32 @@ _HASH = re.compile("[0-9a-f]{64}")
 
 Role = Literal["viewer", "user", "operator", "admin", "member", "agent"]
 UserRole = Literal["viewer", "user", "operator", "admin"]
+USER_ROLES: tuple[UserRole, ...] = ("viewer", "user", "operator", "admin")
+CLUSTER_LOGIN = "admin"
+"""The id of the credential that follows from the cluster secret. It can be the source of a derived token."""
 
 Name = Annotated[
     str,
     described("Visible ASCII, without spaces.", minLength=1, maxLength=MAX_NAME_BYTES),
 ]
 TokenId = Annotated[str, described("The public part of a token.", minLength=1, maxLength=MAX_ID_BYTES)]
+
+
+class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The owner of a piece of work, and the limits of the credential that created it."""
+
+    principal: str
+    role_limit: Annotated[UserRole | None, described("The role of the JWT or task credential.")] = None
+    delegate: Annotated[str, described("`jwt` or `task:ID`; empty for the principal's own token.")] = ""
+    number: Annotated[int | None, described("The principal's number, once the work is stored.")] = None
+
+
+OriginField = Annotated[
+    Origin | msgspec.UnsetType,
+    described("The caller. The member sets it and ignores any given value."),
+    since(PRINCIPALS_SINCE),
+]
+"""The type of a command's field `origin`."""
 
 
 def _check_user(request: PutUser | RemoveUser) -> None:

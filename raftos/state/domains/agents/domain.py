@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
+from itertools import takewhile
 
 import msgspec
 
@@ -60,6 +61,7 @@ class _More(msgspec.Struct, frozen=True, array_like=True):
     capacity: dict[str, int]
     labels: dict[str, str]
     level: int | msgspec.UnsetType = msgspec.UNSET
+    address: str | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -109,6 +111,7 @@ def _agent(
         rest.capacity,
         rest.labels,
         rest.level,
+        rest.address,
     )
 
 
@@ -146,8 +149,8 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
             )
         context.counts[AGENTS] += 1
     draining = known is not None and known.draining
-    level = () if command.level is msgspec.UNSET else (command.level,)
-    more = _encode((command.capacity, command.labels, *level))  # A `_More`; arrays cannot encode UNSET.
+    optional = takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address))
+    more = _encode((command.capacity, command.labels, *optional))  # A `_More`; arrays cannot encode UNSET.
     row = (command.name, command.id, command.endpoint, command.version, draining, context.time_ms, more)
     db.execute(_WRITE, row)
     context.emit(AgentRegistered(command.name))

@@ -18,12 +18,13 @@ refused once a later one was claimed: whatever an earlier leader had in mind can
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import AGENT_LEVELS_SINCE, TASKS_SINCE
+from raftos.levels import AGENT_LEVELS_SINCE, GROUPS_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
@@ -46,6 +47,10 @@ Level = Annotated[
     described("The feature level of the tasks it can run; 2 if absent."),
     since(AGENT_LEVELS_SINCE),
 ]
+Address = Annotated[
+    str | msgspec.UnsetType, described("The IP address at which its tasks are reached."), since(GROUPS_SINCE)
+]
+_ADDRESS = re.compile("[0-9a-f:.]{2,45}")
 
 
 def _check_name(request: Mark | Drain | Undrain | Forget | Get) -> None:
@@ -89,10 +94,13 @@ class Register(Command, frozen=True, tag="agents.register"):
         default_factory=dict
     )
     level: Level = msgspec.UNSET
+    address: Address = msgspec.UNSET
 
     def validate(self) -> None:
         if self.level is not msgspec.UNSET:
             check_number("level", self.level, TASKS_SINCE)
+        if self.address is not msgspec.UNSET and not _ADDRESS.fullmatch(self.address):
+            raise InvalidInput(f"the address {shown(self.address)} is not an IP address")
         for what in ("id", "name"):
             text = getattr(self, what)
             check_name(what, text, MAX_TEXT_BYTES)
@@ -204,6 +212,7 @@ class Agent(msgspec.Struct, frozen=True):
     capacity: dict[str, int]
     labels: dict[str, str]
     level: Level = msgspec.UNSET
+    address: Address = msgspec.UNSET
 
     @property
     def supported_level(self) -> int:

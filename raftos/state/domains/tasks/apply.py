@@ -15,6 +15,8 @@ import msgspec
 from raftos.levels import TASK_OUTPUT_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, deposed
+from raftos.state.domains.access import principals
+from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.lifecycle import (
     ASSIGNED,
     KEPT,
@@ -27,8 +29,10 @@ from raftos.state.domains.tasks.lifecycle import (
     demand_of,
     encode,
     missing,
+    refuse_owner,
     taken,
 )
+from raftos.state.domains.tasks.owners import cancel_forbidden
 from raftos.state.domains.tasks.spec import MAX_ARRAY, NUMBER_BITS, RESULT_DROPPED, name_of
 from raftos.state.domains.tasks.vocabulary import (
     Assign,
@@ -54,7 +58,12 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _BY_KEY = "SELECT id, count FROM submissions WHERE key = ?"
 _ENDED = "SELECT open = 0 AND NOT growing AND failed + cancelled = 0 FROM submissions WHERE id = ?"
-_NEW = "INSERT INTO submissions VALUES (?, ?, ?, 0, 0, ?, ?, 0, ?, ?, ?, NULL, ?, NULL, ?)"
+_INSERT = """
+INSERT INTO submissions (
+    failed, cancelled, ending, id, count, open, growing, waits, retries, losses, created_ms, key, kept{}
+) VALUES (0, 0, 0, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?{})
+"""
+_NEW, _NEW_OWNED = _INSERT.format("", ""), _INSERT.format(", principal", ", ?")
 _NEW_TASK = "INSERT INTO tasks VALUES (?, 0, 0, 0, NULL, ?, 0, 0, 0, NULL, NULL, NULL, NULL, NULL, ?)"
 _WAIT = "INSERT INTO task_after VALUES (?, ?)"
 _GROWING = "SELECT count, open, growing, ending, waits, kept FROM submissions WHERE id = ?"
@@ -76,28 +85,41 @@ def apply_submit(db: sqlite3.Connection, command: Submit, context: Context) -> R
             return missing(str(each))
         if found[0]:
             del waits_for[each]
-    if refusal := _refuse_more(count, context):
+    origin = None if command.origin is msgspec.UNSET else command.origin
+    if refusal := _refuse_more(count, context) or refuse_owner(db, origin):
         return refusal
     spec, number, now = command.spec, context.revision, context.time_ms
+    if origin is not None:
+        origin = principals.bind(db, origin, context)
+        if principals.needs_isolation(db, origin):
+            spec = msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
     kept = Kept(
-        spec, command.priority, command.parallel, command.together, command.after, command.owner, is_array
+        spec,
+        command.priority,
+        command.parallel,
+        command.together,
+        command.after,
+        command.owner,
+        is_array,
+        origin,
     )
     blob = encode(kept)
-    db.execute(
-        _NEW,
-        (
-            number,
-            count,
-            count,
-            command.more,
-            len(waits_for),
-            spec.retries,
-            spec.losses,
-            now,
-            command.key,
-            blob,
-        ),
+    row = (
+        number,
+        count,
+        count,
+        command.more,
+        len(waits_for),
+        spec.retries,
+        spec.losses,
+        now,
+        command.key,
+        blob,
     )
+    if origin is None:
+        db.execute(_NEW, row)
+    else:
+        db.execute(_NEW_OWNED, (*row, origin.number))
     db.executemany(_WAIT, [(each, number) for each in waits_for])
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
     _add_tasks(db, number, 1 if is_array else 0, count, command.items, context)
@@ -123,7 +145,7 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
         return Rejected(
             "limit_reached", f"an array has at most {MAX_ARRAY} tasks; submit the rest as another one"
         )
-    if refusal := _refuse_more(count, context):
+    if refusal := _refuse_more(count, context) or refuse_owner(db, decode_kept(blob).origin):
         return refusal
     db.execute(_GROW, (count, command.more, context.time_ms, number))
     if not count:
@@ -178,6 +200,7 @@ def apply_assign(db: sqlite3.Connection, command: Assign, context: Context) -> R
     noted, token, now = context.noted, context.revision, context.time_ms
     changed: list[int] = []
     for node, tasks, start in map(msgspec.structs.astuple, command.nodes):
+        cancel_forbidden(db, node, tasks, context)
         state = RUNNING if start else ASSIGNED
         db.executemany(_ASSIGN, [(state, token, node, now, task) for task in tasks])
         if noted:
@@ -205,6 +228,8 @@ def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Res
         (context.time_ms, encode(item.ports) if item.ports else None, item.task, item.attempt, item.node)
         for item in command.items
     ]
+    for item in command.items:
+        cancel_forbidden(db, item.node, (item.task,), context)
     db.executemany(_START, rows)
     started = taken(context.noted)
     nodes = {item.task: item.node for item in command.items}

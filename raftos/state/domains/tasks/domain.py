@@ -17,7 +17,9 @@ from raftos.state.domains.tasks.apply import (
     apply_start,
     apply_submit,
 )
+from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
+from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
 from raftos.state.domains.tasks.queries import due, list_tasks, show
 from raftos.state.domains.tasks.spec import MAX_KEPT
 from raftos.state.domains.tasks.summaries import (
@@ -35,6 +37,7 @@ from raftos.state.domains.tasks.vocabulary import (
     ANSWERS,
     Assign,
     Cancel,
+    Done,
     Explain,
     Extend,
     Finish,
@@ -183,6 +186,8 @@ DOMAIN = Domain(
         Explain: apply_explain,
         Settle: apply_settle,
         Trim: apply_trim,
+        CancelRevoked: apply_cancel_revoked,
+        RestartGroup: apply_restart_group,
     },
     queries={
         Show: show,
@@ -192,7 +197,7 @@ DOMAIN = Domain(
         GetReservations: get_reservations,
         GetDefinition: get_definition,
     },
-    answers={**ANSWERS, **SUMMARY_ANSWERS},
+    answers={**ANSWERS, **SUMMARY_ANSWERS, CancelRevoked: Done, RestartGroup: Done},
     events=(
         TasksSubmitted,
         TasksReleased,

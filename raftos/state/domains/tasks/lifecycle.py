@@ -16,7 +16,8 @@ is left.
 | unsuccessfully, placed together with others   | failed, and the others of its group are cancelled       |
 
 A group cannot go on without one of its own: the others wait for it at an address that may be gone. So it ends
-as a whole, as with `mpirun` and `torchrun`, and `tasks.retry` starts it again as a whole.
+as a whole, as with `mpirun` and `torchrun`, and `tasks.retry` starts it again as a whole. While it has
+`retries` left, `groups.py` restarts it instead.
 """
 
 from __future__ import annotations
@@ -28,8 +29,10 @@ from typing import Literal
 
 import msgspec
 
+from raftos.levels import GROUPS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
+from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.tasks.spec import (
     CORE,
     MAX_ARRAY,
@@ -38,6 +41,7 @@ from raftos.state.domains.tasks.spec import (
     Spec,
     agent_level,
     name_of,
+    rank_of,
     task_of,
 )
 from raftos.state.domains.tasks.vocabulary import (
@@ -71,6 +75,8 @@ MAX_PAUSE_MS = 5 * 60_000
 SPREAD = 1_024
 """A pause is longer by up to a quarter, so that what failed together does not come back together."""
 RELEASED_AT_ONCE = 100
+PARKED_MS = 2**52
+"""The `not_before_ms` of a task that waits for the restart of its group."""
 
 
 class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,6 +89,7 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
     after: tuple[str, ...] = ()
     owner: str = ""
     array: bool = False
+    origin: Origin | None = None
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -108,6 +115,12 @@ def missing(name: str) -> Rejected:
     return Rejected(
         "not_found", f"there is no task {shown(name)}; `raftos task ls` lists those that are kept"
     )
+
+
+def refuse_owner(db: sqlite3.Connection, origin: Origin | None) -> Rejected | None:
+    """The refusal of new tasks whose owner may not launch any."""
+    reason = "" if origin is None else principals.launch_refusal(db, origin)
+    return Rejected("denied", f"the task cannot run: {reason}") if reason else None
 
 
 def taken(noted: list[int]) -> list[int]:
@@ -150,6 +163,8 @@ _AGAIN = """
 UPDATE tasks SET state = 0, since_ms = ?, not_before_ms = ?, failures = failures + ?, losses = losses + ?
 WHERE id = ?
 """
+_RESTARTING = "SELECT first, last FROM task_group_restarts WHERE ? BETWEEN first AND last"
+_GIVEN_UP = "SELECT 1 FROM tasks WHERE id BETWEEN ? AND ? AND state IN (3, 5, 6)"
 _REMEMBER = "INSERT INTO task_attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
 
 _ENDS: dict[int, Literal["succeeded", "failed", "cancelled"]] = {
@@ -184,7 +199,10 @@ class Ended:
             return False
         state, failures, losses, retries, most_losses, ending = row
         is_lost = item.exit_code is None or not item.started
-        if state == STOPPING or ending:
+        if retries and not ending and self._restarts_group(item, may_retry=failures < retries):
+            self._remember(item, lost=is_lost)
+            self._again(item, PARKED_MS, "failed", failed=0, lost=0)
+        elif state == STOPPING or ending:
             self._close(item, CANCELLED, lost=False)
         elif item.started and (group := self._group(item.task)) is not None:
             self._close(item, FAILED, lost=is_lost)
@@ -209,18 +227,29 @@ class Ended:
             self._close(item, FAILED, lost=False)
         return True
 
+    def _restarts_group(self, item: Ending, *, may_retry: bool) -> bool:
+        """Whether the task's group is being restarted; begins that after a failure."""
+        if self._context.level < GROUPS_SINCE or (group := self._group(item.task)) is None:
+            return False
+        if self._db.execute(_RESTARTING, (item.task,)).fetchone():
+            return True
+        if not (may_retry and item.started) or self._db.execute(_GIVEN_UP, group).fetchone():
+            return False
+        self._db.execute("INSERT INTO task_group_restarts VALUES (?, ?)", group)
+        return True
+
     def _group(self, task: int) -> tuple[int, int] | None:
         """The first and the last of the tasks that are placed together with this one."""
         [blob, _] = self._db.execute(_KEPT, (task >> NUMBER_BITS,)).fetchone()
         together = decode_kept(blob).together or 1
-        first = task - ((task & MAX_ARRAY) - 1) % together
+        first = task - rank_of(task, together)
         return None if together == 1 else (first, first + together - 1)
 
     def _end_group(self, task: int, first: int, last: int) -> None:
         """End the others that were placed together with one that did not succeed."""
         why = f"{name_of(task)}, with which it was placed together, did not succeed"
         if self._others < MAX_BULK:  # Else they notice by themselves: a command has its limits.
-            self._others += sum(_end_some(self._db, first, last, CANCELLED, why, self._context))
+            self._others += sum(end_some(self._db, first, last, CANCELLED, why, self._context))
 
     def _remember(self, item: Ending, *, lost: bool) -> None:
         now, reason = self._context.time_ms, item.reason or None
@@ -292,20 +321,31 @@ def apply_cancel(db: sqlite3.Connection, command: Cancel, context: Context) -> R
     is_over = found[0] >= SUCCEEDED if first == last else row[4] is not None
     if is_over:
         return Rejected("conflict", f"{command.id} has ended; there is nothing to cancel")
-    if first == last:
-        cancelled, stopping = _end_some(db, first, last, CANCELLED, "cancelled", context)
-        return Ok(Cancelled(command.id, cancelled, stopping, more=False))
+    if first != last:
+        return Ok(Cancelled(command.id, *cancel_submission(db, submission, row[0], "cancelled", context)))
+    if context.level >= GROUPS_SINCE and (group := db.execute(_RESTARTING, (first,)).fetchone()):
+        first, last = group
+        db.execute("DELETE FROM task_group_restarts WHERE first = ?", (first,))
+    cancelled, stopping = end_some(db, first, last, CANCELLED, "cancelled", context)
+    return Ok(Cancelled(command.id, cancelled, stopping, more=False))
+
+
+def cancel_submission(
+    db: sqlite3.Connection, submission: int, open_tasks: int, reason: str, context: Context
+) -> tuple[int, int, bool]:
+    """Cancel an open submission. Returns the tasks cancelled, those stopping, and whether more follow."""
+    first = submission << NUMBER_BITS
     db.execute(_ENDING, (CANCELLING, context.time_ms, submission))
-    if not row[0]:
+    if not open_tasks:
         context.emit(TasksEnded(str(submission), [], "cancelled", 0))
-    cancelled, stopping = _end_some(db, first, last, CANCELLED, "cancelled", context)
+    cancelled, stopping = end_some(db, first, first | MAX_ARRAY, CANCELLED, reason, context)
     more = cancelled + stopping == MAX_BULK
     if not more:
         db.execute(_SETTLED, (context.time_ms, submission))
-    return Ok(Cancelled(command.id, cancelled, stopping, more))
+    return cancelled, stopping, more
 
 
-def _end_some(
+def end_some(
     db: sqlite3.Connection, first: int, last: int, state: int, reason: str, context: Context
 ) -> tuple[int, int]:
     """End tasks that have not started, and stop those that run: how many, `MAX_BULK` together at most."""
@@ -337,7 +377,7 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
         if ending == DOOMED:
             state, reason = FAILED, db.execute(_EXPLAINED, (submission,)).fetchone()[0]
         first = submission << NUMBER_BITS
-        if sum(_end_some(db, first, first | MAX_ARRAY, state, reason, context)) < MAX_BULK:
+        if sum(end_some(db, first, first | MAX_ARRAY, state, reason, context)) < MAX_BULK:
             db.execute(_SETTLED, (context.time_ms, submission))
     elif ended_ms is not None:
         for (waiting,) in db.execute(_WAITING, (submission, RELEASED_AT_ONCE)).fetchall():
@@ -374,6 +414,9 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         return missing(command.id)
     if row[1] in {CANCELLING, DOOMED}:
         return Rejected("conflict", f"{command.id} is still being cancelled; try again in a moment")
+    kept = decode_kept(row[0])
+    if refusal := refuse_owner(db, kept.origin):
+        return refusal
     over = db.execute(_OVER, (first, last, MAX_BULK)).fetchall()
     if not over:
         return Rejected("conflict", f"nothing of {command.id} failed or was cancelled")
@@ -385,7 +428,6 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     db.executemany(_RETRY, [(now, task) for task, *_ in over])
     failed = sum(state == FAILED for _, state, *_ in over)
     db.execute(_REOPEN, (len(over), failed, len(over) - failed, submission))
-    kept = decode_kept(row[0])
     db.executemany(_WAITS_NO_MORE, [(int(name), submission) for name in kept.after])
     tasks = [name_of(task) for task, *_ in over]
     context.emit(TasksReturned(str(submission), tasks, 0, "retried", demand_of(kept)))

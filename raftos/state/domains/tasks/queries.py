@@ -10,8 +10,11 @@ from typing import Any
 import msgspec
 
 from raftos.errors import InvalidInput, NotFound
+from raftos.levels import PRINCIPALS_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
+from raftos.state.domains.access import Origin
+from raftos.state.domains.tasks import groups, owners
 from raftos.state.domains.tasks.lifecycle import (
     ASSIGNED,
     CANCELLED,
@@ -36,6 +39,7 @@ from raftos.state.domains.tasks.spec import (
     NUMBER_BITS,
     Spec,
     name_of,
+    rank_of,
     task_of,
 )
 from raftos.state.domains.tasks.vocabulary import (
@@ -51,6 +55,7 @@ from raftos.state.domains.tasks.vocabulary import (
     Trim,
     Usage,
 )
+from raftos.state.tally import enabled_level
 
 STATES: dict[int, State] = {
     PENDING: "pending",
@@ -112,10 +117,10 @@ def submission_of(db: sqlite3.Connection, name: str) -> Kept:
     return decode_kept(row[0])
 
 
-def owner_of_key(db: sqlite3.Connection, key: str) -> str | None:
-    """The owner of the submission with this idempotency key; None if the key is free."""
+def submission_of_key(db: sqlite3.Connection, key: str) -> Kept | None:
+    """The submission with this idempotency key; None if the key is free."""
     row = db.execute("SELECT kept FROM submissions WHERE key = ?", (key,)).fetchone()
-    return None if row is None else decode_kept(row[0]).owner
+    return None if row is None else decode_kept(row[0])
 
 
 def _array(db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kept: Kept) -> TaskDetail:
@@ -210,6 +215,7 @@ def _wanted(kept: Kept) -> dict[str, Any]:
         "priority": kept.priority,
         "after": list(kept.after),
         "owner": kept.owner,
+        "principal": kept.origin.principal if kept.origin else msgspec.UNSET,
     }
 
 
@@ -268,6 +274,8 @@ TRIMMED_TOGETHER = 400
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     """Go on with what is cancelled, release what waited, drop what is old."""
     settle: list[Command] = [Settle(number) for (number,) in db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,))]
+    if enabled_level(db) >= PRINCIPALS_SINCE:
+        settle += owners.due(db) + groups.due(db)
     old = db.execute(_OLD, (now_ms - KEEP_MS, TRIMMED_AT_ONCE)).fetchall()
     kept = db.execute(_TALLY, (KEPT,)).fetchone()[0]
     if not old and kept > KEEP_TASKS:
@@ -332,6 +340,13 @@ def open_tasks(db: sqlite3.Connection) -> list[OpenTask]:
     return [OpenTask(*row) for row in db.execute(_OPEN_TASKS)]
 
 
+class Head(msgspec.Struct, frozen=True):
+    """The first task of a group, once it has started."""
+
+    node: str
+    ports: dict[str, int]
+
+
 class Work(msgspec.Struct, frozen=True):
     """An open task as its node has to know it."""
 
@@ -341,6 +356,10 @@ class Work(msgspec.Struct, frozen=True):
     count: int
     together: int
     owner: str
+    origin: Origin | None = None
+    head: Head | None = None
+    environment: dict[str, str] = {}
+    """Filled in by the leader (`scheduler/environment.py`)."""
 
 
 _WORK = """
@@ -356,5 +375,12 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
         for number, token, item, count, blob in db.execute(_WORK, (task,)):
             kept = decode_kept(blob)
             text = None if item is None else item.decode()
-            found[number] = Work(token, kept.spec, text, count, kept.together or 1, kept.owner)
+            together = kept.together or 1
+            head = _head(db, task - rank_of(task, together)) if together > 1 else None
+            found[number] = Work(token, kept.spec, text, count, together, kept.owner, kept.origin, head)
     return found
+
+
+def _head(db: sqlite3.Connection, task: int) -> Head | None:
+    row = db.execute("SELECT node, ports FROM tasks WHERE id = ? AND state >= 2", (task,)).fetchone()
+    return None if row is None else Head(row[0] or "", _decode_ports(row[1]) if row[1] else {})

@@ -10,12 +10,12 @@ in bytes, `gpu` and any other name in pieces. A task that does not name `cpu` ne
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import PRINCIPALS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, described
 from raftos.state.features import required_level, since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
@@ -81,12 +81,18 @@ def task_of(name: str) -> int:
     return int(submission) << NUMBER_BITS | found
 
 
+def rank_of(task: int, together: int) -> int:
+    """The position of a task in its group, from 0."""
+    return ((task & _NUMBER_MASK) - 1) % together
+
+
 # The work
 
 Id = Annotated[
     str,
     described("A submission (`812`), or one task of an array (`812.17`).", minLength=1, examples=["812"]),
 ]
+Access = Literal["viewer", "user"]
 Needs = Annotated[
     dict[str, int],
     described(
@@ -149,6 +155,16 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("A hint: nodes that support it raise the default of `output_limit_bytes` to 1 GiB."),
         since(TASK_OUTPUT_SINCE),
     ] = False
+    access: Annotated[
+        Access | None,
+        described("Give each attempt a token with at most this role, in `RAFTOS_TOKEN`."),
+        since(PRINCIPALS_SINCE),
+    ] = None
+
+
+def port_variable(name: str, kind: str = "PORT") -> str:
+    """The environment variable with the number of a named port."""
+    return f"RAFTOS_TASK_{kind}_{name.upper().replace('-', '_')}"
 
 
 def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:

@@ -23,6 +23,7 @@ import msgspec
 from raftos.errors import InvalidInput
 from raftos.levels import TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.domains.access import OriginField
 from raftos.state.domains.tasks.spec import (
     MAX_AFTER,
     MAX_BULK,
@@ -95,6 +96,7 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
         described("Only once these submissions succeeded; if one fails, this fails too.", maxItems=MAX_AFTER),
     ] = ()
     owner: Annotated[str, described("The submitter. The member sets it and ignores any given value.")] = ""
+    origin: OriginField = msgspec.UNSET
 
     def validate(self) -> None:
         check_spec(self.spec)
@@ -442,6 +444,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     key: str | None = None
     after: list[str] = []
     owner: str = ""
+    principal: str | msgspec.UnsetType = msgspec.UNSET
     created_ms: int
     since_ms: int
 

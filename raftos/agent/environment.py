@@ -1,0 +1,43 @@
+"""The environment variables that raftos sets for a task."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from raftos.agent.attempts import Allocation
+from raftos.rpc.agents import Assigned
+from raftos.state.domains.tasks import port_variable
+
+
+def environment(
+    assigned: Assigned, taken: Allocation, *, has_gpus: bool, address: str = "", endpoints: Sequence[str] = ()
+) -> dict[str, str]:
+    """The variables by which a task knows itself; docs/configuration.md lists them."""
+    _, _, number = assigned.task.partition(".")
+    own = {
+        "RAFTOS_TASK_ID": assigned.task,
+        "RAFTOS_TASK_ATTEMPT": str(assigned.attempt),
+        "RAFTOS_TASK_TOKEN": str(assigned.token),
+        "RAFTOS_TASK_INDEX": str(int(number or 1) - 1),
+        "RAFTOS_TASK_COUNT": str(assigned.count),
+    }
+    if assigned.item is not None:
+        own["RAFTOS_TASK_ITEM"] = assigned.item
+    if assigned.head is not None:
+        own["RAFTOS_TASK_HEAD"] = assigned.head
+    if has_gpus:
+        own["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, taken.gpus))
+    if address:
+        own["RAFTOS_TASK_ADDRESS"] = address
+    own |= {port_variable(name): str(port) for name, port in taken.ports.items()}
+    if assigned.rank is not None:
+        own["RAFTOS_TASK_RANK"] = str(assigned.rank)
+    if assigned.rank == 0:
+        own["RAFTOS_TASK_HEAD_ADDRESS"] = address
+        own |= {port_variable(name, "HEAD_PORT"): str(port) for name, port in taken.ports.items()}
+    own |= assigned.environment
+    if assigned.spec.access is not None:
+        # The agent's own endpoints come first: the advertised ones may be unreachable from this node.
+        advertised = own.get("RAFTOS_ENDPOINTS", "").split(",")
+        own["RAFTOS_ENDPOINTS"] = ",".join(filter(None, dict.fromkeys((*endpoints, *advertised))))
+    return own

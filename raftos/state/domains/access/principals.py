@@ -1,0 +1,92 @@
+"""Principals: the stable owners of tasks and other work.
+
+A principal is a user, a token without a user, or the holder of the cluster secret. It gets a number when it
+first owns something. Numbers are never reused, so a new user does not inherit the work of a removed user with
+the same name. The tables exist from `PRINCIPALS_SINCE` on.
+
+A command that stores work checks `role_of(origin)` first, and then stores `bind(origin)`.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+
+from raftos.levels import PRINCIPALS_SINCE
+from raftos.state.domain import Context
+from raftos.state.domains.access.vocabulary import CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
+
+ISSUED = "access.principals"
+"""The tally of numbers issued. The cluster principal has the number 0."""
+
+_NUMBER = "SELECT number FROM principals WHERE name = ?"
+_USER_ROLE = "SELECT role FROM users WHERE name = ?"
+_TOKEN_ROLE = "SELECT role FROM tokens WHERE id = ? AND user IS NULL"  # noqa: S105 - a query
+
+
+def number_of(db: sqlite3.Connection, principal: str) -> int | None:
+    """The number of a current principal; None if it has never owned anything."""
+    if principal == CLUSTER_PRINCIPAL:
+        return 0
+    row = db.execute(_NUMBER, (principal,)).fetchone()
+    return row[0] if row else None
+
+
+def bind(db: sqlite3.Connection, origin: Origin, context: Context) -> Origin:
+    """The origin with its principal's number, for storing. May write."""
+    if origin.number is not None:
+        return origin
+    number = number_of(db, origin.principal)
+    if number is None:
+        number = context.counts[ISSUED] = context.counts[ISSUED] + 1
+        db.execute("INSERT INTO principals VALUES (?, ?)", (origin.principal, number))
+    return msgspec.structs.replace(origin, number=number)
+
+
+def belongs_to(db: sqlite3.Connection, origin: Origin, principal: str) -> bool:
+    """Whether stored work belongs to the current principal of this name."""
+    return origin.principal == principal and origin.number == number_of(db, principal)
+
+
+def is_owner(db: sqlite3.Connection, caller: Origin, stored: Origin) -> bool:
+    """Whether the caller owns stored work. A JWT or task credential owns only what it created."""
+    return belongs_to(db, stored, caller.principal) and caller.delegate in {"", stored.delegate}
+
+
+def role_of(db: sqlite3.Connection, origin: Origin) -> UserRole | None:
+    """The principal's current role, capped by the origin's limit; None if it was revoked or has expired."""
+    if origin.number is not None and not belongs_to(db, origin, origin.principal):
+        return None
+    kind, _, name = origin.principal.partition(":")
+    if kind == CLUSTER_PRINCIPAL:
+        return origin.role_limit or "admin"
+    row = db.execute(_USER_ROLE if kind == "user" else _TOKEN_ROLE, (name,)).fetchone()
+    if row is None or row[0] not in USER_ROLES:
+        return None
+    return lower_role(row[0], origin.role_limit or "admin")
+
+
+def lower_role(one: UserRole, other: UserRole) -> UserRole:
+    return min(one, other, key=USER_ROLES.index)
+
+
+def launch_refusal(db: sqlite3.Connection, origin: Origin) -> str:
+    """Why the principal cannot launch tasks now; empty if it can. The text is stored, so it never changes."""
+    role = role_of(db, origin)
+    if role is None:
+        return "its owner was revoked or has expired"
+    return "its owner now has the role viewer" if role == "viewer" else ""
+
+
+def needs_isolation(db: sqlite3.Connection, origin: Origin) -> bool:
+    """Whether its tasks may run only on isolated nodes."""
+    return bool(origin.delegate) or role_of(db, origin) != "admin"
+
+
+def retire(db: sqlite3.Connection, principal: str, context: Context, *, cancel_tasks: bool) -> None:
+    """Release the name of a removed user or token."""
+    if context.level >= PRINCIPALS_SINCE and (number := number_of(db, principal)):
+        db.execute("DELETE FROM principals WHERE name = ?", (principal,))
+        if cancel_tasks:
+            db.execute("INSERT INTO revoked_principals VALUES (?)", (number,))

@@ -1,0 +1,88 @@
+"""Restarts a failed group (`together`) that has retries left.
+
+The rank that failed is parked: pending, but not to be placed. The other ranks are stopped and parked too, and
+once none runs, all are released together, including those that had succeeded. The submission stays open
+throughout, so its dependants and waiting clients see no failure.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Annotated, ClassVar
+
+from raftos.levels import GROUPS_SINCE
+from raftos.state.command import Command, Ok, Result, described
+from raftos.state.domain import Context
+from raftos.state.domains.tasks.lifecycle import (
+    ASSIGNED,
+    CANCELLED,
+    PARKED_MS,
+    RUNNING,
+    STOPPING,
+    SUCCEEDED,
+    end_some,
+    pause_ms,
+)
+from raftos.state.domains.tasks.spec import NUMBER_BITS, name_of
+from raftos.state.domains.tasks.vocabulary import Done, TasksReturned, TasksStopping
+from raftos.state.tally import STATE_BYTES
+
+RESTARTED_PER_ROUND = 100
+
+_DUE = """
+SELECT first FROM task_group_restarts
+WHERE NOT EXISTS (SELECT 1 FROM tasks WHERE id BETWEEN first AND last AND state = 3) ORDER BY first LIMIT ?
+"""
+_RANKS = "SELECT id, state, node, failures, ifnull(length(result), 0) FROM tasks WHERE id BETWEEN ? AND ?"
+_SET = "UPDATE tasks SET state = ?, since_ms = ?, not_before_ms = ? WHERE id = ?"
+_RELEASE = """
+UPDATE tasks SET state = 0, since_ms = ?, not_before_ms = ?, failures = ?, result = NULL
+WHERE id BETWEEN ? AND ?
+"""
+_FORGET = "DELETE FROM task_group_restarts WHERE first = ?"
+
+
+class RestartGroup(Command, frozen=True, tag="tasks.restart_group"):
+    """Take the next step in restarting the group that begins with this task."""
+
+    since: ClassVar[int] = GROUPS_SINCE
+    internal: ClassVar[bool] = True
+
+    first: Annotated[int, described("The task of rank 0.")]
+
+
+def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: Context) -> Result:
+    first, now_ms = command.first, context.time_ms
+    row = db.execute("SELECT last FROM task_group_restarts WHERE first = ?", (first,)).fetchone()
+    if row is None:
+        return Ok(Done([]))
+    last, submission = row[0], first >> NUMBER_BITS
+    ranks = db.execute(_RANKS, (first, last)).fetchall()
+    states = [rank[1] for rank in ranks]
+    if not ranks or max(states) > SUCCEEDED:
+        db.execute(_FORGET, (first,))
+        end_some(db, first, last, CANCELLED, "cancelled", context)
+    elif RUNNING in states or STOPPING in states:
+        for task, state, node, *_ in ranks:
+            if state == RUNNING:
+                db.execute(_SET, (STOPPING, now_ms, 0, task))
+                context.emit(TasksStopping(node, [name_of(task)]))
+            elif state == ASSIGNED:
+                db.execute(_SET, (0, now_ms, PARKED_MS, task))
+                context.emit(TasksReturned(str(submission), [name_of(task)], PARKED_MS, "recalled"))
+    else:
+        failures = max(rank[3] for rank in ranks)
+        not_before_ms = now_ms + pause_ms(first, failures)
+        db.execute(_FORGET, (first,))
+        db.execute(_RELEASE, (now_ms, not_before_ms, failures + 1, first, last))
+        db.execute(
+            "UPDATE submissions SET open = open + ? WHERE id = ?", (states.count(SUCCEEDED), submission)
+        )
+        context.counts[STATE_BYTES] -= sum(rank[4] for rank in ranks)
+        names = [name_of(rank[0]) for rank in ranks]
+        context.emit(TasksReturned(str(submission), names, not_before_ms, "failed"))
+    return Ok(Done([]))
+
+
+def due(db: sqlite3.Connection) -> list[Command]:
+    return [RestartGroup(first) for (first,) in db.execute(_DUE, (RESTARTED_PER_ROUND,))]

@@ -1,0 +1,113 @@
+"""Ties tasks to the current rights of their owner: the check at launch, revocation, and task credentials.
+
+Submissions from before `PRINCIPALS_SINCE` have no principal, and nothing here affects them.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable
+from typing import Annotated, ClassVar, NamedTuple
+
+from raftos.levels import PRINCIPALS_SINCE
+from raftos.state.command import Command, Ok, Result, described
+from raftos.state.domain import Context
+from raftos.state.domains.access import Credential, principals
+from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.agents.domain import found
+from raftos.state.domains.tasks.lifecycle import (
+    CANCELLED,
+    Ended,
+    by_submission,
+    cancel_submission,
+    decode_kept,
+)
+from raftos.state.domains.tasks.spec import MAX_BULK
+from raftos.state.domains.tasks.vocabulary import Done
+
+REVOKED_PER_ROUND = 10
+
+_NOT_OF_CLUSTER = "SELECT kept FROM submissions WHERE id = ? AND principal > 0"
+_REFUSE = "UPDATE tasks SET state = 6, since_ms = ?, reason = ?, node = NULL WHERE id = ? AND state < 2"
+_OPEN = """
+SELECT id, open FROM submissions WHERE principal = ? AND principal > 0 AND ended_ms IS NULL AND ending = 0
+ORDER BY id LIMIT ?
+"""
+_RUNNING = """
+SELECT token, kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
+WHERE tasks.id = ? AND state IN (2, 3)
+"""
+_IS_RUNNING = "SELECT 1 FROM tasks WHERE id = ? AND token = ? AND state IN (2, 3)"
+
+
+class CancelRevoked(Command, frozen=True, tag="tasks.cancel_revoked"):
+    """Cancel more of the submissions of a revoked principal."""
+
+    since: ClassVar[int] = PRINCIPALS_SINCE
+    internal: ClassVar[bool] = True
+
+    principal: Annotated[int, described("Its number.")]
+
+
+def cancel_forbidden(db: sqlite3.Connection, node: str, tasks: Iterable[int], context: Context) -> None:
+    """Cancel the tasks, about to launch on a node, that their owner may no longer run there."""
+    if context.level < PRINCIPALS_SINCE:
+        return
+    for submission, numbers in by_submission(tasks):
+        row = db.execute(_NOT_OF_CLUSTER, (submission,)).fetchone()
+        if row is not None and (reason := _refusal(db, row[0], node)):
+            ended = Ended(db, context)
+            for task in numbers:
+                if db.execute(_REFUSE, (context.time_ms, reason, task)).rowcount:
+                    ended.note(task, CANCELLED)
+            ended.tell()
+
+
+def _refusal(db: sqlite3.Connection, blob: bytes, node: str) -> str:
+    kept = decode_kept(blob)
+    assert kept.origin is not None
+    if reason := principals.launch_refusal(db, kept.origin):
+        return reason
+    if kept.spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, kept.origin):
+        agent = found(db, node)
+        if agent is None or agent.labels.get(ISOLATED) != "yes":
+            return f"its owner is no longer an admin, and {node} is not isolated"
+    return ""
+
+
+def apply_cancel_revoked(db: sqlite3.Connection, command: CancelRevoked, context: Context) -> Result:
+    budget = MAX_BULK
+    for submission, count in db.execute(_OPEN, (command.principal, MAX_BULK + 1)).fetchall():
+        if count >= budget and budget < MAX_BULK:
+            return Ok(Done([]))
+        budget -= count + 1
+        cancel_submission(db, submission, count, "its owner was revoked", context)
+    db.execute("DELETE FROM revoked_principals WHERE number = ?", (command.principal,))
+    return Ok(Done([]))
+
+
+def due(db: sqlite3.Connection) -> list[Command]:
+    rows = db.execute("SELECT number FROM revoked_principals ORDER BY number LIMIT ?", (REVOKED_PER_ROUND,))
+    return [CancelRevoked(number) for (number,) in rows]
+
+
+class TaskCredential(NamedTuple):
+    fencing_token: int
+    rights: Credential
+
+
+def credential_of(db: sqlite3.Connection, task: int) -> TaskCredential | None:
+    """The current rights of a running task; None if it has none."""
+    row = db.execute(_RUNNING, (task,)).fetchone()
+    if row is None:
+        return None
+    kept = decode_kept(row[1])
+    if kept.origin is None or kept.spec.access is None or not (role := principals.role_of(db, kept.origin)):
+        return None
+    role = principals.lower_role(role, kept.spec.access)
+    return TaskCredential(row[0], Credential("", kept.owner, role, None, kept.origin.principal))
+
+
+def is_running(db: sqlite3.Connection, attempt: tuple[int, int]) -> bool:
+    """Whether the attempt, given as task and fencing token, has not ended."""
+    return db.execute(_IS_RUNNING, attempt).fetchone() is not None

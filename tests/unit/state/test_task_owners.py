@@ -1,0 +1,98 @@
+"""Tasks follow the current rights of their principal, and groups restart as a whole."""
+
+import pytest
+
+from raftos.state.domains.access import CreateToken, Origin, PutUser, RemoveUser, RevokeToken
+from raftos.state.domains.tasks import (
+    Assign,
+    Assignment,
+    Cancel,
+    Ending,
+    Finish,
+    Retry,
+    Show,
+    Spec,
+    Submit,
+    task_of,
+)
+from tests.unit.enabling import enabled
+from tests.unit.state.test_tasks import TRUE, assigned, refusal, settled
+
+USER = Origin("user:dev")
+
+
+@pytest.fixture
+def cluster(feeders):
+    feeder = feeders()
+    enabled(feeder.machine)
+    feeder.ok(PutUser("dev", "admin"))
+    yield feeder
+    feeder.machine.check()
+
+
+def finish(cluster, task, attempt, code):
+    cluster.ok(Finish((Ending("n1", task_of(task), attempt, code, result=b"1"),)))
+    settled(cluster)
+
+
+@pytest.mark.parametrize(
+    ("role", "state"), [("admin", "running"), ("user", "cancelled"), ("viewer", "cancelled")]
+)
+def test_role_is_checked_at_launch(cluster, role, state):
+    task = cluster.ok(Submit(TRUE, origin=USER))["id"]
+    cluster.ok(PutUser("dev", role))
+    cluster.ok(Assign(1, (Assignment("n1", (task_of(task),), start=True),)))
+    assert cluster.ask(Show(task)).state == state
+
+
+def test_new_user_of_the_same_name_inherits_nothing(cluster):
+    old = cluster.ok(Submit(TRUE, origin=USER))["id"]
+    cluster.do(RemoveUser("dev"), PutUser("dev", "admin"))
+    new = cluster.ok(Submit(TRUE, origin=USER))["id"]
+    settled(cluster)
+    assert [cluster.ask(Show(task)).state for task in (old, new)] == ["cancelled", "pending"]
+    assert refusal(cluster, Retry(old)) == "denied"
+
+
+def test_revocation_cancels_large_arrays_and_spares_tasks_without_a_principal(cluster):
+    cluster.ok(CreateToken("abc", "0" * 64, "ci", "user"))
+    arrays = [
+        cluster.ok(Submit(TRUE, count=n, origin=Origin("token:abc")))["id"] for n in (1000, 600, 600, 1)
+    ]
+    legacy = cluster.ok(Submit(TRUE, owner="ci"))["id"]
+    cluster.ok(RevokeToken("abc"))
+    settled(cluster)
+    assert {cluster.ask(Show(array)).state for array in arrays} == {"cancelled"}
+    assigned(cluster, legacy)
+    assert refusal(cluster, Submit(TRUE, origin=Origin("token:abc"))) == "denied"
+
+
+def test_work_of_an_admins_jwt_is_isolated(cluster):
+    task = cluster.ok(Submit(TRUE, origin=Origin("user:dev", "admin", "jwt")))["id"]
+    assert cluster.ask(Show(task)).where == {"isolated": "yes"}
+
+
+def failing_group(cluster, group, attempt):
+    """Rank 2 succeeds and rank 1 fails; rank 0 is left stopping."""
+    for number in (1, 2, 3):
+        assigned(cluster, f"{group}.{number}", start=True)
+    finish(cluster, f"{group}.3", attempt, 0)
+    finish(cluster, f"{group}.2", attempt, 1)
+
+
+def test_group_restarts_until_its_retries_are_used(cluster):
+    group = cluster.ok(Submit(Spec(("x",), retries=2), count=3, together=3))["id"]
+    dependant = cluster.ok(Submit(TRUE, after=(group,)))["id"]
+    for attempt, expected in ((1, "pending"), (2, "pending"), (3, "failed")):
+        failing_group(cluster, group, attempt)
+        finish(cluster, f"{group}.1", attempt, 143)
+        assert cluster.ask(Show(group)).state == cluster.ask(Show(dependant)).state == expected
+
+
+@pytest.mark.parametrize("suffix", ["", ".1", ".2"])
+def test_cancel_during_a_restart_ends_the_group(cluster, suffix):
+    group = cluster.ok(Submit(Spec(("x",), retries=2), count=3, together=3))["id"]
+    failing_group(cluster, group, 1)
+    cluster.ok(Cancel(group + suffix))
+    finish(cluster, f"{group}.1", 1, 143)
+    assert cluster.ask(Show(group)).states == {"succeeded": 1, "cancelled": 2}
