@@ -11,6 +11,7 @@
     |   `-- NotEnabled          a member runs a version that cannot read this    409  exit 4
     |-- Compacted               the events asked for are no longer kept          410  exit 1
     |-- LimitReached            there are as many of these as there may be       429  exit 1
+    |   `-- RateLimited         too many requests: retry after a pause           429  exit 1
     |-- NoSpace                 the state is full: reads and deletes go on       507  exit 1
     |-- Unauthorized            no credential, or a wrong one                    401  exit 6
     |-- Denied                  the credential does not allow this               403  exit 6
@@ -122,6 +123,16 @@ class Compacted(RaftosError):
 class LimitReached(RaftosError):
     code = "limit_reached"
     http_status = 429
+
+
+class RateLimited(LimitReached):
+    """The request was not executed. Sent as `limit_reached`, which older clients know."""
+
+    retryable = True
+
+    def __init__(self, message: str, *, leader: str | None = None, retry_after_s: int = 1) -> None:
+        super().__init__(message, leader=leader)
+        self.retry_after_s = retry_after_s
 
 
 class NoSpace(RaftosError):

@@ -72,6 +72,7 @@ SECTIONS = {
         "context": "raftos_cli.context",
         "user": "raftos_cli.user",
         "token": "raftos_cli.token",
+        "policy": "raftos_cli.policy",
         "audit": "raftos_cli.audit",
     },
     "Other Commands": {

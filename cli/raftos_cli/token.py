@@ -9,6 +9,7 @@ import click
 
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.policy import OPERATOR_NOTE
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -65,13 +66,16 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
 @token.command(
     "create",
     examples="""
-        raftos token create --role user --name shop
+        raftos token create --role user --name shop --policy shop
         raftos token create --role user --name backup --s3
         raftos token create --role member --ttl 10m --uses 2
     """,
 )
 @click.option("--role", type=click.Choice(ROLES), required=True, help="The token's role.")
-@click.option("--name", type=Text(), metavar="NAME", help="Name of the token's owner.  [default: the role]")
+@click.option("--name", type=Text(), metavar="NAME", help="Name of the token's owner.  [default: ROLE-ID]")
+@click.option(
+    "--policy", "policies", type=Text(), multiple=True, metavar="NAME", help="Attach a policy; repeatable."
+)
 @click.option("--ttl", type=Duration(), metavar="TIME", help="Token lifetime.  [default: until revoked]")
 @click.option(
     "--uses", type=WholeNumber(1, 100), metavar="N", help="Maximum number of nodes that can join with it."
@@ -79,7 +83,14 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
 @click.option("--s3", is_flag=True, help="Print an S3 access key pair instead.")
 @pass_invocation
 def create(
-    run: Invocation, role: str, name: str | None, ttl: float | None, uses: int | None, *, s3: bool
+    run: Invocation,
+    role: str,
+    name: str | None,
+    ttl: float | None,
+    uses: int | None,
+    *,
+    s3: bool,
+    policies: tuple[str, ...] = (),
 ) -> None:
     """Create a token and print it; it cannot be shown again.
 
@@ -92,7 +103,11 @@ def create(
     if ttl is None and role in {"member", "agent"}:
         ttl = JOINING_S
     with run.client() as client:
-        made = client.access.create_token(cast("Role", role), name=name, ttl_s=ttl, uses=uses)
+        made = client.access.create_token(
+            cast("Role", role), name=name, ttl_s=ttl, uses=uses, policies=policies or None
+        )
+    if policies and role == "operator":
+        run.output.warn(OPERATOR_NOTE)
     if s3:
         from raftos.client import Client, contexts
 

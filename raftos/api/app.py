@@ -227,6 +227,7 @@ class App:
             )
             if request.who.role not in {"viewer", "user"}:  # These do nothing that the audit keeps.
                 request.who = msgspec.structs.replace(request.who, address=request.remote)
+            self._member.rate_limiter.admit(request.who)
             if request.path in NAMED:
                 self._member.allow(request.who, NAMED[request.path])
         elif request.path in ENTRANCES:

@@ -10,6 +10,7 @@ A request goes the long way, through `App.answer`, if
 
 * its head is new, or did not come in one piece with its body;
 * it is no command in JSON, or its connection does not stay;
+* its principal has a rate limit;
 * its body cannot be read: the long way says why;
 * its client left much unread, or sent it before it had the answer to the one before.
 
@@ -97,7 +98,7 @@ class FastPath:
 
         A credential that was revoked while its command was under way is not let in again.
         """
-        if changes != self.changes:
+        if changes != self.changes or request.who.grants.rate is not None:
             return
         kind = _COMMANDS.get(request.path)
         headers = request.headers

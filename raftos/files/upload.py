@@ -222,6 +222,8 @@ class Uploads:
 
     async def submit(self, who: Identity, command: Command, answer: type[Value]) -> Value:
         """Have a command agreed on, under one request id until it is known what became of it."""
+        if isinstance(command, files.ClaimMany):
+            who = MEMBER  # This member computed the hashes; a restricted caller may not claim any.
         until = time.monotonic() + PATIENCE_S
         request_id = new_request_id(self._member.consensus.cluster_time_ms())
         while True:

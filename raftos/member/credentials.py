@@ -18,6 +18,8 @@ import msgspec
 from raftos.rpc.base import HOLDER, Identity
 from raftos.security import keys
 from raftos.state.domains.access import Credential
+from raftos.state.domains.access.grants import ADMIN_GRANTS, DEFAULT_GRANTS, Grants
+from raftos.state.domains.access.policies import ANONYMOUS
 from raftos.state.domains.tasks.owners import TaskCredential
 
 if TYPE_CHECKING:
@@ -43,6 +45,9 @@ class Credentials:
         self.find = find
         self.find_task: Callable[[int], TaskCredential | None] = lambda _task: None
         self.pin = keys.PLAIN
+        self.grants_of: Callable[[str], Grants] = lambda _principal: DEFAULT_GRANTS
+        """Compiles the current grants of a principal."""
+        self._grants: dict[str, Grants] = {}
         self.cluster = ""
         """The name that JWTs are for."""
         self.ahead_ms: Callable[[], int] = lambda: 0
@@ -62,6 +67,7 @@ class Credentials:
         if changes != self._changes:
             self._changes = changes
             self._known.clear()
+            self._grants.clear()
             self._signers.clear()
             for listener in self._listeners:
                 listener()
@@ -81,9 +87,18 @@ class Credentials:
             current = self._task_identity(who.attempt[0])
             return current if current is not None and current.attempt == who.attempt else None
         if not who.token:
-            return who
+            return self.with_grants(who) if who.principal == ANONYMOUS else who
         found = self.find(who.token)
-        return None if found is None else msgspec.structs.replace(who, role=found.role)
+        return None if found is None else self.with_grants(msgspec.structs.replace(who, role=found.role))
+
+    def with_grants(self, who: Identity) -> Identity:
+        """The identity with the current grants of its principal. Raises NotReady."""
+        grants = self._grants.get(who.principal)
+        if grants is None:
+            grants = self._grants[who.principal] = self.grants_of(who.principal)
+        if grants is ADMIN_GRANTS and who.role != "admin":
+            grants = DEFAULT_GRANTS  # An admin's credential with a lower role does not get every secret.
+        return msgspec.structs.replace(who, grants=grants)
 
     def task_token(self, task: int, fencing_token: int, principal: str) -> str:
         """The token of one attempt of a task."""
@@ -161,7 +176,8 @@ class Credentials:
         return self._identity(found, credential.id)
 
     def _identity(self, found: Credential, login: str) -> Identity:
-        return Identity(found.name, found.role, login, found.expires_ms, principal=found.principal)
+        who = Identity(found.name, found.role, login, found.expires_ms, principal=found.principal)
+        return self.with_grants(who)
 
     def _legacy(self, token: str) -> Identity | None:
         right = token.isascii() and any(hmac.compare_digest(token, known) for known in self._legacy_tokens)

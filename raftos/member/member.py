@@ -1,7 +1,7 @@
 """The service of one member: submit, query, status.
 
-Everything a user asks of this member comes through here, whichever door it came in by: HTTP, a batch, a
-gateway. The door says who asks (`Identity`); whether they may is decided here (`allow`), once for all doors.
+Every request passes through here with its `Identity`, from HTTP, a batch or a gateway, and is checked by
+`authorizer.py`.
 
 **Writes** are validated, and then committed under request ids (`proposer.py`).
 
@@ -22,7 +22,6 @@ import sqlite3
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from typing import Any, Literal, TypeVar, TypeVarTuple
 
 import msgspec
@@ -41,27 +40,31 @@ from raftos.errors import (
     Unauthorized,
     Unavailable,
 )
-from raftos.levels import FIRST_LEVEL, LEVEL
+from raftos.levels import FIRST_LEVEL, LEVEL, POLICIES_SINCE
 from raftos.member import agent_calls, agent_relay, beacons, load_history, ownership
+from raftos.member.authorizer import Authorizer
 from raftos.member.batcher import CallBatcher
 from raftos.member.credentials import Credentials
 from raftos.member.feature_gate import BOOTSTRAPPING, not_enabled
 from raftos.member.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
+from raftos.member.policy.rate import RateLimiter
+from raftos.member.policy.rules import Rule
 from raftos.member.proposer import Outcome, Proposer, Settle, Write
 from raftos.member.quarantine import Quarantine
+from raftos.member.queries import Admitted, Guarded, answer_all
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Leader, StateHash, Status
-from raftos.security.keys import login_of
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
-from raftos.state.domains import access, agents, files, members, tasks
+from raftos.state.domains import access, agents, chat, files, members, tasks
 from raftos.state.domains.access.domain import find
+from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import owners
 from raftos.state.features import required_level
-from raftos.state.machine import Machine, Reader
+from raftos.state.machine import Machine
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
@@ -110,6 +113,11 @@ class Member:
         self.credentials.find_task = lambda task: self.read_now(lambda db: owners.credential_of(db, task))
         self.credentials.cluster = config.cluster
         self.credentials.ahead_ms = lambda: machine.ahead_ms
+        self.credentials.grants_of = lambda principal: self.read_now(lambda db: grants_of(db, principal))
+        self.authorizer = authorizer = Authorizer(self.credentials, consensus, self.read_now)
+        self.identify, self.identify_signer = authorizer.identify, authorizer.identify_signer
+        self.allow, self.still_allow = authorizer.allow, authorizer.still_allow
+        self.rate_limiter = RateLimiter()
         self.on_done: Done = lambda *_: None
         """Hears of each thing that the audit keeps."""
         self.settle: Settle | None = None
@@ -155,12 +163,16 @@ class Member:
         """
         admitted: dict[int, Write] = {}
         uploads: dict[int, Command] = {}
+        lookups: dict[int, tuple[Rule, Command]] = {}
         refused: dict[int, RaftosError] = {}
         for place, (request_id, command) in enumerate(writes):
             try:
                 if request_id is not None and len(request_id) != REQUEST_ID_BYTES:
                     raise InvalidInput(f"`request_id` has to be a version 7 UUID of {REQUEST_ID_BYTES} bytes")
+                rule = self.allow(who, tag_of(type(command)), command, internal=command.internal)
                 wanted = self._admit(who, command)
+                if rule.lookup:
+                    lookups[place] = rule, command
                 if isinstance(command, agents.Forget):
                     await self._revoke_agent(command.name, deadline)
                 elif isinstance(command, (tasks.Cancel, tasks.Retry)):
@@ -171,6 +183,8 @@ class Member:
             except RaftosError as error:
                 refused[place] = error
         refused |= await ownership.refusals(who, admitted, self.consensus, self.read_now, deadline)
+        # These errors replace those of the ownership check, which name other users.
+        refused |= await self.authorizer.look_up(who, lookups, deadline)
         if uploads and self.settle:
             refused |= await _unsettled(self.settle, uploads, writes, deadline)
         if refused:
@@ -200,7 +214,7 @@ class Member:
         In this order, as nobody would know whose token is left if it were only forgotten.
         """
         await self.consensus.read_barrier(deadline)
-        [found] = _answer_all(self._loop_reader, [agents.Get(name)])
+        [found] = answer_all(self._loop_reader, [agents.Get(name)])
         if isinstance(found, agents.Agent) and found.state == "down":
             await self.submit_own(access.RevokeAgent(found.id), deadline)
 
@@ -217,20 +231,20 @@ class Member:
 
         Linearizable: contains every write acknowledged before this call, or fails with NoQuorum.
         """
-        admitted: list[Query] = []
+        admitted: list[Admitted] = []
         refused: dict[int, RaftosError] = {}
         for place, query in enumerate(queries):
             try:
-                self.allow(who, tag_of(type(query)))
+                rule = self.allow(who, tag_of(type(query)), query)
                 if query.min_level > FIRST_LEVEL and query.min_level > (level := self.machine.level):
                     raise not_enabled(tag_of(type(query)), query.min_level, level, self.records().values())
-                admitted.append(query)
+                admitted.append(Guarded(query, who, rule) if rule.lookup or rule.answer else query)
             except RaftosError as error:
                 refused[place] = error
         return _in_order(refused, await self._answer(admitted, consistency, deadline) if admitted else [])
 
     async def _answer(
-        self, queries: Sequence[Query], consistency: Consistency, deadline: float
+        self, queries: Sequence[Admitted], consistency: Consistency, deadline: float
     ) -> list[Any | RaftosError]:
         try:
             self._require_trust()
@@ -240,67 +254,15 @@ class Member:
         except RaftosError as error:
             return [error] * len(queries)
 
-    async def identify(self, token: str, deadline: float) -> Identity:
-        """The identity behind a token. Raises Unauthorized, Unavailable.
-
-        One sentence has to do for whatever is wrong with it: a stranger shall learn nothing.
-        """
-        known = self.credentials.identify(token)
-        if known is None and self.credentials.may_be_new(token):
-            await self.consensus.read_barrier(deadline)
-            known = self.credentials.identify(token)
-        if known is None:
-            raise Unauthorized("send a token of this cluster: `Authorization: Bearer $(raftos token show)`")
-        return known
-
-    async def identify_signer(self, access_key: str, deadline: float) -> tuple[Identity, tuple[str, ...]]:
-        """The identity behind an access key of S3, and the secrets it may sign with. Raises as `identify`."""
-        known = self.credentials.signing(access_key)
-        if known is None and login_of(access_key):
-            await self.consensus.read_barrier(deadline)
-            known = self.credentials.signing(access_key)
-        if known is None:
-            raise Unauthorized("there is no such access key; `raftos token show --s3` prints yours")
-        return known
-
-    def allow(self, who: Identity, name: str, *, internal: bool = False) -> None:
-        """The one check of who may do what; every door comes by here. Raises Unauthorized, Denied.
-
-        `name` is that of a command, a query or a verb (`rpc/roles.py`). `internal`: only members may.
-        """
-        if who is MEMBER:
-            return
-        if who.role is None:
-            raise Unauthorized("this request requires a token")
-        if who.expires_ms is not None and who.expires_ms <= self.consensus.cluster_time_ms():
-            raise Unauthorized("this token has expired; log in again, or ask an admin for another one")
-        if who.attempt and not self.read_now(partial(owners.is_running, attempt=who.attempt)):
-            raise Unauthorized("this task credential is no longer valid: its attempt has ended")
-        if internal:
-            raise Denied("this command is internal: only members propose it")
-        if who.role != "admin" and name not in roles.MAY[who.role]:
-            raise Denied(roles.missing(name, who.role))
-        if who.is_delegated and name in roles.LASTING:
-            raise Denied(f"{name} creates something that outlives a JWT or task; use the login's own token")
-
-    def still_allow(self, who: Identity, name: str) -> None:
-        """The same for somebody who was let in a while ago, as for a stream. Raises as `allow`, NotReady."""
-        known = self.credentials.renewed(who)
-        if known is None:
-            raise Unauthorized(
-                "this login is no longer valid; log in again, or ask an admin for another token"
-            )
-        self.allow(known, name)
-
     def _admit(self, who: Identity, command: Command) -> Command:
-        """A command as it is proposed. Raises as `allow`, InvalidInput, NotEnabled, NotReady."""
-        tag = tag_of(type(command))
-        self.allow(who, tag, internal=command.internal)
+        """A command as it is proposed. Raises InvalidInput, NotEnabled, NotReady."""
         self._require_trust()
         level = self.machine.level
         if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):
-            raise not_enabled(tag, needed, level, self.records().values())
+            raise not_enabled(tag_of(type(command)), needed, level, self.records().values())
         command = command if who is MEMBER else ownership.with_origin(roles.signed(command, who), who, level)
+        if isinstance(command, (chat.Post, chat.Edit)) and level >= POLICIES_SINCE:
+            command = msgspec.structs.replace(command, login=who.name)
         command.validate()
         return command
 
@@ -339,17 +301,19 @@ class Member:
         self._note_freshness(0)
         return int((time.monotonic() - self._fresh_at) * 1000)
 
-    async def _answer_behind_barrier(self, queries: list[Query], deadline: float) -> list[Any | RaftosError]:
+    async def _answer_behind_barrier(
+        self, queries: list[Admitted], deadline: float
+    ) -> list[Any | RaftosError]:
         await self.consensus.read_barrier(deadline)
         return await self._answer_queries(queries)
 
-    async def _answer_queries(self, queries: Sequence[Query]) -> list[Any | RaftosError]:
+    async def _answer_queries(self, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
         if all(query.point for query in queries):
             if len(queries) == 1:
-                return _answer_all(self._loop_reader, queries)
+                return answer_all(self._loop_reader, queries)
             with self._loop_reader.together():
-                return _answer_all(self._loop_reader, queries)
-        return await self._on_thread(_answer_all, self._thread_reader, queries)
+                return answer_all(self._loop_reader, queries)
+        return await self._on_thread(answer_all, self._thread_reader, queries)
 
     def _on_thread(self, read: Callable[[*Given], Value], *given: *Given) -> asyncio.Future[Value]:
         return asyncio.get_running_loop().run_in_executor(self._thread, read, *given)
@@ -465,7 +429,7 @@ class Member:
 
     def _agents(self) -> list[agents.Agent]:
         """The machines that run tasks, as this member knows them."""
-        [listed] = _answer_all(self._loop_reader, [agents.List()])
+        [listed] = answer_all(self._loop_reader, [agents.List()])
         return [] if isinstance(listed, RaftosError) else listed.items
 
     def alarms(self) -> list[Alarm]:
@@ -493,7 +457,7 @@ class Member:
         return sorted({each.endpoint for each in known if each and each.endpoint})
 
     def name_of(self, member_id: str) -> str:
-        [known] = _answer_all(self._loop_reader, [members.Get(id=member_id)])
+        [known] = answer_all(self._loop_reader, [members.Get(id=member_id)])
         voter = self.config.voter(member_id) if isinstance(known, RaftosError) else known
         return voter.name if voter else member_id
 
@@ -586,14 +550,3 @@ def _in_order(refused: Mapping[int, RaftosError], outcomes: Sequence[Value]) -> 
         return list(outcomes)
     others = iter(outcomes)
     return [refused.get(place) or next(others) for place in range(len(refused) + len(outcomes))]
-
-
-def _answer_all(reader: Reader, queries: Sequence[Query]) -> list[Any | RaftosError]:
-    return [_answer_one(reader, query) for query in queries]
-
-
-def _answer_one(reader: Reader, query: Query) -> Any | RaftosError:
-    try:
-        return reader.query(query)
-    except RaftosError as error:
-        return error

@@ -18,6 +18,7 @@ import msgspec
 
 from raftos.errors import RaftosError
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Role
+from raftos.state.domains.access.grants import ADMIN_GRANTS, DEFAULT_GRANTS, Grants
 
 JSON = "application/json"
 
@@ -43,6 +44,8 @@ class Identity(msgspec.Struct, frozen=True):
     """Who it acts for: `user:NAME`, `token:ID` or `cluster` (the holder of the cluster secret)."""
     attempt: tuple[int, int] | None = None
     """For a task credential: the id of the task and the fencing token of its attempt."""
+    grants: Grants = DEFAULT_GRANTS
+    """What the policies of its principal allow (`member/policy/rules.py`)."""
 
     @property
     def is_delegated(self) -> bool:
@@ -62,9 +65,9 @@ class Identity(msgspec.Struct, frozen=True):
 
 NOBODY = Identity("")
 """Somebody without a credential: health checks, and readers of the API's description."""
-HOLDER = Identity("admin", "admin", principal=CLUSTER_PRINCIPAL)
+HOLDER = Identity("admin", "admin", principal=CLUSTER_PRINCIPAL, grants=ADMIN_GRANTS)
 """Whoever knows the cluster's secret."""
-MEMBER = Identity("member", "admin")
+MEMBER = Identity("member", "admin", grants=ADMIN_GRANTS)
 """A member of the cluster itself: its planners, and what it does on the way to what it was asked for."""
 
 

@@ -14,6 +14,8 @@ from raftos.errors import LimitReached, TooLarge
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 
+CHAT_TOPICS = "chat/"
+"""The prefix of the topics that hold the presence of a room."""
 MAX_TTL_MS = 60_000
 MAX_TEXT_BYTES = 256
 

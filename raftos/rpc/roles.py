@@ -45,6 +45,8 @@ _ADDED: dict[Role, str] = {
     """,
     "admin": """
         access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
+        access.set_policy access.remove_policy access.attach_policy access.detach_policy
+        access.default_policy access.policies access.check
         stores.has stores.keep stores.read stores.inspect
     """,
     "member": "cluster.join",
@@ -78,6 +80,7 @@ MAY: dict[Role, frozenset[str]] = {role: _may(role) for role in _ADDED}
 
 
 _ROUTINE = {
+    "access.policies", "access.check",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
 }  # fmt: skip
@@ -88,7 +91,8 @@ AUDITED = frozenset(
 
 LASTING = {
     "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
-    "cluster.join", "agents.enroll",
+    "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
+    "access.default_policy", "cluster.join", "agents.enroll",
 }  # fmt: skip
 """Their outcome outlasts a JWT, which others may have seen: they take the login's own token."""
 

@@ -12,7 +12,13 @@ PRINCIPALS = (
 
 # Access policies and verified chat senders
 
-POLICIES = ()
+POLICIES = (
+    "CREATE TABLE policies (name TEXT PRIMARY KEY, body BLOB NOT NULL) STRICT, WITHOUT ROWID",
+    """CREATE TABLE policy_attachments (
+        principal TEXT PRIMARY KEY, policies TEXT NOT NULL
+    ) STRICT, WITHOUT ROWID""",
+    "ALTER TABLE chat_messages ADD COLUMN login TEXT",
+)
 
 # Secrets
 

@@ -116,10 +116,10 @@ class FullText:
             yield after, through
             after = through
 
-    def find(self, db: sqlite3.Connection, text: str, part: int | None, limit: int) -> list[int]:
+    def find(self, db: sqlite3.Connection, text: str, part: int | list[int] | None, limit: int) -> list[int]:
         """The ids of the texts that match, the newest first. Raises InvalidInput, TooLarge."""
         sought = understood(text, part)
-        found = self._among_the_newest(db, sought, part, limit)
+        found = self._among_the_newest(db, sought, part if isinstance(part, int) else None, limit)
         if len(found) < limit:
             # Some may have been indexed since the tail was looked through: they are found twice.
             found.update(at for (at,) in db.execute(self._find, (sought.expression, limit)))

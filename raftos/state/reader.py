@@ -14,7 +14,7 @@ from __future__ import annotations
 import sqlite3
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -51,14 +51,20 @@ class Reader:
         """The file that is open; None after one could not be opened."""
         self._db = self._opened()
 
-    def query(self, query: Query) -> Any:
-        """The answer as the domain's Struct. Raises NotFound, InvalidInput, NotReady (disk trouble)."""
+    def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
+        """The answer as the domain's Struct. Raises NotFound, InvalidInput, NotReady (disk trouble).
+
+        `guard(db, ask)` wraps the domain's function `ask`, and sees one state throughout.
+        """
         self._ticks = 0
         kind = type(query)
         try:
             query.validate()
             self._follow()
-            return self._ask[kind](self._db, query)
+            if guard is None:
+                return self._ask[kind](self._db, query)
+            with nullcontext() if self._db.in_transaction else self.together():
+                return guard(self._db, self._ask[kind])
         except sqlite3.Error as error:
             raise self._sentence(query, error) from error
         except OverflowError as error:

@@ -45,8 +45,8 @@ class _Term(NamedTuple):
         return f'"{self.words}" *' if self.is_prefix else f'"{self.words}"'
 
 
-def understood(text: str, part: int | None = None) -> SearchQuery:
-    """What is searched for, in one part or in all. Raises InvalidInput, TooLarge."""
+def understood(text: str, part: int | list[int] | None = None) -> SearchQuery:
+    """What is searched for, in some parts or in all. Raises InvalidInput, TooLarge."""
     check_text("search", text, MAX_SEARCH_BYTES)
     if text.count('"') % 2:
         raise InvalidInput('a quotation mark is not closed; write "a phrase" with both, or leave it out')
@@ -61,7 +61,8 @@ def understood(text: str, part: int | None = None) -> SearchQuery:
             "leave some out"
         )
     without = f" NOT ({' OR '.join(unwanted)})" if unwanted else ""
-    within = "" if part is None else f'{{part}}: "{part}" AND '
+    parts = f"({' OR '.join(map(str, part))})" if isinstance(part, list) else f'"{part}"'
+    within = "" if part is None else f"{{part}}: {parts} AND "
     expression = f"{within}{{text}}: (({' AND '.join(term.quoted() for term in wanted)}){without})"
     plain = [word for term in wanted if term.words.isascii() for word in _PLAIN.findall(term.words.lower())]
     return SearchQuery(expression, plain, any(term.is_prefix for term in terms))

@@ -113,7 +113,10 @@ DOMAIN_FILES = (
     "chunk_types",
     "bundle_types",
     "multipart_types",
+    "grants",
+    "policy_types",
     "vocabulary",
+    "policies",
     "tree",
     "contents",
     "history",
@@ -321,6 +324,8 @@ def test_clients_load_vocabularies_only() -> None:
     assert not wrong, "\n".join(wrong)
     assert {names[0] for names in state} <= LOADED_BY_CLIENTS
     assert {names[2] for names in state if len(names) > 2} <= {
+        "grants",
+        "policy_types",
         "vocabulary",
         "spec",
         "chunk_types",

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
-from raftos.errors import InvalidInput, RaftosError
+from raftos.errors import InvalidInput, RaftosError, RateLimited
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -84,7 +84,12 @@ def json_answer(value: Any, status: int = 200) -> Response:
 
 def error_answer(error: RaftosError, *, leader: str | None = None) -> Response:
     """The error in its JSON shape; `leader` is a hint for errors that may be tried elsewhere."""
-    return Response(error.http_status, encode_json({"error": error_body(error, leader)}))
+    body = encode_json({"error": error_body(error, leader)})
+    return Response(error.http_status, body, headers=retry_header(error))
+
+
+def retry_header(error: RaftosError) -> str:
+    return f"Retry-After: {error.retry_after_s}\r\n" if isinstance(error, RateLimited) else ""
 
 
 def time_headers(time_ms: int, ahead_ms: int) -> str:

@@ -23,7 +23,7 @@ trailer, as it has no end.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -57,6 +57,8 @@ class Filter(msgspec.Struct, frozen=True):
     prefix: str = ""
     subject: str | None = None
     values: bool = False
+    audience: Callable[[dict[str, Any]], dict[str, Any] | None] | None = None
+    """Returns the part of an event that the watcher's grants allow. It must be hashable."""
 
     @property
     def names_lock_keys(self) -> bool:
@@ -67,6 +69,10 @@ class Filter(msgspec.Struct, frozen=True):
 
     def select(self, event: dict[str, Any]) -> dict[str, Any] | None:
         """The event as this watcher receives it, or None. As in listings, shorter prefixes omit locks."""
+        if self.audience is not None:
+            if (visible := self.audience(event)) is None:
+                return None
+            event = visible
         if self._matches(event):
             if event["type"] in KEY_EVENTS and event["key"].startswith(LOCKED):
                 sees_all_locks = not self.prefix and (self.topics is None or self.topics >= LOCK_EVENTS)
@@ -109,6 +115,8 @@ def subjects_of(told: Sequence[EventBatch]) -> frozenset[str]:
             subjects.add(str(event[EVENTS[event["type"]]]))
             if event["type"] in LOCK_EVENTS:
                 subjects.add(LOCKED + event["name"])
+            elif event["type"] == "files.moved":  # A restricted watcher may see only the new path.
+                subjects.add(event["to"])
     return frozenset(subjects)
 
 

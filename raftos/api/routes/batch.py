@@ -75,6 +75,7 @@ class BatchRoute:
         items, given_ms = _read(request.body, kind)
         if len(items) > MAX_ITEMS:
             raise TooLarge(f"a batch is limited to {MAX_ITEMS} items; send the rest in another one")
+        self._member.rate_limiter.charge(request.who, max(0, len(items) - 1))
         default_ms = self._member.config.request_timeout_ms
         wait_ms = timeout_ms(request, default_ms) if given_ms is None else checked_timeout_ms(given_ms)
         until = time.monotonic() + wait_ms / 1000

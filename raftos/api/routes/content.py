@@ -123,6 +123,7 @@ class ContentRoutes:
         intake = request.intake
         assert intake is not None
         path = path_in(request)
+        request.who.grants.require("write", "files", path)
         expected = await self._expected(request)
         files.check_path(path)
         wish = UploadRequest(
@@ -132,6 +133,8 @@ class ContentRoutes:
             written, sent_bytes = await self._files.uploads.receive(request.who, wish, intake.fill)
         except Conflict as error:
             raise PreconditionFailed(error.message) if expected is not None else error from None
+        if request.who.grants.restricted:
+            sent_bytes = written.size_bytes  # A lower number would reveal that another user has this data.
         answer = json_answer(Sent(path, written.version, written.size_bytes, written.sha256, sent_bytes))
         answer.headers = f'ETag: "{written.version}-{written.sha256[:16]}"\r\n'
         return answer

@@ -43,6 +43,8 @@ def _handler(member: Member, served: Served, dress: Dress | None) -> Handler:
             member.allow(request.who, verb.name)
         wanted, kind = _read(request, verb)
         until = deadline(request, member.config.request_timeout_ms)
+        if not verb.is_open:
+            await member.authorizer.authorize(request.who, verb.name, wanted, until)
         try:
             given = await serve(wanted, request.who, until)
         except RaftosError as error:

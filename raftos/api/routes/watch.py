@@ -38,8 +38,9 @@ from raftos.api.http.connection import Request, chunk
 from raftos.api.http.requests import deadline
 from raftos.api.http.responses import Outlet, StreamAnswer
 from raftos.api.routes.domains import consistency_of
-from raftos.errors import Compacted, InvalidInput, LimitReached, NotReady, RaftosError, SlowWatcher
+from raftos.errors import Compacted, Denied, InvalidInput, LimitReached, NotReady, RaftosError, SlowWatcher
 from raftos.member.member import Member
+from raftos.member.policy.events import audience_of, check_watch
 from raftos.rpc.base import Identity
 from raftos.state.events import EventBatch, Page
 from raftos.state.machine import Machine
@@ -129,6 +130,9 @@ class Streams:
     async def __call__(self, request: Request) -> StreamAnswer:
         self._member.allow(request.who, "events")
         wish = read_wish(request)
+        check_watch(request.who.grants, wish.wanted.topics, wish.wanted.prefix, wish.wanted.subject)
+        audience = audience_of(request.who, self._member.read_now)
+        wish = msgspec.structs.replace(wish, wanted=msgspec.structs.replace(wish.wanted, audience=audience))
         self._admit(request.who)
         if not wish.stale:
             until = deadline(request, self._member.config.request_timeout_ms)
@@ -176,6 +180,7 @@ class Streams:
             if watcher.wish.gzip:
                 watcher.outlet.write(chunk(sse.GZIP_HEADER))
             try:
+                self._reauthorize(watcher.identity)  # Access may have changed during the read barrier.
                 await self._catch_up(watcher)
                 error = await watcher.ended
             except RaftosError as reason:
@@ -255,6 +260,8 @@ class Streams:
 
     def _render(self) -> None:
         """Make blocks of what is pending, and line them up for their watchers."""
+        if self._in_doubt:
+            self._judge()
         told, self._pending = self._pending, []
         if told and any(wanted.values and wanted.names_lock_keys for wanted, _ in self._groups):
             told = self._with_holders(told)
@@ -264,7 +271,12 @@ class Streams:
         for (wanted, gzip), group in self._groups.items() if told else ():
             if wanted.subject is not None and wanted.subject not in subjects:
                 continue
-            data = sse.render(told, wanted)
+            try:
+                data = sse.render(told, wanted)
+            except RaftosError as error:
+                for watcher in group.watchers:
+                    watcher.end(error)
+                continue
             if data:
                 self._line_up(group, data, gzip=gzip)
 
@@ -348,17 +360,27 @@ class Streams:
 
     def _judge(self) -> None:
         """End the streams of logins that have expired, were revoked, or may not watch any more."""
-        judge = self._member.still_allow if self._in_doubt else self._member.allow
-        self._in_doubt = False
+        has_changed, self._in_doubt = self._in_doubt, False
         refused: dict[Identity, RaftosError] = {}
         for identity in self._identities:
             try:
-                judge(identity, "events")
+                if has_changed:
+                    self._reauthorize(identity)
+                else:
+                    self._member.allow(identity, "events")
             except RaftosError as error:
                 refused[identity] = error
         for watcher in self._watchers if refused else ():
             if watcher.identity in refused:
                 watcher.end(refused[watcher.identity])
+
+    def _reauthorize(self, identity: Identity) -> None:
+        """Raises Denied if the identity lost a grant, and NotReady if it gained one: clients then resume."""
+        grants = self._member.still_allow(identity, "events").grants
+        if not grants.reads_all_of(identity.grants):
+            raise Denied("a grant of this login was removed; watch again to use the remaining grants")
+        if not identity.grants.reads_all_of(grants):
+            raise NotReady("this login has new grants; resume from the last id")
 
     def _bookmark(self) -> bytes:
         member = self._member

@@ -10,12 +10,14 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import cast
+from mmap import mmap
+from typing import Any, cast
 
 from raftos.body_reader import PATIENCE_S, Inflow
 from raftos.client.http.connection import Address, Answer, Broken, Dialling, Silent
 
-Block = bytes | bytearray | memoryview
+Block = bytes | bytearray | memoryview | mmap
+PIECE_BYTES = 1024 * 1024
 MAX_HEAD_BYTES = 32 * 1024
 MAX_ERROR_BYTES = 64 * 1024
 
@@ -56,17 +58,20 @@ class Line(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._head = b""
         self._answered: asyncio.Future[bytes] | None = None
+        self._drained: asyncio.Future[None] | None = None
         self._lost = asyncio.Event()
 
     async def exchange(self, head: bytes, body: Block, url: str, patience_s: float) -> Reply:
         """Send a request; its reply, once the head of that is there. Raises Broken, Silent."""
         self._head, self._answered = b"", asyncio.get_running_loop().create_future()
         self._transport.write(head)
-        if body:
-            self._transport.write(body)
         self._transport.resume_reading()
         unsent = -1
         try:
+            if isinstance(body, mmap):
+                await self._write_pieces(body, self._answered, patience_s)
+            elif body:
+                self._transport.write(body)
             while not self._answered.done() and unsent != (unsent := self._transport.get_write_buffer_size()):
                 await asyncio.wait([self._answered], timeout=patience_s)
         finally:
@@ -77,6 +82,18 @@ class Line(asyncio.Protocol):
             return self._reply(self._answered.result(), url)
         except (ConnectionResetError, ValueError) as error:
             raise Broken(f"lost the connection to {url}: {error}") from error
+
+    async def _write_pieces(self, body: mmap, answered: asyncio.Future[bytes], patience_s: float) -> None:
+        """Send a mapped file without buffering it. A stall cancels `answered`."""
+        for start in range(0, len(body), PIECE_BYTES):
+            if self._drained is not None:
+                waits: list[asyncio.Future[Any]] = [answered, self._drained]
+                done, _ = await asyncio.wait(waits, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+                if not done:
+                    answered.cancel()
+            if answered.done() or not self.is_open:
+                return
+            self._transport.write(body[start : start + PIECE_BYTES])
 
     def _reply(self, data: bytes, url: str) -> Reply:
         """Raises ValueError where that is no answer of HTTP/1.1 with a known length."""
@@ -94,7 +111,7 @@ class Line(asyncio.Protocol):
 
     def rest(self) -> None:
         """Wait for the next exchange; a member that closes the connection meanwhile is noticed."""
-        self._answered = None
+        self._answered = self._drained = None
         self._transport.set_protocol(self)
         self._transport.resume_reading()
 
@@ -109,6 +126,14 @@ class Line(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's is one in all but name.
+
+    def pause_writing(self) -> None:
+        self._drained = asyncio.get_running_loop().create_future()
+
+    def resume_writing(self) -> None:
+        if self._drained is not None:
+            self._drained.set_result(None)
+            self._drained = None
 
     def data_received(self, data: bytes) -> None:
         self._head += data

@@ -30,6 +30,7 @@ from raftos.errors import (
     NotReady,
     OutcomeUnknown,
     RaftosError,
+    RateLimited,
     Unreachable,
     error_for,
 )
@@ -110,11 +111,13 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     last_trouble: str = ""
     last_doubt: str = ""
     """The last trouble that left open what happened: the only kind to quote where that is not known."""
+    is_throttled: bool = False
 
     def failed(self, error: RaftosError) -> None:
+        self.is_throttled = isinstance(error, RateLimited)
         self.last_trouble = error.message
         self.reached |= not isinstance(error, Unreachable)
-        if not isinstance(error, NoQuorum | NotReady | Unreachable):
+        if not isinstance(error, NoQuorum | NotReady | Unreachable | RateLimited):
             self.maybe_applied = True
             self.last_doubt = error.message
 
@@ -130,6 +133,8 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
                 f"no member confirmed the request {when}{doubt}; an attempt may have been applied, so read "
                 "before writing again"
             )
+        if self.is_throttled:
+            return RateLimited(self.last_trouble)
         last = _quoted(self.last_trouble)
         if self.reached or in_flight:
             kept = "; nothing was changed" if self.may_write else ""
@@ -313,7 +318,9 @@ def _error_in(answer: Answer, endpoint: Endpoint) -> RaftosError:
 
 
 def error_from(body: ErrorBody) -> RaftosError:
-    """The typed error of an answer. One that may be retried is always an Unavailable."""
+    """The typed error of an answer. One that may be retried is an Unavailable or RateLimited."""
+    if body.retryable and body.code == RateLimited.code:
+        return RateLimited(body.message)
     error = error_for(body.code, body.message, body.leader)
     if body.retryable and not error.retryable:
         return OutcomeUnknown(body.message, leader=body.leader)

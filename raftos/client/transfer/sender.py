@@ -16,8 +16,10 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from raftos.client.core import Core
+from raftos.client.http.bulk import Block
 from raftos.client.http.pool import Attempts
 from raftos.client.transfer.bundler import Bundler, Chunk
+from raftos.client.transfer.whole_file import put_whole
 from raftos.errors import RaftosError
 from raftos.rpc.chunks import (
     CHOOSE,
@@ -30,7 +32,7 @@ from raftos.rpc.chunks import (
     check_room,
 )
 from raftos.state.command import Command
-from raftos.state.domains.files import MAX_CHUNKS, ClaimedMany, Policies, Policy
+from raftos.state.domains.files import MAX_CHUNKS, ClaimedMany, Policies, Policy, Written
 
 _decode_policies = msgspec.msgpack.Decoder(Policies).decode
 
@@ -62,6 +64,8 @@ class Sender:
         self._known: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
         self.bundler = Bundler(self)
         """The way of short files."""
+        self.is_restricted = False
+        """Whether a policy has denied access to chunks, so that files are sent whole."""
         core.closes(self)
 
     async def aclose(self) -> None:
@@ -80,6 +84,17 @@ class Sender:
     async def check_room(self, path: str, size_bytes: int) -> None:
         """Whether a file may be there, before much of it travels. Raises Conflict, LimitReached."""
         check_room(await self._core.query(Policy(path), _decode_policies), size_bytes)
+
+    async def check_writable(self, path: str) -> None:
+        """Raises Denied, naming the missing role or grant."""
+        await self._choose(path)
+
+    async def put_whole(self, path: str, content: Block, sha256: str, expect_version: int | None) -> Written:
+        """Write a file without claiming its chunks. Raises RaftosError."""
+        async with self._puts:
+            written = await put_whole(self._core, path, content, sha256, expect_version)
+        self.is_restricted = True
+        return written
 
     async def _copies(self, folder: str) -> int:
         return (await self._core.query(Policy(folder), _decode_policies)).copies

@@ -2,6 +2,8 @@
 
 Chunks go through in windows of a few: one is read and hashed on a thread while others are under way, so an
 upload of any length needs the same memory. The file appears with the commit, whole or not at all.
+
+If a policy denies access to chunks, they are collected in a temporary file and sent in one request.
 """
 
 from __future__ import annotations
@@ -11,12 +13,14 @@ import errno
 import os
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from hashlib import sha256
 from io import FileIO, RawIOBase
 from itertools import count as count_from
 from itertools import islice
+from mmap import ACCESS_READ, mmap
 from select import POLLIN, poll
+from tempfile import TemporaryFile
 from threading import Event
 from typing import BinaryIO
 
@@ -26,7 +30,7 @@ from blake3 import blake3
 from raftos.client.core import Core
 from raftos.client.transfer.bundler import Chunk, Short
 from raftos.client.transfer.sender import Sender
-from raftos.errors import Conflict, RaftosError
+from raftos.errors import Conflict, Denied, RaftosError
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     MAX_CHUNKS,
@@ -79,6 +83,7 @@ class Upload:
         self._segment_bytes = 0
         self._claimed = False
         self._flights: deque[asyncio.Task[int]] = deque()
+        self._spool: BinaryIO | None = None
         self.size_bytes = 0
         self.sent_bytes = 0
 
@@ -87,6 +92,19 @@ class Upload:
 
         Raises RaftosError, also for those before.
         """
+        if self._spool is None:
+            try:
+                await self._claim_and_send(chunks)
+            except Denied:
+                if self._claimed:
+                    raise
+                await self._sender.check_writable(self._path)
+                self._spool = TemporaryFile()  # noqa: SIM115 - `commit` or `abandon` closes it
+        if self._spool is not None:
+            await asyncio.to_thread(self._spool.writelines, [chunk.data for chunk in chunks])
+            self.size_bytes += sum(len(chunk.data) for chunk in chunks)
+
+    async def _claim_and_send(self, chunks: Sequence[Chunk]) -> None:
         if len(self._hashes) == MAX_CHUNKS:
             # The next segment's claim says that all of this one is stored.
             await self._land(0)
@@ -114,13 +132,24 @@ class Upload:
         """Make a file of it. Raises Conflict, LimitReached, and as every write."""
         if not self._claimed:
             await self.add([])
+        if self._spool is not None:
+            with self._spool as spool:
+                return await self._send_spool(spool, digest, expect_version)
         await self._land(0)
         command = Commit(self._upload, self._path, self.size_bytes, digest, expect_version)
         written = await self._core.command(command, _decode_written)
         return Uploaded(written.path, written.version, written.size_bytes, written.sha256, self.sent_bytes)
 
+    async def _send_spool(self, spool: BinaryIO, digest: str, expect_version: int | None) -> Uploaded:
+        spool.flush()
+        with mmap(spool.fileno(), 0, access=ACCESS_READ) if self.size_bytes else nullcontext(b"") as content:
+            written = await self._sender.put_whole(self._path, content, digest, expect_version)
+        return Uploaded(written.path, written.version, self.size_bytes, digest, self.size_bytes)
+
     async def abandon(self) -> None:
         """Give it up; what cannot be said now the cluster finds out by itself within an hour."""
+        if self._spool is not None:
+            self._spool.close()
         for flight in self._flights:
             flight.cancel()
         await asyncio.gather(*self._flights, return_exceptions=True)
@@ -147,7 +176,8 @@ async def upload(
         window = source.window() if is_small else await asyncio.to_thread(source.window)
         if len(window) == 1 and len(window[0].data) <= INLINE_BYTES:
             return await _bundled(sender, path, window[0], source.digest(), expect_version)
-        await sender.check_room(path, source.size_bytes or 0)
+        with suppress(Denied):  # The upload itself names the missing write grant.
+            await sender.check_room(path, source.size_bytes or 0)
         await _pump(running, source, window, progress)
         return await running.commit(source.digest(), expect_version)
     except BaseException as error:
@@ -166,9 +196,13 @@ async def _bundled(
     """Store a short file together with others that are written at the same time."""
     check_file(path)
     check_expected(expect_version)
-    group = await sender.group_for(path)
-    version, sent_bytes = await sender.bundler.put(Short(path, chunk, sha256, expect_version), group)
-    return Uploaded(path, version, len(chunk.data), sha256, sent_bytes)
+    if not sender.is_restricted:
+        with suppress(Denied):
+            group = await sender.group_for(path)
+            version, sent_bytes = await sender.bundler.put(Short(path, chunk, sha256, expect_version), group)
+            return Uploaded(path, version, len(chunk.data), sha256, sent_bytes)
+    written = await sender.put_whole(path, chunk.data, sha256, expect_version)
+    return Uploaded(path, written.version, written.size_bytes, sha256, written.size_bytes)
 
 
 async def _pump(running: Upload, source: Source, window: Sequence[Chunk], progress: Progress | None) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from raftos.api.http.responses import Response
+from raftos.api.http.responses import Response, retry_header
 from raftos.errors import (
     Conflict,
     Denied,
@@ -56,4 +56,4 @@ def body_of(error: RaftosError) -> dict[str, str | int]:
 
 
 def refusal(error: RaftosError) -> Response:
-    return Response(_STATUS[code_of(error)], msgspec.json.encode(body_of(error)))
+    return Response(_STATUS[code_of(error)], msgspec.json.encode(body_of(error)), headers=retry_header(error))

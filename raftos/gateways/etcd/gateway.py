@@ -48,6 +48,7 @@ from raftos.rpc.base import Identity
 from raftos.security.throttle import AuthThrottle
 from raftos.state.command import Command, Query, new_request_id
 from raftos.state.domains import etcd
+from raftos.state.domains.access.policies import ANONYMOUS
 
 VERSION = "3.4.23"
 """Clients choose their words by it; what came later is not spoken here."""
@@ -62,7 +63,7 @@ ALARMS = {NO_SPACE: 1, CORRUPT: 2}
 OPEN = {"cluster/member/list", "auth/authenticate"}
 """Answered to anybody, also with a token that is worth nothing any more: Patroni asks who there is before it
 logs in, and after an outage with the token that it had."""
-OPENED = Identity("etcd", "user")
+OPENED = Identity("etcd", "user", principal=ANONYMOUS)
 """Whoever reaches a listener that is open."""
 
 Json = dict[str, Any]
@@ -140,6 +141,7 @@ class Gateway:
         if prefix is None or (name not in STREAMS and name not in self._routes):
             raise NotFound("Not Found")
         who = await self._identify(request, name, deadline)
+        self._member.rate_limiter.admit(who)
         if name == "watch":
             run = await self._watching.begin(wire.read_stream(request.body, wire.WatchRequest), who, deadline)
             return StreamAnswer(200, b"", run=run)
@@ -156,7 +158,7 @@ class Gateway:
             host = (request.header(b"host") or "").rpartition(":")[0].strip("[]")
             if b"origin" in request.headers or host not in {"127.0.0.1", "localhost", "::1"}:
                 raise Denied("etcdserver: permission denied: web pages may not use this listener")
-            return OPENED
+            return self._member.credentials.with_grants(OPENED)
         if name in OPEN:
             return Identity("", address=request.remote)
         token = (request.header(b"authorization") or "").removeprefix("Bearer ")

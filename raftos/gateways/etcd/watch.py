@@ -26,7 +26,7 @@ from raftos.state.domains import etcd
 
 MAX_BACKLOG_BYTES = 4 * 1024 * 1024
 """A reader that leaves this much unread is cut off, and resumes from its last revision."""
-CHANGES = "etcd.changes"
+RANGE = "etcd.range"
 """The query that a login has to be allowed to, from the beginning of a watch to its end."""
 LOST_S = 2.0
 PROGRESS_S = 10.0
@@ -47,6 +47,7 @@ class Watching:
         self._revision = 0
         self._is_closed = False
         member.consensus.on_applied(self._look)
+        member.credentials.on_change(self._wake)
 
     def close(self) -> None:
         self._is_closed = True
@@ -56,8 +57,11 @@ class Watching:
         revision = self._member.machine.tallies[etcd.REVISION]
         if revision != self._revision:
             self._revision = revision
-            self._news.set()
-            self._news = asyncio.Event()
+            self._wake()
+
+    def _wake(self) -> None:
+        self._news.set()
+        self._news = asyncio.Event()
 
     async def begin(
         self, requests: list[wire.WatchRequest], who: Identity, deadline: float
@@ -67,7 +71,9 @@ class Watching:
             raise InvalidInput("etcdserver: a watch begins with create_request")
         if not all(each.create_request or each.cancel_request for each in requests):
             raise InvalidInput("etcdserver: only create_request and cancel_request are supported")
-        self._member.allow(who, CHANGES)
+        for request in requests:
+            if wanted := request.create_request:
+                self._member.allow(who, RANGE, etcd.Range(wanted.key, wanted.range_end))
         [now] = await self._member.query(MEMBER, [etcd.ListLeases()], "linearizable", deadline)
         if isinstance(now, RaftosError):
             raise now
@@ -121,8 +127,8 @@ class Watching:
         told_s = time.monotonic()
         while not self._is_closed and outlet.backlog_bytes < MAX_BACKLOG_BYTES:
             news = self._news
-            self._member.still_allow(who, CHANGES)
             [page] = await self._member.query(MEMBER, [etcd.Changes(since)], "stale", told_s)
+            self._member.still_allow(who, RANGE, etcd.Range(wanted.key, wanted.range_end))
             if isinstance(page, RaftosError) or self._is_lost():
                 return False
             if page.compacted:

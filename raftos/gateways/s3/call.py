@@ -18,6 +18,7 @@ from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.sigv4 import Claim
 from raftos.gateways.s3.xml import XML, Element, render
 from raftos.member.member import Member
+from raftos.member.policy.files import require_visible
 from raftos.rpc.base import Identity
 from raftos.state.command import Command, Query
 from raftos.state.domains import files
@@ -73,8 +74,10 @@ class Call:
             return value.decode("latin-1")
 
     def allow(self, name: str) -> None:
-        """Refuse at once what would be refused after a long body. Raises Denied."""
+        """Check a write to this call's object before its body is read. Raises Denied."""
         self.space.member.allow(self.who, name)
+        if self.key:
+            self.who.grants.require("write", "files", self.path)
 
     async def ask(self, query: Query) -> Any:
         """The answer of the cluster as it is now. Raises RaftosError."""
@@ -92,7 +95,8 @@ class Call:
     async def require_bucket(self, bucket: str = "") -> None:
         """Raises S3Error where there is none. A look at this member's own state is enough if it is there."""
         query = files.Stat(path_of(bucket or self.bucket, ""))
-        self.allow("files.stat")
+        self.space.member.allow(self.who, "files.stat")
+        require_visible(self.who, query.path)
         try:
             found = await self.files.groups.ask(query)
         except NotFound:

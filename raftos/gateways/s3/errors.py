@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftos.api.http.responses import Response
+from raftos.api.http.responses import Response, retry_header
 from raftos.errors import (
     Conflict,
     Denied,
@@ -13,6 +13,7 @@ from raftos.errors import (
     NoSpace,
     NotFound,
     RaftosError,
+    RateLimited,
     TooLarge,
     Unauthorized,
     Unavailable,
@@ -46,6 +47,7 @@ _KINDS: Final = (
     (Conflict, "InvalidRequest", 400),
     (Denied, "AccessDenied", 403),
     (Unauthorized, "InvalidAccessKeyId", 403),
+    (RateLimited, "SlowDown", 429),
     (LimitReached, "QuotaExceeded", 403),
     (NoSpace, "InsufficientStorage", 507),
     (Unavailable, "ServiceUnavailable", 503),
@@ -65,4 +67,5 @@ def s3_error(error: RaftosError) -> S3Error:
 def refusal(error: RaftosError, resource: str, request_id: str) -> Response:
     found = s3_error(error)
     told = ("Code", found.s3_code), ("Message", found.message), ("Resource", resource)
-    return Response(found.status, render("Error", [*told, ("RequestId", request_id)], is_error=True), XML)
+    body = render("Error", [*told, ("RequestId", request_id)], is_error=True)
+    return Response(found.status, body, XML, retry_header(error))

@@ -179,6 +179,7 @@ class Gateway:
         sigv4.check_time(claim, time.time())
         if request.intake is None and claim.payload not in {sigv4.UNSIGNED, _sha256(request.body)}:
             raise S3Error("XAmzContentSHA256Mismatch", "the body does not match the signed SHA-256")
+        self._member.rate_limiter.admit(who)
         request.who = msgspec.structs.replace(who, address=request.remote)
         request.headers |= sigv4.headers_in(parameters)
         call = Call(self._space, request, parameters, claim, signing_key)

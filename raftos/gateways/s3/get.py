@@ -112,7 +112,7 @@ async def _chosen(
 async def _part_headers(call: Call, opened: files.Opened, place: int) -> Mapping[str, str] | None:
     """The headers of a part by its place: its number is that or a higher one, as some may be left out."""
     content = [*dict.fromkeys(each.content for each in opened.segments)][place - 1]
-    kept = await call.ask(files.Parts(opened.content, limit=MAX_ROWS, after=place - 1))
+    kept = await call.files.groups.ask(files.Parts(opened.content, limit=MAX_ROWS, after=place - 1))
     return next((each.headers for each in kept.items if each.content == content), None)
 
 

@@ -138,10 +138,10 @@ async def copy_part(call: Call) -> Response:
 
 
 async def _parts(call: Call, content: int) -> dict[int, files.FilePart]:
-    """All parts there are, by number."""
+    """The parts of an upload that the caller may access, by number."""
     found: dict[int, files.FilePart] = {}
     while True:
-        page = (await call.ask(files.Parts(content, max(found, default=0)))).items
+        page = (await call.files.groups.ask(files.Parts(content, max(found, default=0)), fresh=True)).items
         found.update((each.number, each) for each in page)
         if len(page) < MAX_ROWS:
             return found

@@ -22,6 +22,7 @@ from raftos.gateways.s3.listing import moment
 from raftos.gateways.s3.sigv4 import decoded
 from raftos.gateways.s3.stream_copy import pour
 from raftos.gateways.s3.xml import Document, Element, Malformed
+from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
 
 MOST_DELETED = 1_000
@@ -215,7 +216,8 @@ async def _keep_bucket(call: Call) -> None:
     try:
         await call.ask(files.Stat(folder))
     except NotFound:
-        await call.do(files.Mkdir(folder), files.Status)
+        # The caller's grant may cover only a part of the bucket.
+        await call.files.uploads.submit(MEMBER, files.Mkdir(folder), files.Status)
 
 
 async def delete_many(call: Call) -> Response:

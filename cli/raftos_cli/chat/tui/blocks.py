@@ -74,7 +74,7 @@ def blocks(model: Model, width: int) -> list[Block]:
 
 def _continues(before: Message, message: Message) -> bool:
     elapsed = looks.local(message.sent_at) - looks.local(before.sent_at)
-    return before.sender == message.sender and elapsed < SAME_TURN
+    return (before.sender, before.login) == (message.sender, message.login) and elapsed < SAME_TURN
 
 
 def _quoted(window: Window, message: Message) -> tuple[str, str] | None:
@@ -103,8 +103,12 @@ def _message(message: Message, quoted: tuple[str, str] | None, setting: Setting)
 
 def _head(message: Message, width: int) -> Text:
     time = looks.local(message.sent_at).strftime("  %H:%M")
-    name = looks.clipped(looks.sender_text(message.sender), width - len(time))
-    return Text.assemble(name, (time, looks.FAINT))
+    # The sender is clipped first, so that a long name cannot hide the login.
+    login = looks.clipped(
+        Text(looks.one_line(message.attribution), looks.FAINT), (width - len(time)) * 2 // 3
+    )
+    name = looks.clipped(looks.sender_text(message.sender), width - len(time) - login.cell_len)
+    return Text.assemble(name, login, (time, looks.FAINT))
 
 
 def _body(message: Message) -> Text:

@@ -1,3 +1,4 @@
-"""Users and tokens."""
+"""Users, tokens and access policies."""
 
+from raftos.state.domains.access.policy_types import *
 from raftos.state.domains.access.vocabulary import *

@@ -6,10 +6,12 @@ import base64
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import ACCESS_SINCE, PRINCIPALS_SINCE
+import msgspec
+
+from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import principals
+from raftos.state.domains.access import policies, policy_types, principals
 from raftos.state.domains.access.vocabulary import (
     ANSWERS,
     CHANGES,
@@ -20,6 +22,7 @@ from raftos.state.domains.access.vocabulary import (
     MAX_LOGINS,
     MAX_TOKENS,
     MAX_USERS,
+    POLICY_ROLES,
     TOKENS,
     USERS,
     CreateToken,
@@ -88,6 +91,10 @@ SELECT id FROM tokens WHERE user = ? AND source IS NULL ORDER BY created DESC, i
 _OLDEST_DERIVED = "SELECT id FROM tokens WHERE source = ? ORDER BY created DESC, id LIMIT -1 OFFSET ?"
 _OF_AGENT = "SELECT id FROM tokens WHERE name = ? AND role = 'agent' ORDER BY id LIMIT ?"
 _SOURCE = "SELECT name, role, user, expires_ms, source FROM tokens WHERE id = ?"
+_NAMESAKE = """
+SELECT id FROM tokens WHERE name = ? AND name != role AND user IS NULL AND source IS NULL
+AND role NOT IN ('member', 'agent') ORDER BY id LIMIT 1
+"""
 _USED = "UPDATE tokens SET used_by = ? WHERE id = ?"
 _EXPIRED = "DELETE FROM tokens WHERE id = ? AND expires_ms <= ?"
 
@@ -102,6 +109,8 @@ def apply_put_user(db: sqlite3.Connection, command: PutUser, context: Context) -
     if known is None:
         if context.counts[USERS] >= context.most[USERS]:
             return Rejected("limit_reached", f"there are {context.counts[USERS]} users already; remove some")
+        if context.level >= POLICIES_SINCE and (token := db.execute(_NAMESAKE, (command.name,)).fetchone()):
+            return Rejected("conflict", f"the token {token[0]} has this name; revoke it, or choose another")
         context.counts[USERS] += 1
     password = command.password or (known[1] if known else None)
     db.execute(_PUT_USER, (command.name, command.role, password))
@@ -115,6 +124,7 @@ def apply_remove_user(db: sqlite3.Connection, command: RemoveUser, context: Cont
         return Rejected("not_found", f"there is no user {shown(command.name)}")
     db.execute(_DELETE_USER, (command.name,))
     principals.retire(db, f"user:{command.name}", context, cancel_tasks=True)
+    policies.delete_attached(db, f"user:{command.name}", context)
     context.counts[USERS] -= 1
     context.counts[TOKENS] -= db.execute(_DELETE_LOGINS, (command.name,)).rowcount
     _changed(context)
@@ -124,21 +134,30 @@ def apply_remove_user(db: sqlite3.Connection, command: RemoveUser, context: Cont
 def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Context) -> Result:
     if db.execute(_KNOWN, (command.id,)).fetchone():
         return Rejected("conflict", f"there is a token {shown(command.id)} already; take another id")
-    role = command.role
+    name, role = command.name, command.role
     if command.user is not None:
         owner = db.execute(_USER, (command.user,)).fetchone()
         if owner is None:
             return Rejected("not_found", f"there is no user {shown(command.user)}")
         role = owner[0]
+    elif context.level >= POLICIES_SINCE and role not in {"member", "agent"}:
+        if name == role and role in POLICY_ROLES:
+            name = f"{role}-{command.id}"
+        if name != role and db.execute(_USER, (name,)).fetchone():
+            return Rejected("conflict", f"a user is named {shown(name)}; choose another name for the token")
+    if command.policies and (unknown := policies.reject_unknown(db, command.policies)):
+        return unknown
     if context.counts[TOKENS] >= context.most[TOKENS]:
         return Rejected("limit_reached", f"there are {context.counts[TOKENS]} tokens already; revoke some")
     if command.user is not None:
         _make_room(db, _OLDEST_LOGINS, (command.user, MAX_LOGINS - 1), context)
     expires_ms = None if command.ttl_ms is None else context.time_ms + command.ttl_ms
-    row = (command.id, command.hash, command.name, command.role, command.user, context.revision)
+    row = (command.id, command.hash, name, command.role, command.user, context.revision)
     db.execute(_INSERT, (*row, expires_ms, command.uses, None))
     context.counts[TOKENS] += 1
-    return Ok(Token(command.id, command.name, role, expires_ms, command.uses))
+    if command.policies is not msgspec.UNSET:
+        policies.set_attached(db, f"token:{command.id}", command.policies, context)
+    return Ok(Token(command.id, name, role, expires_ms, command.uses))
 
 
 def _make_room(db: sqlite3.Connection, oldest: str, given: tuple[str, int], context: Context) -> None:
@@ -151,6 +170,7 @@ def _delete(db: sqlite3.Connection, token_id: str, context: Context) -> None:
     """Delete a token and all that are derived from it."""
     principals.retire(db, f"token:{token_id}", context, cancel_tasks=True)
     context.counts[TOKENS] -= db.execute(_DELETE, (token_id,)).rowcount
+    policies.delete_attached(db, f"token:{token_id}", context)
     _changed(context)
 
 
@@ -226,6 +246,7 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
     for token_id in command.ids:
         if db.execute(_EXPIRED, (token_id, context.time_ms)).rowcount:
             expired += 1
+            policies.delete_attached(db, f"token:{token_id}", context)
             principals.retire(db, f"token:{token_id}", context, cancel_tasks=False)
     context.counts[TOKENS] -= expired
     if expired:
@@ -308,6 +329,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
         yield f"token {token_id} belongs to no user"
     for (token_id,) in db.execute(_OUTLIVING):
         yield f"token {token_id} may outlive the one it is derived from"
+    yield from policies.check(db)
 
 
 DOMAIN = Domain(
@@ -322,13 +344,24 @@ DOMAIN = Domain(
         RevokeAgent: apply_revoke_agent,
         Use: apply_use,
         Expire: apply_expire,
+        policy_types.SetPolicy: policies.apply_set,
+        policy_types.RemovePolicy: policies.apply_remove,
+        policy_types.AttachPolicy: policies.apply_attach,
+        policy_types.DetachPolicy: policies.apply_detach,
+        policy_types.SetDefaultPolicy: policies.apply_set_default,
     },
-    queries={ListTokens: list_tokens, ListUsers: list_users},
+    queries={
+        ListTokens: list_tokens,
+        ListUsers: list_users,
+        policy_types.ListPolicies: policies.list_policies,
+        policy_types.CheckAccess: policies.check_access,
+    },
     answers=ANSWERS,
     tallies={
         TOKENS: Tally(MAX_TOKENS, ACCESS_SINCE),
         USERS: Tally(MAX_USERS, ACCESS_SINCE),
         principals.ISSUED: Tally(since=PRINCIPALS_SINCE),
+        policy_types.POLICIES: Tally(policy_types.MAX_POLICIES, POLICIES_SINCE),
         CHANGES: Tally(since=ACCESS_SINCE),
     },
     due=due,

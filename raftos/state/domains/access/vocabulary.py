@@ -32,8 +32,15 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import ACCESS_SINCE, PRINCIPALS_SINCE
+from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE
+from raftos.state import features
 from raftos.state.command import Answers, Command, Query, described
+from raftos.state.domains.access.policy_types import (
+    MAX_ATTACHED,
+    POLICY_ANSWERS,
+    PolicyName,
+    check_policy_name,
+)
 from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text
 
@@ -54,6 +61,8 @@ _HASH = re.compile("[0-9a-f]{64}")
 
 Role = Literal["viewer", "user", "operator", "admin", "member", "agent"]
 UserRole = Literal["viewer", "user", "operator", "admin"]
+POLICY_ROLES = frozenset({"viewer", "user", "operator"})
+"""The roles that can have policies. For an operator, only secret grants and the rate apply."""
 USER_ROLES: tuple[UserRole, ...] = ("viewer", "user", "operator", "admin")
 CLUSTER_LOGIN = "admin"
 """The id of the credential that follows from the cluster secret. It can be the source of a derived token."""
@@ -94,7 +103,7 @@ def _check_user(request: PutUser | RemoveUser) -> None:
 class PutUser(Command, frozen=True, tag="access.put_user"):
     """Create a user, or change a user's role or password.
 
-    Rejected with `limit_reached` when there are too many.
+    Rejected with `conflict` when a token has the new user's name, `limit_reached` when there are too many.
     """
 
     since: ClassVar[int] = ACCESS_SINCE
@@ -127,8 +136,9 @@ class RemoveUser(Command, frozen=True, tag="access.remove_user"):
 class CreateToken(Command, frozen=True, tag="access.create_token"):
     """Create a token. The client generates the secret and sends only its hash.
 
-    Rejected with `conflict` when the id is taken, `not_found` without this user, `limit_reached` when there
-    are too many.
+    A viewer, user or operator token that is named after its role gets the unique name `ROLE-ID`. Rejected
+    with `conflict` when the id is taken or a user has the name, `not_found` without this user or policy,
+    `limit_reached` when there are too many.
     """
 
     since: ClassVar[int] = ACCESS_SINCE
@@ -144,6 +154,11 @@ class CreateToken(Command, frozen=True, tag="access.create_token"):
     uses: Annotated[
         int | None, described("The maximum number of uses; null: unlimited.", minimum=1, maximum=MAX_USES)
     ] = None
+    policies: Annotated[
+        tuple[PolicyName, ...] | msgspec.UnsetType,
+        described("The policies to attach, instead of the default policy.", maxItems=MAX_ATTACHED),
+        features.since(POLICIES_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         check_name("id", self.id, MAX_ID_BYTES)
@@ -154,6 +169,14 @@ class CreateToken(Command, frozen=True, tag="access.create_token"):
             check_number("ttl_ms", self.ttl_ms, 1)
         if self.uses is not None:
             check_number("uses", self.uses, 1, MAX_USES)
+        if self.policies is not msgspec.UNSET:
+            check_count("policies", len(self.policies), 0, MAX_ATTACHED)
+            for name in self.policies:
+                check_policy_name(name)
+            if self.user is not None:
+                raise InvalidInput("a login has the policies of its user; attach them to the user")
+            if self.role not in POLICY_ROLES:
+                raise InvalidInput(f"policies do not affect the role {self.role}; use viewer or user")
 
 
 class DeriveToken(Command, frozen=True, tag="access.derive_token"):
@@ -292,6 +315,7 @@ class Expired(msgspec.Struct, frozen=True):
 
 
 ANSWERS: Answers = {
+    **POLICY_ANSWERS,
     PutUser: User,
     RemoveUser: User,
     CreateToken: Token,

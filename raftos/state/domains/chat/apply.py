@@ -6,6 +6,7 @@ import sqlite3
 from itertools import takewhile
 from typing import Any
 
+from raftos.levels import POLICIES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.chat.vocabulary import (
@@ -54,6 +55,8 @@ _NEXT = """
     WHERE room = ?1 AND NOT archived AND last >= ?3
 """
 _POST = "INSERT INTO chat_messages VALUES (?, ?, ?, ?, ?, ?, NULL, ?)"
+_POST_WITH_LOGIN = "INSERT INTO chat_messages VALUES (?, ?, ?, ?, ?, ?, NULL, ?, ?)"
+_SET_LOGIN = "UPDATE chat_messages SET login = ? WHERE revision = ?"
 _MESSAGE = """
     SELECT revision, sender, text, archived
     FROM chat_rooms LEFT JOIN chat_messages ON chat_messages.room = number AND sequence = ?
@@ -117,7 +120,11 @@ def apply_post(db: sqlite3.Connection, command: Post, context: Context) -> Resul
         return _unwilling(db, command)
     noted = context.noted.pop()
     number, sequence = noted >> 40, noted & 0xFF_FFFF_FFFF
-    context.run(_POST, (context.revision, number, sequence, sender, context.time_ms, reply_to, text))
+    row = (context.revision, number, sequence, sender, context.time_ms, reply_to, text)
+    if context.level >= POLICIES_SINCE:
+        context.run(_POST_WITH_LOGIN, (*row, command.login or None))
+    else:
+        context.run(_POST, row)
     context.counts[STATE_BYTES] += ROW_BYTES + len(sender.encode()) + len(text.encode())
     context.emit(MessagePosted(room, sequence, sender))
     return Ok(Posted(room, sequence, context.revision))
@@ -148,6 +155,8 @@ def apply_edit(db: sqlite3.Connection, command: Edit, context: Context) -> Resul
     if len(command.text.encode()) > len(text.encode()) and _is_full(context):
         return Rejected("no_space", "the state is full, so no text may grow; shorten it, or delete something")
     _rewrite(db, context, (revision, text), command.text, context.time_ms)
+    if context.level >= POLICIES_SINCE:
+        context.run(_SET_LOGIN, (command.login or None, revision))
     context.emit(MessageEdited(command.room, command.sequence))
     return Ok(Posted(command.room, command.sequence, context.revision))
 

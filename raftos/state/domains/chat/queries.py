@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from itertools import chain, islice
+from typing import Any
 
 import msgspec
 
 from raftos.errors import NotFound
+from raftos.levels import POLICIES_SINCE
 from raftos.state.clock import cluster_time_of, wall_of
 from raftos.state.command import Command
 from raftos.state.domains.chat.apply import FULL_TEXT, ROOM_BY_NAME, missing
@@ -33,6 +36,10 @@ from raftos.state.domains.chat.vocabulary import (
 )
 from raftos.state.fulltext import MAX_STEPS, until
 from raftos.state.limits import MAX_INTEGER
+from raftos.state.tally import enabled_level
+
+Visible = Callable[[str], bool]
+"""Whether the caller may read a room."""
 
 
 def _at(column: str) -> str:
@@ -41,10 +48,10 @@ def _at(column: str) -> str:
 
 _ROOMS = f"""
     SELECT room, trimmed + 1, last, archived, keep_messages, keep_ms, {_at("posted_ms")}
-    FROM chat_rooms WHERE room > ? ORDER BY room LIMIT ?
+    FROM chat_rooms WHERE room > ? ORDER BY room
 """  # noqa: S608 - Put together from what stands here.
 _COLUMNS = f"""
-    sequence, sender, text, {_at("sent_ms")}, reply_to, {_at("edited_ms")},
+    sequence, sender, text, {_at("sent_ms")}, reply_to, {_at("edited_ms")}, {{login}},
     length(CAST(text AS BLOB))
 """
 # The last message sent before a time. In a room, cluster time only grows and sequences have no gaps: so it is
@@ -81,8 +88,9 @@ _AGED = """
 """
 
 
-def list_rooms(db: sqlite3.Connection, query: Rooms) -> RoomPage:
-    rows = db.execute(_ROOMS, (query.cursor or "", query.limit + 1)).fetchall()
+def list_rooms(db: sqlite3.Connection, query: Rooms, visible: Visible | None = None) -> RoomPage:
+    with closing(db.execute(_ROOMS, (query.cursor or "",))) as rooms:
+        rows = list(islice((row for row in rooms if visible is None or visible(row[0])), query.limit + 1))
     items = [
         RoomInfo(room, first, last, bool(archived), *rest)
         for room, first, last, archived, *rest in rows[: query.limit]
@@ -98,20 +106,25 @@ def history(db: sqlite3.Connection, query: History) -> Messages:
     if query.since_ms is not None:
         after = f"max(:since, ({_OLDER}))"
         conditions["since_ms"] = cluster_time_of(db, query.since_ms)
-    rows = db.execute(_HISTORY.format(after, "ASC" if query.last is None else "DESC"), conditions)
+    order = "ASC" if query.last is None else "DESC"
+    rows = db.execute(_HISTORY.format(after, order, login=_login_column(db)), conditions)
     row = rows.fetchone()
     if row is None:
         raise NotFound(missing(query.room).message)
     kept = [] if row[2] is None else until(MAX_PAGE_BYTES, chain([row], islice(rows, limit - 1)))
-    items = [_message(*each[2:8]) for each in kept]
+    items = [Message(**_fields(each[2:])) for each in kept]
     more = rows.fetchone() is not None
     return Messages(query.room, items if query.last is None else items[::-1], more, *row[:2])
 
 
-def _message(
-    sequence: int, sender: str, text: str, sent_at: str, reply_to: int | None, edited_at: str | None
-) -> Message:
-    return Message(sequence, sender, text, sent_at, reply_to, edited_at, redacted=not text)
+def _login_column(db: sqlite3.Connection) -> str:
+    return "login" if enabled_level(db) >= POLICIES_SINCE else "NULL"
+
+
+def _fields(columns: tuple[Any, ...]) -> dict[str, Any]:
+    """The fields of a message, from `_COLUMNS`."""
+    names = ("sequence", "sender", "text", "sent_at", "reply_to", "edited_at", "login")
+    return dict(zip(names, columns, strict=False), redacted=not columns[2])
 
 
 def markers(db: sqlite3.Connection, query: Markers) -> Readers:
@@ -122,17 +135,21 @@ def markers(db: sqlite3.Connection, query: Markers) -> Readers:
     return Readers(query.room, items, rows[0][0])
 
 
-def search(db: sqlite3.Connection, query: Search) -> FoundPage:
-    number = None
+def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None) -> FoundPage:
+    number: int | list[int] | None = None
     if query.room is not None:
         room = db.execute(ROOM_BY_NAME, (query.room,)).fetchone()
         if room is None:
             raise NotFound(missing(query.room).message)
         number = room[0]
+    elif visible is not None:
+        number = [each for each, name in db.execute("SELECT number, room FROM chat_rooms") if visible(name)]
+        if not number:
+            return FoundPage([], more=False)
     found = FULL_TEXT.find(db, query.text, number, query.limit + 1)
     # What was redacted since the SELECT before is left out; what was edited is shown as it is now.
-    rows = db.execute(_FOUND, (str(found[: query.limit]),))
-    items = [Found(*row[1:7], room=row[0]) for row in until(MAX_PAGE_BYTES, rows)]
+    rows = db.execute(_FOUND.format(login=_login_column(db)), (str(found[: query.limit]),))
+    items = [Found(**_fields(row[1:]), room=row[0]) for row in until(MAX_PAGE_BYTES, rows)]
     return FoundPage(items, more=len(found) > query.limit or rows.fetchone() is not None)
 
 

@@ -33,6 +33,8 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
+from raftos.levels import POLICIES_SINCE
+from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.limits import MAX_INTEGER, check_name, check_number, check_text
 from raftos.state.search_query import MAX_SEARCH_BYTES, understood
@@ -67,6 +69,11 @@ _KEEP_MS = {"minimum": 1, "maximum": MAX_KEEP_MS}
 _NAME_LIMITS = {"minLength": 1, "maxLength": MAX_NAME_BYTES}
 Room = Annotated[str, described(f"The room: {_NAME}", **_NAME_LIMITS)]
 Sender = Annotated[str, described(f"The sender: {_NAME}", **_NAME_LIMITS)]
+Login = Annotated[
+    str | msgspec.UnsetType,
+    described("The caller's verified name. The member sets it and ignores any given value."),
+    features.since(POLICIES_SINCE),
+]
 Sequence = Annotated[int, described("The number of the message in its room.", minimum=1)]
 _TEXT = (
     f"The text: 1 to {MAX_TEXT_BYTES} bytes of UTF-8, one visible character at least; of control characters, "
@@ -101,7 +108,7 @@ def _check_fields(request: Command | Query) -> None:
     """Fields of one name have one limit; what needs more or less than that checks by itself."""
     for name in request.__struct_fields__:
         value = getattr(request, name)
-        if value is None:
+        if value is None or value is msgspec.UNSET:
             continue
         if name in _NUMBERS:
             check_number(name, value, *_NUMBERS[name])
@@ -149,6 +156,7 @@ class Post(Command, frozen=True, tag="chat.post"):
     sender: Sender
     text: Text
     reply_to: Annotated[int | None, described("The sequence of the message it replies to.", minimum=1)] = None
+    login: Login = msgspec.UNSET
 
     def validate(self) -> None:
         check_name("room", self.room, MAX_NAME_BYTES)
@@ -169,6 +177,7 @@ class Edit(Command, frozen=True, tag="chat.edit"):
     sequence: Sequence
     text: Text
     sender: Sender
+    login: Login = msgspec.UNSET
 
     validate = _check_fields
 
@@ -365,6 +374,16 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
     reply_to: int | None = None
     edited_at: str | None = None
     redacted: bool = False
+    login: Annotated[
+        str | None, described("The verified login that wrote the text; absent in older messages.")
+    ] = None
+
+    @property
+    def attribution(self) -> str:
+        """What to show after the sender: ` (via LOGIN)`, ` (unverified)`, or nothing if it is the login."""
+        if self.login is None:
+            return " (unverified)"
+        return "" if self.login == self.sender else f" (via {self.login})"
 
 
 class Messages(msgspec.Struct, frozen=True):

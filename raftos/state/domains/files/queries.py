@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 from functools import wraps
+from itertools import islice, takewhile
 from typing import TypeVar
 
 from raftos.errors import Conflict, NotFound
@@ -72,8 +75,9 @@ LEFT JOIN file_folders AS f ON f.id = e.id
 LEFT JOIN file_versions AS v
     ON v.file = e.id AND v.version = (SELECT max(version) FROM file_versions WHERE file = e.id)
 LEFT JOIN file_contents AS c ON c.id = v.content
-WHERE e.parent = ? AND e.name > ? ORDER BY e.name LIMIT ?
+WHERE e.parent = ? AND e.name > ? {{}} ORDER BY e.name LIMIT ?
 """  # noqa: S608 - no user's text
+_NAMED = "AND e.name IN (SELECT value FROM json_each(?))"
 _LOG = f"""
 SELECT version, ifnull(bytes, 0), lower(hex(ifnull(sha256, x''))), author, {_TIME}, content = 0
 FROM file_versions LEFT JOIN file_contents ON id = content
@@ -90,7 +94,7 @@ SELECT id, bytes FROM file_parts JOIN file_segments
 ON id >= content << {SEGMENT_BITS} AND id < (content + 1) << {SEGMENT_BITS}
 WHERE whole = ? ORDER BY number, id
 """  # noqa: S608
-_UPLOADS = f"{BEGUN} WHERE (path, content) > (?, ?) ORDER BY path, content LIMIT ?"
+_UPLOADS = f"{BEGUN} WHERE (path, content) > (?, ?) ORDER BY path, content"
 _PARTS = f"{PARTS} WHERE whole = ? AND number > ? ORDER BY number LIMIT ?"
 _SEGMENT = "SELECT bytes, hashes FROM file_segments WHERE id = ?"
 _CHUNK = "SELECT grp, revision FROM file_chunks WHERE hash = ?"
@@ -136,12 +140,19 @@ def stat(db: sqlite3.Connection, query: Stat) -> Status:
 
 @at_once
 def list_folder(db: sqlite3.Connection, query: List) -> Entries:
+    return list_entries(db, query, None)
+
+
+def list_entries(db: sqlite3.Connection, query: List, names: list[str] | None) -> Entries:
+    """With `names`, only those entries; a folder's name ends in a slash. Needs a transaction."""
     spot = find(db, query.path)
     if spot.file is not None:
         raise Conflict(f"{shown(query.path)} is a file; `raftos fs stat` shows it")
     if spot.folder is None:
         raise NotFound(missing(query.path).message)
-    rows = db.execute(_LIST, (spot.folder.number, query.after, query.limit + 1)).fetchall()
+    condition, values = ("", []) if names is None else (_NAMED, [json.dumps(names)])
+    bounds = (spot.folder.number, query.after, *values, query.limit + 1)
+    rows = db.execute(_LIST.format(condition), bounds).fetchall()
     items = [
         Entry(name.removesuffix("/"), "folder" if is_folder else "file", size_bytes, version, modified_ms)
         for name, is_folder, size_bytes, version, modified_ms in rows[: query.limit]
@@ -232,10 +243,19 @@ def begun_file(db: sqlite3.Connection, query: Begun) -> BegunFile:
     return found
 
 
-def uploads(db: sqlite3.Connection, query: Uploads) -> BegunFiles:
+def uploads(
+    db: sqlite3.Connection, query: Uploads, visible: Callable[[str], bool] = lambda _path: True
+) -> BegunFiles:
     after = max((query.after, query.after_content), (query.prefix, 0))
-    rows = db.execute(_UPLOADS, (*after, query.limit))
-    return BegunFiles([each for each in begun_in(rows) if each.path.startswith(query.prefix)])
+    with closing(db.execute(_UPLOADS, after)) as rows:
+        found = takewhile(lambda each: each.path.startswith(query.prefix), begun_in(rows))
+        return BegunFiles(list(islice((each for each in found if visible(each.path)), query.limit)))
+
+
+def upload_path(db: sqlite3.Connection, content: int) -> str | None:
+    """The path of the incomplete multipart upload with this content id."""
+    row = db.execute("SELECT path FROM file_joins WHERE content = ?", (content,)).fetchone()
+    return row[0] if row else None
 
 
 def parts(db: sqlite3.Connection, query: Parts) -> FileParts:

@@ -8,6 +8,7 @@ goes from the folder's entry `b/` to `c/` in there, and lists what follows `x`.
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Callable
 
 from raftos.errors import NotFound
 from raftos.state.clock import wall_of
@@ -33,10 +34,15 @@ WHERE file_entries.parent = ? AND file_entries.name = ?
 
 @at_once
 def walk(db: sqlite3.Connection, query: Walk) -> FoundFiles:
+    return walk_visible(db, query, lambda _name: True)
+
+
+def walk_visible(db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool]) -> FoundFiles:
+    """Skips the files and folders whose relative name is not `visible`. Needs a transaction."""
     spot = find(db, query.path)
     if spot.folder is None:
         raise NotFound(missing(query.path).message)
-    walking = _Walking(db, query)
+    walking = _Walking(db, query, visible)
     folder = spot.folder.number
     above, _, prefix = query.prefix.rpartition("/")
     base = f"{above}/" if "/" in query.prefix else ""
@@ -46,7 +52,7 @@ def walk(db: sqlite3.Connection, query: Walk) -> FoundFiles:
         if row is None:
             return FoundFiles([], more=False)
         folder = row[0]
-    if row is not None and row[1] and not prefix and base > query.after:
+    if row is not None and row[1] and not prefix and base > query.after and visible(base):
         walking.add(_folder(base, row[2]))
     if query.after.startswith(base):
         walking.go(folder, base, prefix, query.after[len(base) :])
@@ -62,7 +68,8 @@ def _folder(name: str, made_ms: int) -> Found:
 class _Walking:
     """One page, and one more item to know whether others follow."""
 
-    def __init__(self, db: sqlite3.Connection, query: Walk) -> None:
+    def __init__(self, db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool]) -> None:
+        self._visible = visible
         self._db = db
         self._query = query
         self.items: list[Found] = []
@@ -82,6 +89,8 @@ class _Walking:
         ):
             if not name.startswith(prefix):
                 break
+            if not self._visible(at + name):
+                continue
             if lasting is None:
                 size_bytes, version, modified_ms, sha256 = described
                 found = Found(at + name, size_bytes, version, modified_ms, sha256, unpacked(headers))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -62,22 +62,23 @@ def get(db: sqlite3.Connection, query: Get) -> Item:
     return Item(*row)
 
 
-def list_keys(db: sqlite3.Connection, query: List) -> Page:
+def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ()) -> Page:
+    """`prefixes`, sorted and disjoint, narrow the query's own; several need a transaction."""
     value = "NULL" if query.keys_only else "value"
-    first, comparison = query.prefix, ">="
-    if query.cursor is not None:
-        first, comparison = _key_of(query.cursor, query.prefix), ">"
-    items: list[Item] = []
-    size_bytes = 0
-    bounds = (first, after(query.prefix), query.limit + 1)
+    last = "" if query.cursor is None else _key_of(query.cursor, query.prefix)
     wanted = "TRUE" if query.prefix.startswith(LOCKED) else NO_LOCK
-    rows = db.execute(_PAGE.format(value, comparison, wanted), bounds)
-    at_revision = next(rows)[2]
-    for key, version, revision, content, expires_ms in rows:
-        if len(items) == query.limit or size_bytes >= MAX_PAGE_BYTES:
-            return Page(items, _cursor_of(items[-1].key), at_revision)
-        items.append(Item(key, version, revision, msgspec.UNSET if content is None else content, expires_ms))
-        size_bytes += len(content or b"")
+    items: list[Item] = []
+    size_bytes = at_revision = 0
+    for prefix in prefixes or [query.prefix]:
+        first, comparison = (last, ">") if last >= prefix else (prefix, ">=")
+        rows = db.execute(_PAGE.format(value, comparison, wanted), (first, after(prefix), query.limit + 1))
+        at_revision = next(rows)[2]
+        for key, version, revision, content, expires_ms in rows:
+            if len(items) == query.limit or size_bytes >= MAX_PAGE_BYTES:
+                return Page(items, _cursor_of(items[-1].key), at_revision)
+            shown = msgspec.UNSET if content is None else content
+            items.append(Item(key, version, revision, shown, expires_ms))
+            size_bytes += len(content or b"")
     return Page(items, None, at_revision)
 
 

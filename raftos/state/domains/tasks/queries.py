@@ -225,13 +225,18 @@ _LIST = f"""
 SELECT tasks.id, state, node, attempt, exit_code, reason, {wall_of("since_ms")}, kept
 FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
 WHERE tasks.id BETWEEN ? AND ? AND state BETWEEN ? AND ? AND (?5 IS NULL OR node = ?5 AND state > 0)
-ORDER BY tasks.id DESC LIMIT ?6
+AND {{}} ORDER BY tasks.id DESC LIMIT ?6
 """  # noqa: S608 - no user's text
 _RANGES = {"running": (RUNNING, STOPPING)}
 _NUMBERS = {name: number for number, name in STATES.items()}
 
 
-def list_tasks(db: sqlite3.Connection, query: List) -> Page:
+def owned_by(principal: int | None) -> str:
+    """An SQL condition for the submissions of a principal, by its number; for all of them if None."""
+    return "TRUE" if principal is None else f"principal = {principal:d} AND principal > 0"
+
+
+def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None) -> Page:
     first, last = (0, 2**63 - 1) if query.id is None else range_of(query.id)
     if query.cursor is not None:
         try:
@@ -243,7 +248,8 @@ def list_tasks(db: sqlite3.Connection, query: List) -> Page:
     states = (PENDING, CANCELLED)
     if query.state is not None:
         states = _RANGES.get(query.state, (_NUMBERS[query.state],) * 2)
-    rows = db.execute(_LIST, (first, last, *states, query.node, query.limit + 1)).fetchall()
+    statement = _LIST.format(owned_by(principal))
+    rows = db.execute(statement, (first, last, *states, query.node, query.limit + 1)).fetchall()
     commands: dict[int, str] = {}
     items = []
     for task, state, node, attempt, exit_code, reason, since_ms, kept in rows[: query.limit]:

@@ -13,7 +13,7 @@ import msgspec
 from raftos.errors import NotFound
 from raftos.state.command import MAX_ROWS, Answers, Query, described
 from raftos.state.domains.tasks.lifecycle import decode_kept, demand_of, missing, range_of
-from raftos.state.domains.tasks.queries import MOST_SHOWN, STATES, show, submission_of
+from raftos.state.domains.tasks.queries import MOST_SHOWN, STATES, owned_by, show, submission_of
 from raftos.state.domains.tasks.spec import MAX_COUNT, MAX_TEXT_BYTES, Id, Spec, check_id
 from raftos.state.domains.tasks.vocabulary import Show, State
 from raftos.state.limits import check_number, check_text
@@ -120,7 +120,7 @@ SUMMARY_ANSWERS: Answers = {
 }
 
 _SUBMISSIONS = """
-SELECT id, ifnull(key, ''), kept FROM submissions WHERE id < ?1 AND (?2 IS NULL OR EXISTS (
+SELECT id, ifnull(key, ''), kept FROM submissions WHERE {} AND id < ?1 AND (?2 IS NULL OR EXISTS (
     SELECT 1 FROM tasks WHERE tasks.id BETWEEN submissions.id << 20 AND submissions.id << 20 | 1048575
     AND state BETWEEN ?2 AND ?3
 )) ORDER BY id DESC
@@ -128,8 +128,13 @@ SELECT id, ifnull(key, ''), kept FROM submissions WHERE id < ?1 AND (?2 IS NULL 
 # While a large array is being trimmed, its `count` can fall below its other counters.
 _ENDED = """
 SELECT total(max(count - open - failed - cancelled, 0)), total(failed), total(cancelled) FROM submissions
+WHERE {}
 """
 _OPEN = "SELECT state, count(*) FROM tasks WHERE state < 4 GROUP BY state"
+_OPEN_OWNED = """
+SELECT state, count(*) FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
+WHERE state < 4 AND {} GROUP BY state
+"""
 _ON_NODE = """
 SELECT state, count(*), kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
 WHERE state < 4 AND state > 0 AND node = ? GROUP BY submissions.id, state
@@ -138,12 +143,14 @@ _COUNT = "SELECT count(*) FROM tasks WHERE id BETWEEN ? AND ?"
 _ITEMS = "SELECT item FROM tasks WHERE id BETWEEN ? AND ? ORDER BY id LIMIT ?"
 
 
-def list_submissions(db: sqlite3.Connection, query: ListSubmissions) -> SubmissionPage:
+def list_submissions(
+    db: sqlite3.Connection, query: ListSubmissions, principal: int | None = None
+) -> SubmissionPage:
     codes = [code for code, name in STATES.items() if name == query.state]
     bounds = (int(query.cursor or 2**63 - 1), min(codes, default=None), max(codes, default=None))
     search = query.search.casefold()
     items: list[SubmissionRow] = []
-    with closing(db.execute(_SUBMISSIONS, bounds)) as rows:
+    with closing(db.execute(_SUBMISSIONS.format(owned_by(principal)), bounds)) as rows:
         for searched, (number, key, blob) in enumerate(rows):
             if len(items) == query.limit or searched == MAX_SEARCHED:
                 return SubmissionPage(items, str(number + 1))
@@ -157,10 +164,11 @@ def list_submissions(db: sqlite3.Connection, query: ListSubmissions) -> Submissi
     return SubmissionPage(items, None)
 
 
-def summarize(db: sqlite3.Connection, _query: Summarize) -> TaskSummary:
+def summarize(db: sqlite3.Connection, _query: Summarize, principal: int | None = None) -> TaskSummary:
     states: dict[str, int] = dict.fromkeys(STATES.values(), 0)
-    states["succeeded"], states["failed"], states["cancelled"] = map(int, db.execute(_ENDED).fetchone())
-    for state, count in db.execute(_OPEN):
+    ended = db.execute(_ENDED.format(owned_by(principal))).fetchone()
+    states["succeeded"], states["failed"], states["cancelled"] = map(int, ended)
+    for state, count in db.execute(_OPEN if principal is None else _OPEN_OWNED.format(owned_by(principal))):
         states[STATES[state]] += count
     return TaskSummary(states)
 

@@ -80,10 +80,10 @@ function Room({ room }) {
     }
   };
   const message = (each, at) => {
-    const before = items[at - 1], goesOn = before?.sender === each.sender && Date.parse(each.sent_at) - Date.parse(before.sent_at) < SAME_MS;
+    const before = items[at - 1], goesOn = before?.sender === each.sender && before.login === each.login && Date.parse(each.sent_at) - Date.parse(before.sent_at) < SAME_MS;
     return html`
       <li key=${each.sequence} class=${goesOn ? "goes-on" : ""}>
-        ${!goesOn && html`<p class="by"><b class=${`hue${hue(each.sender)}`}>${each.sender}</b> <time>${new Date(each.sent_at).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" })}</time></p>`}
+        ${!goesOn && html`<p class="by"><b class=${`hue${hue(each.sender)}`}>${each.sender}</b>${each.login !== each.sender && html`<span class="quiet"> (${each.login ? `via ${each.login}` : "unverified"})</span>`} <time>${new Date(each.sent_at).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" })}</time></p>`}
         <p>${each.redacted ? html`<em>redacted</em>` : each.text}</p>
       </li>`;
   };

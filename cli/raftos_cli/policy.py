@@ -1,0 +1,159 @@
+"""`raftos policy`: access to keys, files, rooms, secrets and tasks, per user or token."""
+
+from __future__ import annotations
+
+import click
+
+from raftos.errors import Denied
+from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.output import Column, print_table
+
+OPERATOR_NOTE = "Operators cannot be restricted: only a policy's secret grants and rate apply."
+
+policy = Group(
+    "policy",
+    help="Restrict users and tokens to some keys, files and rooms.",
+    examples="""
+        raftos policy set team-a --write kv:team-a/ --read files:/shared
+        raftos policy attach team-a user:ann
+        raftos policy check user:ann write kv:team-a/config
+    """,
+)
+
+
+@policy.command(
+    "set",
+    examples="""
+        raftos policy set team-a --write kv:team-a/ --write chat:team-a
+        raftos policy set homes --write 'files:/home/{user}' --rate 100
+    """,
+)
+@click.argument("name", type=Text())
+@click.option("--read", type=Text(), multiple=True, metavar="GRANT", help="Allow reading; repeatable.")
+@click.option(
+    "--write", type=Text(), multiple=True, metavar="GRANT", help="Allow reading and writing; repeatable."
+)
+@click.option(
+    "--rate", type=WholeNumber(1), metavar="N", help="Requests per second, per principal and member."
+)
+@pass_invocation
+def set_policy(
+    run: Invocation, name: str, read: tuple[str, ...], write: tuple[str, ...], rate: int | None
+) -> None:
+    """Create the policy NAME, or replace all its grants.
+
+    A GRANT is `kv:PREFIX`, `etcd:PREFIX`, `files:/PATH`, `chat:ROOM`, `chat:PREFIX*`, `secret:PREFIX` or
+    `tasks`. `{user}` stands for the caller's name. The lock NAME is the key `lock/NAME`.
+    """
+    with run.client() as client:
+        saved = client.access.set_policy(name, read=read, write=write, rate=rate)
+    run.output.data(saved, lambda: None)
+    run.output.say(f"Saved the policy {name}.")
+
+
+@policy.command("attach", examples="raftos policy attach team-a user:ann")
+@click.argument("name", type=Text())
+@click.argument("principal", type=Text())
+@pass_invocation
+def attach(run: Invocation, name: str, principal: str) -> None:
+    """Attach the policy NAME to a user or token.
+
+    PRINCIPAL is `user:NAME` or `token:ID`. The default policy then no longer applies to it.
+    """
+    with run.client() as client:
+        attached = client.access.attach_policy(name, principal)
+    run.output.data(attached, lambda: None)
+    run.output.say(f"Policies of {principal}: {', '.join(attached.policies)}.")
+    if attached.role == "operator":
+        run.output.warn(OPERATOR_NOTE)
+
+
+@policy.command("detach", examples="raftos policy detach team-a user:ann")
+@click.argument("name", type=Text())
+@click.argument("principal", type=Text())
+@pass_invocation
+def detach(run: Invocation, name: str, principal: str) -> None:
+    """Detach the policy NAME from a user or token.
+
+    Detaching the last policy leaves no access. Attach `unrestricted` to lift the restrictions.
+    """
+    with run.client() as client:
+        attached = client.access.detach_policy(name, principal)
+    run.output.data(attached, lambda: None)
+    run.output.say(f"Policies of {principal}: {', '.join(attached.policies) or 'none, so it has no grants'}.")
+
+
+@policy.command(
+    "default",
+    examples="""
+        raftos policy default homes
+        raftos policy default unrestricted
+    """,
+)
+@click.argument("name", type=Text(), required=False)
+@pass_invocation
+def default(run: Invocation, name: str | None) -> None:
+    """Show or set the default policy.
+
+    It applies to the users and tokens that never had a policy attached, and starts as `unrestricted`.
+    """
+    with run.client() as client:
+        current = (
+            client.access.policies().default if name is None else client.access.set_default_policy(name).name
+        )
+    run.output.data({"name": current}, lambda: current if name is None else None)
+    if name is not None:
+        run.output.say(f"The default policy is now {name}.")
+
+
+@policy.command("ls", examples="raftos policy ls")
+@pass_invocation
+def ls(run: Invocation) -> None:
+    """List the policies, their grants and their principals."""
+    from raftos.state.domains.access import UNRESTRICTED
+
+    with run.client() as client:
+        listed = client.access.policies()
+    columns = [
+        Column("NAME"),
+        *(Column(title, wraps=True) for title in ("READ", "WRITE", "RATE", "ATTACHED TO")),
+    ]
+    rows = [
+        [
+            f"{each.name} (default)" if each.name == listed.default else each.name,
+            ", ".join(each.read) or None,
+            "all but secrets" if each.name == UNRESTRICTED else ", ".join(each.write) or None,
+            each.rate,
+            ", ".join(each.principals) or None,
+        ]
+        for each in listed.items
+    ]
+    run.output.data(listed, lambda: print_table(columns, rows))
+
+
+@policy.command("rm", examples="raftos policy rm team-a")
+@click.argument("name", type=Text())
+@pass_invocation
+def rm(run: Invocation, name: str) -> None:
+    """Remove the policy NAME, which must not be in use."""
+    with run.client() as client:
+        removed = client.access.remove_policy(name)
+    run.output.data(removed, lambda: None)
+    run.output.say(f"Removed the policy {name}.")
+
+
+@policy.command("check", examples="raftos policy check user:ann read files:/shared/a.txt")
+@click.argument("principal", type=Text())
+@click.argument("mode", type=click.Choice(["read", "write"]))
+@click.argument("resource", type=Text())
+@pass_invocation
+def check(run: Invocation, principal: str, mode: str, resource: str) -> None:
+    """Check whether a user or token can access a resource.
+
+    Names the policy that allows it, or the missing grant with exit code 6.
+    """
+    with run.client() as client:
+        decision = client.access.check(principal, "write" if mode == "write" else "read", resource)
+    if not decision.allowed:
+        raise Denied(decision.reason)
+    run.output.data(decision, lambda: decision.reason)

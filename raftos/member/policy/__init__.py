@@ -1,0 +1,1 @@
+"""Enforcement of access policies. Start with `rules.py`."""

@@ -1,0 +1,30 @@
+"""Policy checks for chat rooms and their presence beacons."""
+
+from __future__ import annotations
+
+import sqlite3
+from functools import partial
+
+from raftos.errors import Denied
+from raftos.rpc.base import Identity
+from raftos.rpc.beacons import CHAT_TOPICS, Announce, ListTopic
+from raftos.state.domains import chat
+from raftos.state.domains.access.grants import Mode
+from raftos.state.domains.chat import queries
+
+
+def check_beacon(who: Identity, request: Announce | ListTopic) -> None:
+    if not request.topic.startswith(CHAT_TOPICS):
+        raise Denied("beacon topics other than chat/ROOM require the policy `unrestricted`")
+    mode: Mode = "write" if isinstance(request, Announce) else "read"
+    who.grants.require(mode, "chat", request.topic.removeprefix(CHAT_TOPICS))
+
+
+def list_rooms(db: sqlite3.Connection, who: Identity, query: chat.Rooms) -> chat.RoomPage:
+    return queries.list_rooms(db, query, partial(who.grants.allows, "read", "chat"))
+
+
+def search(db: sqlite3.Connection, who: Identity, query: chat.Search) -> chat.FoundPage:
+    if query.room is not None:
+        who.grants.require("read", "chat", query.room)
+    return queries.search(db, query, partial(who.grants.allows, "read", "chat"))

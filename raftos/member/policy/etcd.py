@@ -1,0 +1,66 @@
+"""Policy checks for the etcd key space. As in etcd, using a lease requires access to all its keys."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import suppress
+
+from raftos.errors import Denied
+from raftos.rpc.base import Identity
+from raftos.state.domains import etcd
+from raftos.state.domains.access.grants import Mode, missing_grant
+from raftos.state.domains.etcd import queries
+
+
+def check_range(who: Identity, query: etcd.Range) -> None:
+    who.grants.require_range("read", query.key, query.range_end)
+
+
+def check_txn(who: Identity, command: etcd.Txn) -> None:
+    for part in _parts(command):
+        if isinstance(part, etcd.Put):
+            who.grants.require_range("write", part.key)
+        elif not isinstance(part, etcd.Nested):
+            mode: Mode = "write" if isinstance(part, etcd.Remove) else "read"
+            who.grants.require_range(mode, part.key, part.range_end)
+
+
+def check_txn_leases(db: sqlite3.Connection, who: Identity, command: etcd.Txn) -> None:
+    for lease in {part.lease for part in _parts(command) if isinstance(part, etcd.Put) and part.lease}:
+        _require_lease(db, who, "write", lease)
+
+
+def check_writer(who: Identity, _command: etcd.Grant | etcd.Renew | etcd.Revoke) -> None:
+    if not who.grants.prefixes("write", "etcd"):
+        raise missing_grant("write", "etcd", "PREFIX")
+
+
+def check_lease(
+    db: sqlite3.Connection, who: Identity, request: etcd.Renew | etcd.Revoke | etcd.ShowLease
+) -> None:
+    _require_lease(db, who, "read" if isinstance(request, etcd.ShowLease) else "write", request.id)
+
+
+def list_leases(db: sqlite3.Connection, who: Identity, query: etcd.ListLeases) -> etcd.Leases:
+    """Omits leases without keys: their ids are all that protects them."""
+    leases, visible = queries.list_leases(db, query), []
+    for lease in leases.ids:
+        with suppress(Denied):
+            if _require_lease(db, who, "read", lease):
+                visible.append(lease)
+    return etcd.Leases(visible, leases.revision)
+
+
+def _parts(command: etcd.Txn) -> Iterator[etcd.Compare | etcd.Step]:
+    for branch in command.branches:
+        yield from (*branch.compare, *branch.success, *branch.failure)
+
+
+def _require_lease(db: sqlite3.Connection, who: Identity, mode: Mode, lease: int) -> list[bytes]:
+    """The keys of a lease. Raises Denied, without naming the key that is not granted."""
+    prefixes = tuple(each.encode("latin-1") for each in who.grants.prefixes(mode, "etcd"))
+    keys = queries.show_lease(db, etcd.ShowLease(lease)).keys
+    if not all(key.startswith(prefixes) for key in keys):
+        raise Denied(f"missing grant: {mode} access to every etcd key of lease {lease}")
+    return keys

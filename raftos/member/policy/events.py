@@ -1,0 +1,113 @@
+"""The events that an identity may see. An event without a rule is hidden from restricted identities."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from itertools import compress
+from typing import Any
+
+import msgspec
+
+from raftos.member.policy.tasks import owned
+from raftos.rpc.base import Identity
+from raftos.state.domains.access.grants import Grants, Kind, missing_grant
+from raftos.state.domains.kv import LOCKED
+
+Event = dict[str, Any]
+Read = Callable[[Callable[[sqlite3.Connection], Any]], Any]
+
+
+class Audience(msgspec.Struct, frozen=True):
+    """Filters the events of a watcher. Watchers with equal audiences share rendered events."""
+
+    grants: Grants
+    principal: str
+    read: Read
+    """Reads the state, on the event loop only."""
+
+    def __call__(self, event: Event) -> Event | None:
+        """The visible part of an event, or None. Raises NotReady."""
+        rule = EVENT_RULES.get(event["type"], hidden)
+        if self.grants.restricted or (isinstance(rule, Readable) and rule.kind == "secret"):
+            return rule(self, event)
+        return event
+
+
+def audience_of(who: Identity, read: Read) -> Audience | None:
+    """None for an admin, who sees everything."""
+    if who.role == "admin":
+        return None
+    return Audience(who.grants, who.principal if who.grants.restricted else "", read)
+
+
+class Readable(msgspec.Struct, frozen=True):
+    """The rule for an event whose subject, in `field`, needs a read grant."""
+
+    kind: Kind
+    field: str
+    prefix: str = ""
+
+    def __call__(self, audience: Audience, event: Event) -> Event | None:
+        return event if audience.grants.allows("read", self.kind, self.prefix + event[self.field]) else None
+
+
+def public(_audience: Audience, event: Event) -> Event:
+    return event
+
+
+def hidden(_audience: Audience, _event: Event) -> None:
+    return None
+
+
+def _moved(audience: Audience, event: Event) -> Event | None:
+    """A move across the edge of the grants appears as a removal or a creation."""
+    source, target = (audience.grants.allows("read", "files", event[field]) for field in ("path", "to"))
+    if source:
+        return event if target else {"type": "files.removed", "path": event["path"], "kind": event["kind"]}
+    if not target:
+        return None
+    if event["kind"] == "folder":
+        return {"type": "files.made", "path": event["to"]}
+    return {"type": "files.written", "path": event["to"], "version": 0}
+
+
+def _own_submission(audience: Audience, event: Event) -> Event | None:
+    [is_own] = audience.read(lambda db: owned(db, audience.principal, [event["id"]]))
+    return event if is_own else None
+
+
+def _own_tasks(audience: Audience, event: Event) -> Event | None:
+    """An event about a node can list the tasks of several principals."""
+    own = audience.read(lambda db: owned(db, audience.principal, event["tasks"]))
+    lists = {field: list(compress(event[field], own)) for field in ("tasks", "attempts") if field in event}
+    return event | lists if any(own) else None
+
+
+_TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
+    "members.announced members.registered members.marked members.removed cluster.enabled": public,
+    "agents.registered agents.marked agents.drained agents.forgotten quota.changed": public,
+    "kv.written kv.deleted": Readable("kv", "key"),
+    "kv.locked kv.unlocked": Readable("kv", "name", LOCKED),
+    "chat.created chat.archived chat.trimmed": Readable("chat", "room"),
+    "chat.posted chat.edited chat.redacted chat.marked": Readable("chat", "room"),
+    "files.written files.removed files.made": Readable("files", "path"),
+    "files.moved": _moved,
+    "files.stored files.released files.placed": hidden,
+    "tasks.submitted tasks.released tasks.returned tasks.ended": _own_submission,
+    "tasks.assigned tasks.started tasks.stopping": _own_tasks,
+}
+
+EVENT_RULES = {name: rule for names, rule in _TABLE.items() for name in names.split()}
+
+
+def check_watch(grants: Grants, topics: frozenset[str] | None, prefix: str, subject: str | None) -> None:
+    """Raises Denied for a watch of one kind of resource whose prefix or subject is outside the grants."""
+    rules = [rule for topic in topics or () if isinstance(rule := EVENT_RULES.get(topic), Readable)]
+    if not rules or not (prefix or subject) or len({each.partition(".")[0] for each in topics or ()}) > 1:
+        return
+    for rule in rules:
+        name = rule.prefix + (subject or prefix)
+        if grants.allows("read", rule.kind, name) if subject else grants.prefixes("read", rule.kind, name):
+            return
+    raise missing_grant("read", rules[0].kind, min(rule.prefix for rule in rules) + (subject or prefix))

@@ -1,0 +1,94 @@
+"""Policy checks for files. The folders above a grant can be listed, but show no totals or other entries."""
+
+from __future__ import annotations
+
+import sqlite3
+from functools import partial
+
+import msgspec
+
+from raftos.errors import Denied
+from raftos.rpc.base import Identity
+from raftos.state.domains import files
+from raftos.state.domains.access.grants import Grants, Mode, missing_grant
+from raftos.state.domains.files import queries
+from raftos.state.domains.files.apply_multipart import begun
+from raftos.state.domains.files.walk import walk_visible
+
+
+def check_bundle(who: Identity, command: files.CommitMany) -> None:
+    for file in command.files:
+        who.grants.require("write", "files", file.path)
+
+
+def check_both_paths(who: Identity, command: files.Move | files.Copy | files.Restore) -> None:
+    who.grants.require("read" if isinstance(command, files.Copy) else "write", "files", command.path)
+    who.grants.require("write", "files", command.to or command.path)
+
+
+def check_upload(
+    db: sqlite3.Connection, who: Identity, request: files.Begun | files.Part | files.Join | files.Abandon
+) -> None:
+    """An unknown id passes, so that a retried command gets its stored result."""
+    upload = request.whole if isinstance(request, files.Part) else request.upload
+    mode: Mode = "read" if isinstance(request, files.Begun) else "write"
+    if found := begun(db, upload):
+        _require_upload(who, mode, found.path)
+    elif queries.claimed_chunks(db, upload):
+        _require_upload(who, mode, None)
+
+
+def check_parts(db: sqlite3.Connection, who: Identity, query: files.Parts) -> None:
+    _require_upload(who, "read", queries.upload_path(db, query.content))
+
+
+def _require_upload(who: Identity, mode: Mode, path: str | None) -> None:
+    if path is None or not who.grants.allows(mode, "files", path):
+        raise Denied(f"missing grant: {mode} access to the path of this upload")
+
+
+def require_visible(who: Identity, folder: str) -> None:
+    """Raises Denied unless the folder is readable or lies above a grant."""
+    if folder != "/" and not _is_visible(who.grants, f"{folder}/"):
+        raise missing_grant("read", "files", folder)
+
+
+def _is_visible(grants: Grants, path: str) -> bool:
+    """A folder's path ends in a slash."""
+    if path.endswith("/"):
+        return bool(grants.prefixes("read", "files", path))
+    return grants.allows("read", "files", path)
+
+
+def stat(db: sqlite3.Connection, who: Identity, query: files.Stat) -> files.Status:
+    require_visible(who, query.path)
+    status = queries.stat(db, query)
+    if who.grants.allows("read", "files", query.path):
+        return status
+    if status.kind != "folder":
+        raise missing_grant("read", "files", query.path)
+    return msgspec.structs.replace(status, size_bytes=0, files=0, quota_bytes=None)
+
+
+def list_folder(db: sqlite3.Connection, who: Identity, query: files.List) -> files.Entries:
+    if who.grants.allows("read", "files", query.path):
+        return queries.list_folder(db, query)
+    require_visible(who, query.path)
+    base = query.path.removesuffix("/") + "/"
+    names = {each[len(base) :].partition("/")[0] for each in who.grants.prefixes("read", "files", base)}
+    readable = {name for name in names if who.grants.allows("read", "files", base + name)}
+    page = queries.list_entries(db, query, [*readable, *(f"{name}/" for name in names)])
+    items = [
+        each if each.name in readable else msgspec.structs.replace(each, size_bytes=0) for each in page.items
+    ]
+    return files.Entries(items, page.next)
+
+
+def walk_folder(db: sqlite3.Connection, who: Identity, query: files.Walk) -> files.FoundFiles:
+    require_visible(who, query.path)
+    base = query.path.removesuffix("/") + "/"
+    return walk_visible(db, query, lambda name: _is_visible(who.grants, base + name))
+
+
+def list_uploads(db: sqlite3.Connection, who: Identity, query: files.Uploads) -> files.BegunFiles:
+    return queries.uploads(db, query, partial(who.grants.allows, "read", "files"))

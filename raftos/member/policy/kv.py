@@ -1,0 +1,28 @@
+"""Policy checks for keys and locks."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.rpc.base import Identity
+from raftos.state.domains import kv
+from raftos.state.domains.access.grants import missing_grant
+from raftos.state.domains.kv import queries
+
+
+def check_lock(who: Identity, command: kv.Lock | kv.Renew | kv.Unlock) -> None:
+    who.grants.require("write", "kv", kv.LOCKED + command.name)
+
+
+def check_txn(who: Identity, command: kv.Txn) -> None:
+    for compare in command.compare:
+        who.grants.require("read", "kv", compare.key)
+    for write in command.writes:
+        who.grants.require("write", "kv", write.key)
+
+
+def list_keys(db: sqlite3.Connection, who: Identity, query: kv.List) -> kv.Page:
+    prefixes = who.grants.prefixes("read", "kv", query.prefix)
+    if not prefixes:
+        raise missing_grant("read", "kv", query.prefix)
+    return queries.list_keys(db, query, prefixes)

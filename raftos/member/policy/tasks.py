@@ -1,0 +1,66 @@
+"""Policy checks for tasks. A restricted identity sees only the tasks of its principal."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Any
+
+from raftos.errors import Denied, NotFound
+from raftos.rpc.base import Identity
+from raftos.state.domains import tasks
+from raftos.state.domains.access import principals
+from raftos.state.domains.tasks import queries, summaries
+from raftos.state.domains.tasks.spec import NUMBER_BITS, check_id
+from raftos.state.limits import MOST_COLUMN, shown
+
+_OWNER = "SELECT principal FROM submissions WHERE id = ?"
+
+
+def check_submitter(who: Identity, _command: tasks.Submit | tasks.Extend | tasks.Retry) -> None:
+    who.grants.require("write", "tasks")
+
+
+def check_owner(db: sqlite3.Connection, who: Identity, request: Any) -> None:
+    """For a request that names a task in its field `id`."""
+    _require_own(db, who, request.id)
+
+
+def check_references(db: sqlite3.Connection, who: Identity, command: tasks.Submit) -> None:
+    for task in command.after:
+        _require_own(db, who, task)
+    holder = None if command.key is None else queries.submission_of_key(db, command.key)
+    if holder and not (holder.origin and principals.belongs_to(db, holder.origin, who.principal)):
+        raise Denied(f"the key {shown(command.key or '')} is in use; choose another key")
+
+
+def list_tasks(db: sqlite3.Connection, who: Identity, query: tasks.List) -> tasks.Page:
+    return queries.list_tasks(db, query, _number(db, who.principal))
+
+
+def list_submissions(
+    db: sqlite3.Connection, who: Identity, query: summaries.ListSubmissions
+) -> summaries.SubmissionPage:
+    return summaries.list_submissions(db, query, _number(db, who.principal))
+
+
+def summarize(db: sqlite3.Connection, who: Identity, query: summaries.Summarize) -> summaries.TaskSummary:
+    return summaries.summarize(db, query, _number(db, who.principal))
+
+
+def owned(db: sqlite3.Connection, principal: str, ids: list[str]) -> list[bool]:
+    """Whether each of these valid task ids belongs to the principal."""
+    own = (_number(db, principal),)
+    submissions = [min(tasks.task_of(each) >> NUMBER_BITS, MOST_COLUMN) for each in ids]
+    owners = {each: db.execute(_OWNER, (each,)).fetchone() for each in set(submissions)}
+    return [owners[each] == own for each in submissions]
+
+
+def _number(db: sqlite3.Connection, principal: str) -> int:
+    """-1, which matches no task, for a principal that never owned one."""
+    return principals.number_of(db, principal) or -1
+
+
+def _require_own(db: sqlite3.Connection, who: Identity, task: str) -> None:
+    check_id(task)
+    if owned(db, who.principal, [task]) != [True]:
+        raise NotFound(f"you have no task {task}; your policy shows only your own tasks")

@@ -1,0 +1,149 @@
+"""The syntax of grants (`KIND:PATTERN`), and their compiled form.
+
+Every pattern compiles to a prefix, so that one binary search serves all kinds:
+
+| grant       | prefix  | compared with                  |
+|-------------|---------|--------------------------------|
+| `kv:a/`     | `a/`    | the key (likewise `secret`)    |
+| `etcd:/a/`  | `/a/`   | the key's bytes, as Latin-1    |
+| `files:/a`  | `/a/`   | the path with a trailing `/`   |
+| `chat:a`    | `a` NUL | the room with a trailing NUL   |
+| `chat:a*`   | `a`     | the same                       |
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from typing import Literal, cast, get_args
+
+import msgspec
+
+from raftos.errors import Denied, InvalidInput
+from raftos.state.limits import check_name, shown
+
+Kind = Literal["kv", "etcd", "files", "chat", "secret", "tasks"]
+Mode = Literal["read", "write"]
+
+KINDS: tuple[Kind, ...] = get_args(Kind)
+MAX_GRANT_BYTES = 1_100
+USER_VARIABLE = "{user}"
+
+
+def parse_resource(text: str) -> tuple[Kind, str]:
+    """Split `KIND:NAME`. Raises InvalidInput, TooLarge."""
+    check_name("grant", text, MAX_GRANT_BYTES)
+    if text == "tasks":
+        return "tasks", ""
+    kind, colon, name = text.partition(":")
+    if not colon or kind not in KINDS or kind == "tasks":
+        raise InvalidInput(
+            f"{shown(text)} must be kv:PREFIX, etcd:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX or tasks"
+        )
+    if kind == "files":
+        parts = name.removesuffix("/").split("/")[1:]
+        if not name.startswith("/") or {"", ".", ".."}.intersection(parts):
+            raise InvalidInput(f"{shown(text)} needs an absolute path without empty, `.` or `..` components")
+    if kind == "chat" and not name:
+        raise InvalidInput("`chat:` needs a room; use chat:* for all rooms")
+    return cast("Kind", kind), name
+
+
+def check_grant(text: str, mode: Mode) -> None:
+    """Also rejects patterns that would not match what they appear to. Raises InvalidInput, TooLarge."""
+    kind, pattern = parse_resource(text)
+    if kind == "tasks" and mode == "read":
+        raise InvalidInput("`tasks` is a write grant; reading one's own tasks needs no grant")
+    if "*" in (pattern.removesuffix("*") if kind == "chat" else pattern):
+        raise InvalidInput(
+            f"remove the * from {shown(text)}: only a room can end in *, and other grants match by prefix"
+        )
+    if {"{", "}"}.intersection(pattern.replace(USER_VARIABLE, "")):
+        raise InvalidInput(f"{shown(text)} has an unknown variable; only {USER_VARIABLE} is supported")
+
+
+def missing_grant(mode: Mode, kind: Kind, name: str) -> Denied:
+    resource = kind if kind == "tasks" else shown(f"{kind}:{name}")
+    return Denied(f"missing grant: {mode} {resource}; ask an admin to add it to your policy")
+
+
+class Grants(msgspec.Struct, frozen=True, cache_hash=True):
+    """What a principal may access within its role. The default is unrestricted, without secrets."""
+
+    restricted: bool = False
+    read: tuple[str, ...] = ()
+    """`KIND:PREFIX`, sorted; none is a prefix of another. Includes what is writable."""
+    write: tuple[str, ...] = ()
+    rate: int | None = None
+    """Requests per second on each member."""
+
+    def allows(self, mode: Mode, kind: Kind, name: str = "") -> bool:
+        if not self.restricted and kind != "secret":
+            return True
+        return _covers(self.write if mode == "write" else self.read, _normalized(kind, name))
+
+    def require(self, mode: Mode, kind: Kind, name: str = "") -> None:
+        """Raises Denied, naming the missing grant."""
+        if not self.allows(mode, kind, name):
+            raise missing_grant(mode, kind, name)
+
+    def prefixes(self, mode: Mode, kind: Kind, within: str = "") -> list[str]:
+        """The sorted, disjoint prefixes of the granted names that begin with `within`."""
+        granted, start = self.write if mode == "write" else self.read, f"{kind}:{within}"
+        if (not self.restricted and kind != "secret") or _covers(granted, start):
+            return [within]
+        return [each[len(kind) + 1 :] for each in granted if each.startswith(start)]
+
+    def require_range(self, mode: Mode, key: bytes, range_end: bytes = b"") -> None:
+        """Raises Denied unless a range of etcd keys lies inside one grant."""
+        for text in self.prefixes(mode, "etcd"):
+            if not (prefix := text.encode("latin-1")):
+                return
+            end = prefix[:-1] + bytes([prefix[-1] + 1])  # UTF-8 has no byte 0xFF.
+            if key.startswith(prefix) and range_end != b"\0" and range_end <= end:
+                return
+        span = key + b".." + range_end if range_end else key
+        raise missing_grant(mode, "etcd", span.decode(errors="backslashreplace"))
+
+    def reads_all_of(self, other: Grants) -> bool:
+        """Whether everything that `other` may read is readable with these grants."""
+        if self.restricted and not other.restricted:
+            return False
+        return all(
+            _covers(self.read, each) for each in other.read if self.restricted or each.startswith("secret:")
+        )
+
+
+DEFAULT_GRANTS = Grants()
+ADMIN_GRANTS = Grants(read=("secret:",), write=("secret:",))
+NO_GRANTS = Grants(restricted=True)
+
+
+def compile_grants(grants: Iterable[str], user: str | None) -> tuple[str, ...]:
+    """The prefixes of valid grants. Without `user`, grants with the variable match nothing."""
+    prefixes = []
+    for grant in grants:
+        kind, _, pattern = grant.partition(":")
+        if user is not None or USER_VARIABLE not in pattern:
+            name = pattern.removesuffix("*").replace(USER_VARIABLE, user or "")
+            prefixes.append(f"{kind}:{name}" if pattern.endswith("*") else _normalized(kind, name))
+    disjoint: list[str] = []
+    for prefix in sorted(prefixes):
+        if not disjoint or not prefix.startswith(disjoint[-1]):
+            disjoint.append(prefix)
+    return tuple(disjoint)
+
+
+def _normalized(kind: str, name: str) -> str:
+    if kind == "files":
+        return f"files:{name.removesuffix('/')}/"
+    if kind == "chat":
+        return f"chat:{name}\0"
+    if kind == "etcd":
+        return f"etcd:{name.encode().decode('latin-1')}"
+    return f"{kind}:{name}"
+
+
+def _covers(prefixes: tuple[str, ...], resource: str) -> bool:
+    position = bisect_right(prefixes, resource)
+    return position > 0 and resource.startswith(prefixes[position - 1])

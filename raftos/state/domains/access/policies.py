@@ -1,0 +1,243 @@
+"""Stores access policies, and compiles the grants of a principal.
+
+A principal without a row in `policy_attachments` has the default policy. The row stays when its last policy
+is detached, so detaching never widens access. Every change increments `CHANGES`.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from raftos.errors import NotFound
+from raftos.levels import POLICIES_SINCE
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context
+from raftos.state.domains.access.grants import (
+    ADMIN_GRANTS,
+    DEFAULT_GRANTS,
+    NO_GRANTS,
+    Grants,
+    compile_grants,
+    parse_resource,
+)
+from raftos.state.domains.access.policy_types import (
+    MAX_ATTACHED,
+    POLICIES,
+    UNRESTRICTED,
+    AccessPolicies,
+    AccessPolicy,
+    Attachment,
+    AttachPolicy,
+    CheckAccess,
+    Decision,
+    DetachPolicy,
+    ListPolicies,
+    RemovePolicy,
+    SetDefaultPolicy,
+    SetPolicy,
+)
+from raftos.state.domains.access.vocabulary import CHANGES, CLUSTER_PRINCIPAL, POLICY_ROLES
+from raftos.state.limits import shown
+from raftos.state.tally import enabled_level
+
+ANONYMOUS = "anonymous"
+"""The principal of an open etcd listener. Its row holds the default policy."""
+
+_USER = "SELECT role, name FROM users WHERE name = ?"
+# Older versions let a token have the name of its role or of a user. Such a name does not identify it.
+_TOKEN = """
+SELECT role, iif(name = role OR name IN (SELECT name FROM users), NULL, name) FROM tokens
+WHERE id = ? AND user IS NULL AND source IS NULL
+"""  # noqa: S105 - not a password
+_ATTACHMENTS = "SELECT principal, policies FROM policy_attachments ORDER BY principal"
+_USED_BY = """
+SELECT principal FROM policy_attachments WHERE instr(' ' || policies || ' ', ?) ORDER BY principal LIMIT 1
+"""
+_decode = msgspec.msgpack.Decoder(AccessPolicy).decode
+
+
+class _Subject(NamedTuple):
+    role: str
+    name: str | None
+    """The value of `{user}`."""
+
+
+def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
+    """A principal's current grants, at any feature level. A removed principal has none."""
+    subject = _subject(db, principal)
+    if subject is None:
+        return NO_GRANTS
+    if subject.role == "admin":
+        return ADMIN_GRANTS
+    if subject.role not in POLICY_ROLES or enabled_level(db) < POLICIES_SINCE:
+        return DEFAULT_GRANTS
+    return _compile(db, subject, _effective(db, principal))
+
+
+def _compile(db: sqlite3.Connection, subject: _Subject, names: list[str]) -> Grants:
+    policies = [policy for name in names if (policy := _policy(db, name))]
+    # The name `ann/x` would reach into the folder or prefix of `ann`.
+    user = None if "/" in (subject.name or "") else subject.name
+    return Grants(
+        restricted=subject.role != "operator" and UNRESTRICTED not in names,
+        read=compile_grants((grant for each in policies for grant in each.read + each.write), user),
+        write=compile_grants((grant for each in policies for grant in each.write), user),
+        rate=max((each.rate for each in policies if each.rate), default=None),
+    )
+
+
+def _subject(db: sqlite3.Connection, principal: str) -> _Subject | None:
+    if principal in {CLUSTER_PRINCIPAL, ANONYMOUS}:
+        return _Subject("user" if principal == ANONYMOUS else "admin", None)
+    kind, _, name = principal.partition(":")
+    row = db.execute(_USER if kind == "user" else _TOKEN, (name,)).fetchone()
+    return _Subject(*row) if row else None
+
+
+def _policy(db: sqlite3.Connection, name: str) -> AccessPolicy | None:
+    if name == UNRESTRICTED:
+        return AccessPolicy(name)
+    row = db.execute("SELECT body FROM policies WHERE name = ?", (name,)).fetchone()
+    return _decode(row[0]) if row else None
+
+
+def _attached(db: sqlite3.Connection, principal: str) -> list[str] | None:
+    row = db.execute("SELECT policies FROM policy_attachments WHERE principal = ?", (principal,)).fetchone()
+    return row[0].split() if row else None
+
+
+def _effective(db: sqlite3.Connection, principal: str) -> list[str]:
+    names = _attached(db, principal)
+    return names if names is not None else _attached(db, ANONYMOUS) or [UNRESTRICTED]
+
+
+def _no_policy(name: str) -> Rejected:
+    return Rejected("not_found", f"there is no policy {shown(name)}; `raftos policy ls` lists them")
+
+
+def _no_principal(principal: str) -> Rejected:
+    return Rejected(
+        "not_found", f"there is no principal {shown(principal)}; name a user, or a token that is not a login"
+    )
+
+
+# Apply
+
+
+def reject_unknown(db: sqlite3.Connection, names: Iterable[str]) -> Rejected | None:
+    return next((_no_policy(name) for name in names if _policy(db, name) is None), None)
+
+
+def set_attached(db: sqlite3.Connection, principal: str, names: Iterable[str], context: Context) -> None:
+    db.execute("REPLACE INTO policy_attachments VALUES (?, ?)", (principal, " ".join(sorted(set(names)))))
+    context.counts[CHANGES] += 1
+
+
+def delete_attached(db: sqlite3.Connection, principal: str, context: Context) -> None:
+    """Call it when a principal is removed: a later one of that name must not inherit its policies."""
+    if context.level >= POLICIES_SINCE:
+        db.execute("DELETE FROM policy_attachments WHERE principal = ?", (principal,))
+
+
+def apply_set(db: sqlite3.Connection, command: SetPolicy, context: Context) -> Result:
+    if _policy(db, command.name) is None:
+        if context.counts[POLICIES] >= context.most[POLICIES]:
+            return Rejected("limit_reached", f"there are {context.counts[POLICIES]} policies; remove some")
+        context.counts[POLICIES] += 1
+    policy = AccessPolicy(command.name, command.read, command.write, command.rate)
+    db.execute("REPLACE INTO policies VALUES (?, ?)", (command.name, msgspec.msgpack.encode(policy)))
+    context.counts[CHANGES] += 1
+    return Ok(policy)
+
+
+def apply_remove(db: sqlite3.Connection, command: RemovePolicy, context: Context) -> Result:
+    if (policy := _policy(db, command.name)) is None:
+        return _no_policy(command.name)
+    if row := db.execute(_USED_BY, (f" {command.name} ",)).fetchone():
+        use = "the default; choose another" if row[0] == ANONYMOUS else f"attached to {row[0]}; detach it"
+        return Rejected("conflict", f"the policy {command.name} is {use} first")
+    db.execute("DELETE FROM policies WHERE name = ?", (command.name,))
+    context.counts[POLICIES] -= 1
+    context.counts[CHANGES] += 1
+    return Ok(policy)
+
+
+def apply_attach(db: sqlite3.Connection, command: AttachPolicy, context: Context) -> Result:
+    if _policy(db, command.name) is None:
+        return _no_policy(command.name)
+    if (subject := _subject(db, command.principal)) is None:
+        return _no_principal(command.principal)
+    if subject.role not in POLICY_ROLES:
+        return Rejected("conflict", f"policies do not affect the role {subject.role} of {command.principal}")
+    names = sorted({*(_attached(db, command.principal) or ()), command.name})
+    if len(names) > MAX_ATTACHED:
+        return Rejected("limit_reached", f"{command.principal} has {MAX_ATTACHED} policies; detach one")
+    set_attached(db, command.principal, names, context)
+    return Ok(Attachment(command.principal, subject.role, names))
+
+
+def apply_detach(db: sqlite3.Connection, command: DetachPolicy, context: Context) -> Result:
+    if (subject := _subject(db, command.principal)) is None:
+        return _no_principal(command.principal)
+    names = _attached(db, command.principal) or []
+    if command.name not in names:
+        return Rejected("not_found", f"the policy {command.name} is not attached to {command.principal}")
+    names.remove(command.name)
+    set_attached(db, command.principal, names, context)
+    return Ok(Attachment(command.principal, subject.role, names))
+
+
+def apply_set_default(db: sqlite3.Connection, command: SetDefaultPolicy, context: Context) -> Result:
+    if (policy := _policy(db, command.name)) is None:
+        return _no_policy(command.name)
+    set_attached(db, ANONYMOUS, [command.name], context)
+    return Ok(policy)
+
+
+# Queries
+
+
+def list_policies(db: sqlite3.Connection, _query: ListPolicies) -> AccessPolicies:
+    principals: defaultdict[str, list[str]] = defaultdict(list)
+    for principal, names in db.execute(_ATTACHMENTS):
+        for name in names.split() if principal != ANONYMOUS else ():
+            principals[name].append(principal)
+    stored = [_decode(body) for (body,) in db.execute("SELECT body FROM policies")]
+    items = [
+        msgspec.structs.replace(each, principals=tuple(principals[each.name]))
+        for each in sorted([*stored, AccessPolicy(UNRESTRICTED)], key=lambda each: each.name)
+    ]
+    return AccessPolicies(items, _effective(db, ANONYMOUS)[0])
+
+
+def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:
+    if (subject := _subject(db, query.principal)) is None:
+        raise NotFound(_no_principal(query.principal).message)
+    kind, name = parse_resource(query.resource)
+    if subject.role == "admin" or (subject.role == "operator" and kind != "secret"):
+        return Decision(allowed=True, reason=f"allowed by the role {subject.role}")
+    if subject.role not in POLICY_ROLES or (subject.role, query.mode) == ("viewer", "write"):
+        return Decision(allowed=False, reason=f"the role {subject.role} cannot {query.mode} {query.resource}")
+    if (kind, query.mode) == ("tasks", "read"):
+        return Decision(allowed=True, reason="every principal can read its own tasks")
+    for policy in _effective(db, query.principal):
+        if _compile(db, subject, [policy]).allows(query.mode, kind, name):
+            return Decision(allowed=True, reason=f"allowed by the policy {policy}")
+    return Decision(allowed=False, reason=f"missing grant: {query.mode} {query.resource}")
+
+
+def check(db: sqlite3.Connection) -> Iterator[str]:
+    if enabled_level(db) < POLICIES_SINCE:
+        return
+    counts = "SELECT (SELECT count(*) FROM policies), value FROM tallies WHERE name = ?"
+    stored, counted = db.execute(counts, (POLICIES,)).fetchone()
+    if stored != counted:
+        yield f"{POLICIES} is {counted}, and there are {stored}"
+    for principal, names in db.execute(_ATTACHMENTS):
+        if _subject(db, principal) is None or reject_unknown(db, names.split()):
+            yield f"the attachment of {principal} names a missing principal or policy"

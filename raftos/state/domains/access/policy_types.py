@@ -1,0 +1,192 @@
+"""Commands, queries and results of access policies."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from raftos.errors import InvalidInput, TooLarge
+from raftos.levels import POLICIES_SINCE
+from raftos.state.command import Answers, Command, Query, described
+from raftos.state.domains.access.grants import Mode, check_grant, parse_resource
+from raftos.state.limits import check_count, check_name, check_number, shown
+
+POLICIES = "access.policies"
+MAX_POLICIES = 1_000
+MAX_GRANTS = 256
+MAX_POLICY_BYTES = 16 * 1024
+MAX_ATTACHED = 16
+MAX_RATE = 1_000_000
+MAX_PRINCIPAL_BYTES = 80
+UNRESTRICTED = "unrestricted"
+"""The built-in policy: everything that the role allows, except secrets."""
+_NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+
+PolicyName = Annotated[str, described("The policy's name.", minLength=1, maxLength=64, examples=["team-a"])]
+PrincipalName = Annotated[str, described("`user:NAME` or `token:ID`.", examples=["user:ann"])]
+Grant = Annotated[str, described("`KIND:PATTERN`, or `tasks`.", examples=["kv:team-a/"])]
+
+
+def check_policy_name(name: str) -> None:
+    if not _NAME.fullmatch(name):
+        raise InvalidInput(
+            f"invalid policy name {shown(name)}: use a letter or digit, then up to 63 of these or `._-`"
+        )
+
+
+def _check_editable(name: str) -> None:
+    check_policy_name(name)
+    if name == UNRESTRICTED:
+        raise InvalidInput(f"the policy {UNRESTRICTED} is built in, and cannot be changed or removed")
+
+
+def _check_principal(principal: str) -> None:
+    check_name("principal", principal, MAX_PRINCIPAL_BYTES)
+    if not principal.startswith(("user:", "token:")):
+        raise InvalidInput(f"the principal {shown(principal)} must be user:NAME or token:ID")
+
+
+def _check_attachment(command: AttachPolicy | DetachPolicy) -> None:
+    check_policy_name(command.name)
+    _check_principal(command.principal)
+
+
+class SetPolicy(Command, frozen=True, tag="access.set_policy"):
+    """Create or replace a policy. Rejected with `limit_reached` when there are too many."""
+
+    since: ClassVar[int] = POLICIES_SINCE
+
+    name: PolicyName
+    read: Annotated[tuple[Grant, ...], described("Read-only grants.", maxItems=MAX_GRANTS)] = ()
+    write: Annotated[tuple[Grant, ...], described("Read and write grants.", maxItems=MAX_GRANTS)] = ()
+    rate: Annotated[
+        int | None,
+        described("Requests per second for each principal on each member.", minimum=1, maximum=MAX_RATE),
+    ] = None
+
+    def validate(self) -> None:
+        _check_editable(self.name)
+        check_count("grants", len(self.read) + len(self.write), 0, MAX_GRANTS)
+        for grant in self.read:
+            check_grant(grant, "read")
+        for grant in self.write:
+            check_grant(grant, "write")
+        if len("".join(self.read + self.write).encode()) > MAX_POLICY_BYTES:
+            raise TooLarge(f"the grants of a policy are limited to {MAX_POLICY_BYTES} bytes; split it")
+        if self.rate is not None:
+            check_number("rate", self.rate, 1, MAX_RATE)
+
+
+class RemovePolicy(Command, frozen=True, tag="access.remove_policy"):
+    """Remove a policy. Rejected with `not_found`, and with `conflict` while it is attached or the default."""
+
+    since: ClassVar[int] = POLICIES_SINCE
+
+    name: PolicyName
+
+    def validate(self) -> None:
+        _check_editable(self.name)
+
+
+class AttachPolicy(Command, frozen=True, tag="access.attach_policy"):
+    """Attach a policy to a user or token, to which the default policy then no longer applies.
+
+    Rejected with `not_found`, `limit_reached`, and `conflict` for a role that policies do not affect.
+    """
+
+    since: ClassVar[int] = POLICIES_SINCE
+
+    name: PolicyName
+    principal: PrincipalName
+
+    validate = _check_attachment
+
+
+class DetachPolicy(Command, frozen=True, tag="access.detach_policy"):
+    """Detach a policy. Detaching the last one leaves no access. Rejected with `not_found`."""
+
+    since: ClassVar[int] = POLICIES_SINCE
+
+    name: PolicyName
+    principal: PrincipalName
+
+    validate = _check_attachment
+
+
+class SetDefaultPolicy(Command, frozen=True, tag="access.default_policy"):
+    """Choose the policy of users and tokens that never had one attached. Rejected with `not_found`."""
+
+    since: ClassVar[int] = POLICIES_SINCE
+
+    name: PolicyName
+
+    def validate(self) -> None:
+        check_policy_name(self.name)
+
+
+class ListPolicies(Query, frozen=True, tag="access.policies"):
+    """All policies by name, and the principals that they are attached to."""
+
+    min_level: ClassVar[int] = POLICIES_SINCE
+
+
+class CheckAccess(Query, frozen=True, tag="access.check"):
+    """Whether a principal's role and policies allow an access. `not_found` for an unknown principal."""
+
+    min_level: ClassVar[int] = POLICIES_SINCE
+
+    principal: PrincipalName
+    resource: Annotated[str, described("`KIND:NAME`, or `tasks`.", examples=["kv:team-a/config"])]
+    mode: Annotated[Mode, described("The kind of access.")] = "read"
+
+    def validate(self) -> None:
+        _check_principal(self.principal)
+        parse_resource(self.resource)
+
+
+class AccessPolicy(msgspec.Struct, frozen=True):
+    """A named set of grants. `principals` is filled only in lists."""
+
+    name: str
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    rate: int | None = None
+    principals: tuple[str, ...] = ()
+
+
+class AccessPolicies(msgspec.Struct, frozen=True):
+    """All policies, and the name of the default one."""
+
+    items: list[AccessPolicy]
+    default: str
+
+
+class Attachment(msgspec.Struct, frozen=True):
+    """A principal's policies. They restrict only the roles `viewer` and `user`."""
+
+    principal: str
+    role: str
+    policies: list[str]
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """The result of an access check."""
+
+    allowed: bool
+    reason: str
+
+    def __bool__(self) -> bool:
+        return self.allowed
+
+
+POLICY_ANSWERS: Answers = {
+    SetPolicy: AccessPolicy,
+    RemovePolicy: AccessPolicy,
+    AttachPolicy: Attachment,
+    DetachPolicy: Attachment,
+    SetDefaultPolicy: AccessPolicy,
+    ListPolicies: AccessPolicies,
+    CheckAccess: Decision,
+}
