@@ -8,7 +8,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -103,7 +103,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     task_uid_base: int = 0
     """Each principal's tasks run with a uid of their own, from this one up; 0: all run as `task_user`."""
     task_home_dir: str | None = None
-    """The directory for the homes of those uids; by default one in /var/tmp."""
+    """The directory for the homes of those uids; by default one in `task_dir`."""
     task_accounts: dict[str, str] = {}
     """Existing system accounts for the tasks of these raftos users."""
     task_address: str | None = None
@@ -119,6 +119,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     etcd_keep_history_s: int = 3_600
     """How long old versions of etcd's keys are kept, for watches and for reads at an old revision."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
+    encryption_key_file: str | None = None
+    """A file with the key for encryption at rest."""
+    encryption_key_command: str | None = None
+    """A shell command that prints that key."""
+    task_dir: str | None = None
+    """Where tasks that run as other users get their directories; by default `/var/tmp`."""
 
     @property
     def told_etcd_endpoint(self) -> str:
@@ -200,6 +206,21 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     resources: dict[str, int] = {}
     labels: dict[str, str] = {}
     log_level: Literal["debug", "info", "warning", "error"] = "info"
+    encryption_key_file: str | None = None
+    encryption_key_command: str | None = None
+    task_dir: str | None = None
+
+
+class TaskDirectories(NamedTuple):
+    work: Path
+    homes: Path
+
+
+def task_directories(config: Config | AgentConfig) -> TaskDirectories:
+    """The directories for tasks that run as other users, who cannot enter the data directory."""
+    shared = Path(config.task_dir or "/var/tmp").absolute()  # noqa: S108 - their owner is checked before use
+    work = shared / f"raftos-{config.member_id}"
+    return TaskDirectories(work, Path(config.task_home_dir or f"{work}-home"))
 
 
 _ALWAYS_SAVED = """

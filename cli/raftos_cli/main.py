@@ -63,6 +63,7 @@ SECTIONS = {
         "quota": "raftos_cli.quota",
         "backup": "raftos_cli.backup",
         "snapshot": "raftos_cli.snapshot",
+        "encryption": "raftos_cli.encryption",
         "recover": "raftos_cli.recover",
     },
     "Access Commands": {

@@ -92,6 +92,7 @@ def init(
     """
     read_overrides()  # Reject a malformed variable before anything changes.
     home = Home(data_dir or default_folder())
+    home.unlock()
     with home.exclusively():
         if home.config_file.exists():
             raise Conflict(f"{home.folder} already contains a member; `raftos start` runs it")
@@ -101,7 +102,7 @@ def init(
             name or host_name(), "voter", tls=True, host=host, port=api_port, peer_port=peer_port
         )
         secret = secrets.token_bytes(SECRET_BYTES)
-        write_file(home.secret_file, f"{secret.hex()}\n".encode())
+        write_file(home.private(home.secret_file), f"{secret.hex()}\n".encode())
         home.settle()  # Nobody is asked, so there is nothing to go on with until there is a configuration.
         config = home.configure(
             plan, cluster=cluster, cluster_id=str(uuid.uuid4()), voters=(plan.voter(),), joined=False
@@ -161,6 +162,7 @@ def join(
     endpoint = endpoint_of(found, tls=shown.pin != keys.PLAIN)
     read_overrides()  # Reject a malformed variable before anything changes.
     home = Home(data_dir or default_folder())
+    home.unlock()
     with home.exclusively():
         if home.plan() is None:
             if (known := home.config()) is not None:

@@ -101,6 +101,7 @@ def start(
         if learner or port or rejoin or prepare:
             raise InvalidInput("--learner, --port, --rejoin and --prepare cannot be combined with --seeds")
         run_process("--start", start_of(home.folder, name, tasks, place))
+    home.unlock()
     if agent or home.agent() is not None:
         _begin_agent(run, home, through, name, place["advertise"])
         if not prepare:

@@ -150,7 +150,14 @@ def status_lines(value: Value) -> list[str]:
         f"term {value['term']}, commit index {value['commit_index']}"
     )
     above = [] if value["term"] is None else [one_line(title), ""]
+    if any(node.get("encrypted") for node in value["nodes"]):
+        rows = [[*_row(node), encryption_of(node)] for node in value["nodes"]]
+        return [*above, *table_lines((*COLUMNS, Column("ENCRYPTED")), rows)]
     return [*above, *table_lines(COLUMNS, [_row(node) for node in value["nodes"]])]
+
+
+def encryption_of(node: Value) -> str | None:
+    return {True: "yes", False: "no"}.get(node["encrypted"])
 
 
 def remarks(value: Value) -> list[str]:

@@ -17,7 +17,8 @@ SAMPLE_INTERVAL_S = 2.0
 
 
 class LoadSampler:
-    def __init__(self, data_dir: str | None = None) -> None:
+    def __init__(self, data_dir: str | None = None, *, encrypted: bool = False) -> None:
+        self._fixed = {"disk_encrypted": 1} if encrypted else {}
         self._data_dir = data_dir
         psutil.cpu_percent(interval=None)  # The first call only starts the measurement.
         self._own = psutil.Process()
@@ -33,7 +34,7 @@ class LoadSampler:
 
         `daemon_percent` is what raftos itself takes of the processor.
         """
-        return {"tasks_running": self.count_tasks(), **self._load}
+        return {"tasks_running": self.count_tasks(), **self._load, **self._fixed}
 
     def sample(self) -> None:
         """Measure now; takes some 200 microseconds."""

@@ -101,6 +101,11 @@ def load() -> Contexts:
     try:
         return msgspec.json.decode(read_text(file, MAX_CONTEXTS_BYTES), type=Contexts)
     except FileNotFoundError:
+        if _is_protected(file):
+            raise InvalidInput(
+                f"{file} is stored with this host's encrypted node, which is locked; start the node, or "
+                "remove that link if the node was deleted"
+            ) from None
         return Contexts()
     except OSError as error:
         raise InvalidInput(f"cannot read the contexts in {file}: {error.strerror}") from error
@@ -108,6 +113,11 @@ def load() -> Contexts:
         raise InvalidInput(
             f"the contexts in {file} are damaged ({error}); correct or remove the file"
         ) from error
+
+
+def _is_protected(file: Path) -> bool:
+    """Whether encryption at rest has replaced the file with a link (`encryption/storage.py`)."""
+    return file.is_symlink() and file.readlink().parent.suffix == ".private"
 
 
 def current(known: Contexts) -> str | None:
@@ -260,7 +270,8 @@ def _change(change: Callable[[Contexts], Contexts], *, waits: bool = True) -> No
         with _locked(waits=waits):
             before = load()
             if (after := change(before)) != before:
-                write_json(contexts_file(), after)
+                file = contexts_file()
+                write_json(file.resolve() if _is_protected(file) else file, after)
     except OSError as error:
         raise InvalidInput(f"cannot write the contexts in {contexts_file()}: {error.strerror}") from error
 

@@ -35,7 +35,7 @@ from raftos.member.reports import (
 )
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Node, Status
-from raftos.state.domains.agents import Agent
+from raftos.state.domains.agents import ENCRYPTED, Agent
 from raftos.state.machine import Machine
 
 ASK_TIMEOUT_S = 0.3
@@ -218,6 +218,7 @@ class ClusterMonitor:
             load=report.load,
             trouble=report.lost or report.trouble,
             state_hash=report.state_hash,
+            encrypted="disk_encrypted" in report.load,
         )
 
     # What the leader does with it.
@@ -261,6 +262,7 @@ def _machine_view(agent: Agent, load: Mapping[str, int | float] | None) -> Node:
         version=agent.version,
         level=agent.supported_level,
         load=load,
+        encrypted=ENCRYPTED in agent.labels,
     )
 
 

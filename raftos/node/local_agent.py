@@ -24,13 +24,13 @@ from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import NodeRouter, RunErrand
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.config import AgentConfig, Config
+from raftos.config import AgentConfig, Config, task_directories
+from raftos.encryption import fscrypt
 from raftos.errors import StartupError
 from raftos.rpc.agents import About, Load
-from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.agents import ENCRYPTED, ISOLATED
 
 UNPRIVILEGED = "nobody"
-SHARED = Path("/var/tmp")  # noqa: S108 - each folder there belongs to root or to one task's user
 PRIVATE_UIDS = "private_uids"
 """The label, `yes`, of a node that gives each principal its own uid."""
 MIN_UID_BASE, MAX_UID_BASE = 1_000, 2**31 - UID_RANGE
@@ -94,7 +94,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         ),
         gpus=tuple(capacity.gpus()),
         user=user,
-        work=data / "agent" / "work" if user is None else SHARED / f"raftos-{config.member_id}",
+        work=data / "agent" / "work" if user is None else task_directories(config).work,
         access=access,
         accounts=_accounts(config, isolated=user is not None),
         advertised=config.task_address or urlsplit(endpoint).hostname or "",
@@ -120,7 +120,7 @@ def _accounts(config: Config | AgentConfig, *, isolated: bool) -> Accounts:
             raise StartupError(f"task_accounts: there is no user {account!r} on this machine") from None
         if uid == 0:
             raise StartupError(f"task_accounts: {account!r} has uid 0; choose an unprivileged account")
-    homes = Path(config.task_home_dir or SHARED / f"raftos-{config.member_id}-home")
+    homes = task_directories(config).homes
     if not homes.is_absolute() or (base and not homes.parent.is_dir()):
         raise StartupError(f"task_home_dir {str(homes)!r} must be an absolute path in an existing directory")
     return Accounts(base, str(homes), config.task_accounts)
@@ -128,7 +128,10 @@ def _accounts(config: Config | AgentConfig, *, isolated: bool) -> Accounts:
 
 def _labels(config: Config | AgentConfig, *, isolated: bool) -> dict[str, str]:
     """The machine's labels. Whether it is isolated follows from how it runs tasks: nobody can claim it."""
-    labels = {label: value for label, value in config.labels.items() if label not in {ISOLATED, PRIVATE_UIDS}}
+    detected = {ISOLATED, PRIVATE_UIDS, ENCRYPTED}
+    labels = {label: value for label, value in config.labels.items() if label not in detected}
+    if fscrypt.key_id_of(Path(config.data_dir)):
+        labels[ENCRYPTED] = "yes"
     if config.task_uid_base:
         labels[PRIVATE_UIDS] = "yes"
     return {**labels, ISOLATED: "yes"} if isolated else labels

@@ -4,8 +4,8 @@
 
 (`offline.py` has the commands that work on files instead.)
 
-Order of a start: data directory (lock, identity), API port, state, consensus, API. Everything that can
-refuse early does so before a byte is written, with one sentence on stderr and exit code 1. A stop
+Order of a start: data directory (encryption key, lock, identity), API port, state, consensus, API. Everything
+that can refuse early does so before a byte is written, with one sentence on stderr and exit code 1. A stop
 (SIGTERM, SIGINT) begins with the leadership, while everything still runs; then it is the reverse: background
 work, the requests at hand, consensus, state.
 """
@@ -43,6 +43,8 @@ from raftos.config_env import apply_overrides
 from raftos.consensus.base import Expelled, Role
 from raftos.consensus.driver import Driver
 from raftos.consensus.startup import open_data
+from raftos.encryption import fscrypt
+from raftos.encryption.storage import NodeStorage, unlock_node
 from raftos.errors import Fault, RaftosError, StartupError
 from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
@@ -56,6 +58,7 @@ from raftos.node.background import Background
 from raftos.node.bootstrap.discovery import find_cluster
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.directory import DataDirectory, read_secrets
+from raftos.node.encryption import protected
 from raftos.node.hostnames import certificate_names
 from raftos.node.journal_marker import JournalMarker
 from raftos.node.local_agent import LocalAgent, user_of
@@ -96,12 +99,8 @@ def main(arguments: list[str] | None = None) -> int:
         given = parser.parse_args(words)
         if given.start is not None:
             _find_and_serve(msgspec.json.decode(given.start, type=Start))
-        elif (agent := load_agent(given.config)) is not None:
-            configure_logs(apply_overrides(agent).log_level, agent.name)
-            uvloop.run(serve_tasks(agent, given.config))
         else:
-            config = apply_overrides(load(given.config))
-            _serve(given.config, config, Port(config.api_address))
+            _serve_configured(given.config)
     except RaftosError as error:
         sys.stderr.write(f"raftos: {error.message}\n")
         if isinstance(error, Fault):
@@ -112,23 +111,39 @@ def main(arguments: list[str] | None = None) -> int:
     return 0
 
 
+def _serve_configured(file: Path) -> None:
+    """Run the member or agent of a configuration file. Raises StartupError."""
+    key = unlock_node(file)
+    if (agent := load_agent(file)) is not None:
+        configure_logs(apply_overrides(agent).log_level, agent.name)
+        with protected(file, agent, key):
+            uvloop.run(serve_tasks(agent, file.resolve() if key else file))
+    else:
+        config = apply_overrides(load(file))
+        _serve(file, config, key, Port(config.api_address))
+
+
 def _find_and_serve(start: Start) -> None:
     """Run a member once it belongs to a cluster. Raises StartupError."""
     folder = Folder(start)
+    key = NodeStorage(folder.data, NodeStorage.of(folder.config_file).source).unlock()
     preview = folder.preview()
     user_of(preview)  # Reject an unknown user before joining a cluster.
     configure_logs(preview.log_level, start.name)
     with closing(Port(start.listen)) as port:
         config = uvloop.run(find_cluster(start, port))
         if config is not None:
-            _serve(folder.config_file, folder.effective(config), port, folder.belongs)
+            _serve(folder.config_file, folder.effective(config), key, port, folder.belongs)
 
 
-def _serve(file: Path, config: Config, port: Port, belongs: Callable[[], None] | None = None) -> None:
+def _serve(
+    file: Path, config: Config, key: bytes | None, port: Port, belongs: Callable[[], None] | None = None
+) -> None:
     configure_logs(config.log_level, config.name)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
-    uvloop.run(run(config, JournalMarker(file, config), port, belongs))
+    with protected(file, config, key):
+        uvloop.run(run(config, JournalMarker(file, config), port, belongs))
 
 
 def _allow_many_connections() -> None:
@@ -202,7 +217,7 @@ async def running(
             addresses=_addresses(machine),
             version=version("raftos-cluster"),
         )
-        probe = LoadSampler(config.data_dir)
+        probe = LoadSampler(config.data_dir, encrypted=fscrypt.key_id_of(path) is not None)
         member = Member(
             config,
             driver,

@@ -35,6 +35,7 @@ from raftos.consensus.journal.storage import FileStorage
 from raftos.consensus.quorum_recovery import make_sole_voter
 from raftos.consensus.startup import first_configuration
 from raftos.durable import DRAFT, sync_folder
+from raftos.encryption.storage import unlock_node
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
 from raftos.node.directory import DataDirectory
@@ -127,11 +128,13 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _config(file: Path) -> Config:
-    """The configuration somebody named. Raises InvalidInput: here it is not a daemon that cannot start."""
+    """The configuration in a file, with its data unlocked. Raises InvalidInput, StartupError."""
     try:
-        return load(file)
+        config = load(file)
     except StartupError as error:
         raise InvalidInput(error.message) from error
+    unlock_node(file)
+    return config
 
 
 # Snapshots.

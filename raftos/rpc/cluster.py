@@ -80,6 +80,7 @@ class Node(msgspec.Struct, frozen=True):
     ] = None
     trouble: Annotated[str | None, described("An error message, if the node is unhealthy.")] = None
     state_hash: StateHash | None = None
+    encrypted: Annotated[bool | None, described("Whether fscrypt encrypts its data directory.")] = None
 
 
 class Status(msgspec.Struct, frozen=True):

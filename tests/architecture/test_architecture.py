@@ -31,10 +31,10 @@ LONGEST_FILE_LINES = 600
 FOUNDATION = {"config", "config_env", "durable", "body_reader", "levels", "errors", "home", "textinput"}
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
-    "cli": {"package", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION},
+    "cli": {"package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION},
     "node": {
         "agent", "client", "api", "gateways", "files", "control", "member", "consensus", "state", "rpc",
-        "package", "scheduler", "security", *FOUNDATION,
+        "package", "encryption", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
     "agent": {"client", "rpc", "state", "levels", "config", "errors"},
@@ -93,6 +93,7 @@ MAY_IMPORT = {
     "security.throttle": set(),
     "security.tls": set(),
     "security": set(),
+    "encryption": FOUNDATION,
     "chunks": {"durable", "errors"},
     "config_env": {"config", "errors"},
     "config": {"textinput", "errors"},

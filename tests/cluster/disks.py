@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import mmap
 import shutil
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
@@ -31,6 +33,38 @@ def mounted(folder: Path, options: str) -> Iterator[None]:
         yield
     finally:
         _run("umount", "--lazy", str(folder))
+
+
+class Image:
+    """An ext4 filesystem in a file, mounted at `folder` while the block runs."""
+
+    def __init__(self, folder: Path, *, encrypt: bool = True, size: str = "256M") -> None:
+        self.folder, self.file = folder, folder.with_suffix(".img")
+        folder.mkdir()
+        _run(
+            "mkfs.ext4", "-q", "-b", "4096", "-O", "encrypt" if encrypt else "^encrypt", str(self.file), size
+        )
+
+    def __enter__(self):
+        _run("mount", "-o", "loop", str(self.file), str(self.folder))
+        return self
+
+    def __exit__(self, *_):
+        _run("umount", "--lazy", str(self.folder))
+
+    def reboot(self) -> None:
+        """Mount it again, which flushes it and makes the kernel forget its keys."""
+        deadline = time.monotonic() + 30
+        while subprocess.run(["umount", self.folder], check=False, capture_output=True).returncode:
+            assert time.monotonic() < deadline, f"{self.folder} is still in use"
+            time.sleep(0.1)
+        self.__enter__()
+
+    def find(self, markers: dict[str, str]) -> set[str]:
+        """The names of the markers that the raw image contains."""
+        self.reboot()
+        with self.file.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as raw:
+            return {name for name, marker in markers.items() if raw.find(marker.encode()) >= 0}
 
 
 def resize(folder: Path, size: str) -> None:

@@ -39,6 +39,8 @@ import msgspec
 
 from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_agent, save, split_address
 from raftos.durable import make_folder, write_file, write_json
+from raftos.encryption import fscrypt
+from raftos.encryption.storage import NodeStorage
 from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, StartupError
 from raftos.security import keys
 from raftos.textinput import MAX_SECRET_BYTES, read_text
@@ -126,12 +128,31 @@ class Home:
 
     @property
     def has_data(self) -> bool:
-        return (self.data / "identity.json").exists()
+        return self._contains("identity.json")
 
     @property
     def is_removed(self) -> bool:
         """Whether the cluster removed this member, as its daemon wrote down when it was told."""
-        return (self.data / "removed.json").exists()
+        return self._contains("removed.json")
+
+    def _contains(self, name: str) -> bool:
+        if fscrypt.is_locked(self.data):
+            self.unlock()
+        return (self.data / name).exists()
+
+    def unlock(self) -> None:
+        """Unlock an encrypted node, or encrypt a new one that has a key. Raises RaftosError."""
+        storage = NodeStorage.of(self.config_file)
+        if not os.path.lexists(storage.private) or fscrypt.is_locked(storage.private):
+            storage.unlock()
+            storage.protect_contexts()
+
+    def private(self, file: Path) -> Path:
+        """The path to write a sensitive file to, so that it is encrypted if the node is."""
+        storage = NodeStorage.of(self.config_file)
+        if storage.is_encrypted or storage.source:
+            self.unlock()
+        return storage.protect(file)
 
     @property
     def is_joining(self) -> bool:
@@ -295,7 +316,7 @@ class Home:
             DEFAULT_UID_BASE, UID_RANGE
         ):
             config = msgspec.structs.replace(config, task_uid_base=DEFAULT_UID_BASE)
-        save(self.config_file, config)
+        save(self.private(self.config_file), config)
         return config
 
     def _write(self, config: Config) -> Config:
@@ -434,7 +455,7 @@ class Home:
             if each.role != "none" and each.peer_address and each.id != plan.id
         )
         if self._shared_secret is None:
-            write_file(self.secret_file, f"{joined.secret}\n".encode())
+            write_file(self.private(self.secret_file), f"{joined.secret}\n".encode())
         return self.configure(
             plan,
             cluster=joined.cluster,

@@ -376,7 +376,7 @@ class DevCluster:
         home = self.home(member)
         command = [sys.executable, "-m", "raftos", "--config", str(home.config_file)]
         try:
-            with home.log_file.open("ab") as log:
+            with home.private(home.log_file).open("ab") as log:
                 child = subprocess.Popen(
                     command,
                     stdin=subprocess.DEVNULL,

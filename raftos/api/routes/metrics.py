@@ -142,6 +142,7 @@ class Metrics(Collector):
             "raftos_in_trouble": ("1 while this member cannot write or apply.", status.trouble is not None),
             "raftos_ready": ("1 while /readyz succeeds.", self._member.not_ready() is None),
             "raftos_peers_connected": ("Voters connected to this member.", len(status.connected)),
+            "raftos_encrypted": ("1 with encryption at rest.", "disk_encrypted" in self._member.load()),
             "raftos_term": ("The current term.", status.term),
             "raftos_commit_index": ("The last log index known to be committed.", status.commit_index),
             "raftos_applied_index": ("The last log index applied.", status.applied_index),

@@ -43,7 +43,7 @@ class Folder:
     def __init__(self, start: Start) -> None:
         self._start = start
         self._path = Path(start.folder)
-        self._data = self._path / "data"
+        self.data = self._path / "data"
         self.config_file = self._path / "member.json"
 
     @contextmanager
@@ -70,9 +70,9 @@ class Folder:
             return None
         if self.config_file.exists():
             return load(self.config_file)
-        if (self._data / "identity.json").exists() or (self._data / "journal").exists():
+        if (self.data / "identity.json").exists() or (self.data / "journal").exists():
             raise StartupError(
-                f"{self._data} holds data, but there is no {self.config_file.name} beside it; restore that "
+                f"{self.data} holds data, but there is no {self.config_file.name} beside it; restore that "
                 "file, or empty the directory, and this member rejoins its cluster"
             )
         return None
@@ -80,7 +80,7 @@ class Folder:
     @property
     def is_removed(self) -> bool:
         """Whether the cluster removed the member that is here."""
-        return (self._data / REMOVED).exists()
+        return (self.data / REMOVED).exists()
 
     def belongs(self) -> None:
         """Note that the member belongs to its cluster in this incarnation of the machine."""
@@ -145,7 +145,7 @@ class Folder:
             cluster_id=cluster_id,
             member_id=own_id,
             name=start.name,
-            data_dir=str(self._data),
+            data_dir=str(self.data),
             secret_file=start.secret_file,
             voters=voters,
             joined=joined,
@@ -167,7 +167,7 @@ class Folder:
         return msgspec.structs.replace(
             config,
             name=start.name,
-            data_dir=str(self._data),
+            data_dir=str(self.data),
             secret_file=start.secret_file,
             api_address=start.listen,
             peer_address=next_port(start.listen),
@@ -184,16 +184,16 @@ class Folder:
             self.config_file.unlink(missing_ok=True)
             self.config_file.with_suffix(".begun").unlink(missing_ok=True)
             for name in MEMBERSHIP:
-                part = self._data / name
+                part = self.data / name
                 if part.is_dir():
                     shutil.rmtree(part)
                 else:
                     part.unlink(missing_ok=True)
-            sync_folder(self._data)
+            sync_folder(self.data)
         self.mint()
         with self._writing():
-            (self._data / REMOVED).unlink()
-            sync_folder(self._data)
+            (self.data / REMOVED).unlink()
+            sync_folder(self.data)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:

@@ -35,6 +35,8 @@ MAX_TEXT_BYTES = 256
 MAX_NAMES = 64
 """Resources, or labels, of one agent."""
 
+ENCRYPTED = "disk_encrypted"
+"""The label, `yes`, of a node whose data directory is encrypted with fscrypt."""
 ISOLATED = "isolated"
 """The label, `yes`, of a machine whose tasks run as another user than its daemon. Elsewhere a task could read
 the daemon's files, the cluster's secret among them: so only an admin's tasks run there."""

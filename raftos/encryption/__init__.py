@@ -1,0 +1,1 @@
+"""Encryption at rest: the kernel encrypts a node's directories (fscrypt), and raftos manages the key."""

@@ -1,0 +1,43 @@
+"""Keeps what the daemon of an encrypted node writes outside its data directory encrypted too."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+import structlog
+
+from raftos.config import AgentConfig, Config
+from raftos.encryption.storage import NodeStorage, ensure_encrypted, locked, outside_directories, require_own
+
+_log = structlog.get_logger(__name__)
+
+
+@contextmanager
+def protected(file: Path, config: Config | AgentConfig, key: bytes | None) -> Iterator[None]:
+    """Cover credentials, temporary files and task directories; `key` is the data key. Raises RaftosError."""
+    with ExitStack() as stack:
+        if key is not None:
+            storage = NodeStorage.of(file)
+            with storage.reporting():
+                storage.protect_credentials(file, config)
+                _redirect_sqlite_temporaries(storage.private)
+                for directory in outside_directories(config, key):
+                    ensure_encrypted(directory, key, 0o711)
+                    require_own(directory)
+                    # systemd-tmpfiles skips a locked directory. A deleted one would come back unencrypted.
+                    stack.enter_context(locked(directory, f"another daemon uses {directory}; stop it first"))
+            for warning in storage.warnings(file, config):
+                _log.warning("encryption is incomplete", reason=warning)
+        yield
+
+
+def _redirect_sqlite_temporaries(directory: Path) -> None:
+    """SQLite may have read the variable at import. The pragma holds for the whole process."""
+    os.environ["SQLITE_TMPDIR"] = str(directory)
+    quoted = str(directory).replace("'", "''")
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.execute(f"PRAGMA temp_store_directory = '{quoted}'")
