@@ -106,6 +106,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The directory for the homes of those uids; by default one in `task_dir`."""
     task_accounts: dict[str, str] = {}
     """Existing system accounts for the tasks of these raftos users."""
+    task_env: dict[str, str] = {}
+    """Default environment variables of tasks, such as a proxy or a package index."""
     task_address: str | None = None
     """The host at which other nodes reach this node's tasks; detected by default."""
     resources: dict[str, int] = {}
@@ -202,6 +204,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     task_uid_base: int = 0
     task_home_dir: str | None = None
     task_accounts: dict[str, str] = {}
+    task_env: dict[str, str] = {}
     task_address: str | None = None
     resources: dict[str, int] = {}
     labels: dict[str, str] = {}

@@ -46,7 +46,8 @@ def read_overrides(environment: Mapping[str, str] = os.environ) -> dict[str, Any
                 found[setting] = _parse(text, kind)
                 _check(setting, found[setting])
             except (ValueError, msgspec.MsgspecError, StartupError) as error:
-                raise StartupError(f"{variable_of(setting)}={text[:100]!r} is invalid: {error}") from error
+                shown = "" if setting == "task_env" else f"={text[:100]!r}"  # It may hold a proxy's password.
+                raise StartupError(f"{variable_of(setting)}{shown} is invalid: {error}") from error
     return found
 
 

@@ -47,6 +47,7 @@ SECTIONS = {
         "chat": "raftos_cli.chat.commands",
     },
     "Task Commands": {
+        "run": "raftos_cli.job.run",
         "task": "raftos_cli.task.commands",
         "exec": "raftos_cli.exec",
     },

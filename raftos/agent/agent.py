@@ -35,6 +35,7 @@ from raftos.agent.attempts import Allocation, Attempts, attempt_of
 from raftos.agent.environment import environment
 from raftos.agent.exec import SESSION
 from raftos.agent.gpu_sampler import GpuSampler
+from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.output_store import OutputStore
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.run import Order, boot_s
@@ -46,6 +47,7 @@ from raftos.rpc import agents
 from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, MAX_REASON_BYTES, RESULT_DROPPED, Usage
+from raftos.state.domains.tasks.spec import MAX_NAMES
 
 GATHER_S = 0.005
 """How long news waits for more of it."""
@@ -96,6 +98,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     access: Target | None = None
     """The way to the cluster for whoever renews leases while this daemon is away; None: nobody does."""
     accounts: Accounts = Accounts()
+    task_env: dict[str, str] = {}
+    jobs: JobRuntime | None = None
     advertised: str = ""
     """The host at which other nodes reach its tasks; empty to detect the address."""
 
@@ -291,6 +295,9 @@ class Agent:
         level = self.supervisor.level if self._cluster_level >= AGENT_LEVELS_SINCE else msgspec.UNSET
         address = self._address if self._address and self._cluster_level >= GROUPS_SINCE else msgspec.UNSET
         labels = {**self._memory_limit, **about.labels}
+        for name, value in self._settings.jobs.labels().items() if self._settings.jobs else ():
+            if len(labels) < MAX_NAMES:
+                labels.setdefault(name, value)
         return msgspec.structs.replace(about, labels=labels, level=level, address=address)
 
     def _has_more_than(self, sync: Sync) -> bool:
@@ -321,12 +328,12 @@ class Agent:
             address=self._address,
             endpoints=self._endpoints,
         )
+        argv = [word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv]
+        argv, defaults = self._settings.jobs.prepare(argv) if self._settings.jobs else (argv, {})
         self.supervisor.start(Order(
             run=run,
-            argv=[
-                word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv
-            ],
-            environment={**variables, **spec.env},
+            argv=argv,
+            environment={**defaults, **self._settings.task_env, **variables, **spec.env},
             user=account.user, uid=account.uid, home=account.home,
             folder=spec.cwd,
             scratch=str(self._settings.work / run),

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from raftos.client.chat import AsyncChat, BlockingChat
     from raftos.client.core import Core
     from raftos.client.files import AsyncFiles, BlockingFiles
+    from raftos.client.jobs import AsyncJobs, BlockingJobs
     from raftos.client.kv import AsyncKv, BlockingKv
     from raftos.client.leader import AsyncLeader, BlockingLeader
     from raftos.client.lock import AsyncLocks, BlockingLocks
@@ -102,6 +103,13 @@ class AsyncNouns:
         from raftos.client.tasks import AsyncTasks
 
         return AsyncTasks(self._core)
+
+    @cached_property
+    def jobs(self) -> AsyncJobs:
+        """Local scripts that run on the cluster."""
+        from raftos.client.jobs import AsyncJobs
+
+        return AsyncJobs(self._core, self.files, self.tasks)
 
     @cached_property
     def machines(self) -> AsyncMachines:
@@ -199,6 +207,13 @@ class BlockingNouns(Blocking):
         from raftos.client.tasks import BlockingTasks
 
         return BlockingTasks(self._background, self._verbs.tasks)
+
+    @cached_property
+    def jobs(self) -> BlockingJobs:
+        """Local scripts that run on the cluster."""
+        from raftos.client.jobs import BlockingJobs
+
+        return BlockingJobs(self._background, self._verbs.jobs)
 
     @cached_property
     def machines(self) -> BlockingMachines:

@@ -17,6 +17,7 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.errors import NotFound, Unavailable
+from raftos.launcher.layout import PROGRAM
 from raftos.rpc.machines import LOGS, MAX_WAIT_MS, PAGE_BYTES, Logs, Piece, ReadLogs
 from raftos.state.domains.tasks.vocabulary import TaskDetail
 
@@ -123,6 +124,8 @@ class OutputReader:
             if now.attempt != task.attempt or now.state == "pending":
                 return
             has_ended = now.state in ENDED  # If so, read once more: it may have printed since this page.
+            if _is_silent_job(now):
+                return
 
     async def _stored(self, tasks: Sequence[TaskDetail]) -> AsyncIterator[Sequence[OutputEvent]]:
         events: list[OutputEvent] = []
@@ -139,7 +142,7 @@ class OutputReader:
     async def _page(
         self, task: TaskDetail, after: int | None = None, wait_ms: int = 0
     ) -> Logs | MissingOutput:
-        if task.node is None:
+        if task.node is None or _is_silent_job(task):
             return Logs(id=task.id, attempt=task.attempt, node=None, pieces=[], next=0, ended=True)
         outage = self._outages.get(task.node)
         if outage and task.state in ENDED and task.since_ms <= outage[0]:
@@ -157,6 +160,13 @@ class OutputReader:
             if task.state in ENDED:
                 self._outages[task.node] = self._core.open_pool().clock.wall_ms(), missing
             return missing
+
+
+def _is_silent_job(task: TaskDetail) -> bool:
+    """Whether a job printed nothing. Other tasks may run on older agents, which do not count output."""
+    return (
+        task.argv[0] == PROGRAM and task.state == "succeeded" and not (task.usage and task.usage.output_bytes)
+    )
 
 
 def _may_be_full(page: Logs) -> bool:

@@ -12,8 +12,8 @@ it writes to the file `$RAFTOS_RESULT` is its `result`.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, suppress
 
 import msgspec
 
@@ -319,7 +319,33 @@ class AsyncTasks:
             if place > len(items):
                 return
 
-    async def _endings(self, task: str) -> AsyncIterator[Event | None]:
+    async def as_completed(self, task: str) -> AsyncIterator[TaskDetail]:
+        """Yield each task of a submission once, when it has finished. Raises NotFound."""
+        async for page in self.completed_pages(task):
+            for each in page:
+                yield each
+
+    async def completed_pages(self, task: str) -> AsyncGenerator[Sequence[TaskDetail]]:
+        """Yield each task of a submission once, when it has finished, in batches. Raises NotFound."""
+        whole = await self.show(task)
+        if not whole.states:
+            yield [await self.wait(task)]
+            return
+        seen: set[str] = set()
+        async with aclosing(self._endings(task)) as endings:
+            async for event in endings:
+                if event is None:
+                    ended = [each.id async for each in self.list(submission=task) if each.state in ENDED]
+                else:
+                    ended = event.fields["tasks"]
+                shown = await self.show_many([each for each in ended if each not in seen])
+                page = [each for each in shown if each.state in ENDED]  # One may have been retried since.
+                seen.update(each.id for each in page)
+                yield page
+                if len(seen) >= whole.count:
+                    return
+
+    async def _endings(self, task: str) -> AsyncGenerator[Event | None]:
         """The ends of a submission's tasks as they come; None at the start, and whenever some were missed."""
         wanted = Wanted(topics=("tasks.ended",), subject=task.partition(".")[0])
         async with AsyncFollowing(self._core, EventSource(self._core, wanted, lambda event: event)) as events:
@@ -403,6 +429,7 @@ class BlockingTasks(Blocking):
     list = blocking_pages(AsyncTasks.pages)
     wait = blocking(AsyncTasks.wait)
     map = blocking_pages(AsyncTasks.map_pages)
+    as_completed = blocking_pages(AsyncTasks.completed_pages)
     cancel = blocking(AsyncTasks.cancel)
     retry = blocking(AsyncTasks.retry)
     logs = blocking_pages(AsyncTasks.output)

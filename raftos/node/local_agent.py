@@ -20,6 +20,7 @@ import msgspec
 from raftos.agent import capacity
 from raftos.agent.accounts import UID_RANGE, Accounts, can_switch_to
 from raftos.agent.agent import Agent, Settings
+from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import NodeRouter, RunErrand
 from raftos.client.contexts import Target
@@ -83,6 +84,10 @@ class LocalAgent:
 def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access: Target) -> Settings:
     """Raises StartupError where tasks cannot run as they are to."""
     user = user_of(config)
+    work = data / "agent" / "work" if user is None else task_directories(config).work
+    for name, value in config.task_env.items():
+        if not name or "=" in name or "\0" in name + value:
+            raise StartupError(f"task_env: the variable {name!r} has an invalid name or a NUL character")
     return Settings(
         id=config.member_id,
         about=About(
@@ -94,7 +99,9 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         ),
         gpus=tuple(capacity.gpus()),
         user=user,
-        work=data / "agent" / "work" if user is None else task_directories(config).work,
+        work=work,
+        task_env=config.task_env,
+        jobs=JobRuntime(user, work, config.task_env),
         access=access,
         accounts=_accounts(config, isolated=user is not None),
         advertised=config.task_address or urlsplit(endpoint).hostname or "",

@@ -31,14 +31,18 @@ LONGEST_FILE_LINES = 600
 FOUNDATION = {"config", "config_env", "durable", "body_reader", "levels", "errors", "home", "textinput"}
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
-    "cli": {"package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION},
+    "cli": {
+        "bundled.catalog",
+        "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
+    },
     "node": {
         "agent", "client", "api", "gateways", "files", "control", "member", "consensus", "state", "rpc",
         "package", "encryption", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
-    "agent": {"client", "rpc", "state", "levels", "config", "errors"},
+    "agent": {"launcher.layout", "client", "rpc", "state", "levels", "config", "errors"},
     "client": {
+        "bundled.catalog", "launcher.layout",
         "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },
@@ -98,6 +102,8 @@ MAY_IMPORT = {
     "config_env": {"config", "errors"},
     "config": {"textinput", "errors"},
     "textinput": {"errors"},
+    "bundled": {"launcher.api"},
+    "launcher": set(),
     "aliases": set(),
     "levels": set(),
     "durable": set(),

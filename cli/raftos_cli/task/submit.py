@@ -41,8 +41,8 @@ COMPARED_ITEMS = 1_000
 def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -> int:
     """Submit CMD as a task.
 
-    Prints the id of the task. The program must exist on the node; no file is sent. `$RAFTOS_RESULT` names
-    a file: the JSON that CMD writes there becomes the task's result.
+    Prints the id of the task. The program must exist on the node; `raftos run` sends a local script.
+    `$RAFTOS_RESULT` names a file: the JSON that CMD writes there becomes the task's result.
     """
     words = words_of(ctx)
     if not words:
@@ -60,7 +60,7 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
                     "command or different items; nothing new was submitted"
                 )
             if wait:
-                return _wait(run, client, submitted.id, may_retry=options["retries"] > 0)
+                return wait_for_task(run, client, submitted.id, may_retry=options["retries"] > 0)
             run.output.data(submitted, lambda: submitted.id)
             return 0
     except RaftosError as error:
@@ -85,7 +85,7 @@ def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str,
     return [task.item for task in tasks] != [items[number - 1] for number in numbers]
 
 
-def _wait(run: Invocation, client: Client, id: str, *, may_retry: bool) -> int:
+def wait_for_task(run: Invocation, client: Client, id: str, *, may_retry: bool) -> int:
     from raftos_cli.task.waiter import wait_and_print
 
     warned = _warn_of_input(run)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import sys
+import time
 
 import msgspec
 
@@ -22,6 +23,7 @@ from raftos_cli.task.display import outcome_line, state_text
 from raftos_cli.task.printer import AttemptFilter, Printer
 
 EXPLAINED_EXIT_CODES = {None, 124, 125, 126, 127, 137}
+PROGRESS_S = 3.0
 
 
 def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool) -> int:
@@ -29,6 +31,7 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
     printer = Printer(run)
     is_array = bool(client.tasks.show(id).states)
     reasons: set[str] = set()
+    progress_s = time.monotonic()
     try:
         with (
             printer.document() as fields,
@@ -38,6 +41,9 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
                 attempts.feed(event)
                 if isinstance(event, TaskDetail):
                     _report(run, event, reasons, is_array=is_array)
+                    if is_array and sys.stderr.isatty() and time.monotonic() > progress_s + PROGRESS_S:
+                        progress_s = time.monotonic()
+                        run.output.say(f"{id}: {state_text(client.tasks.show(id))}")
                     if event.state == "succeeded" and (event.reason or "").startswith(RESULT_DROPPED):
                         printer.fail(outcome_line(event))
             done = client.tasks.wait(id)

@@ -1,0 +1,1 @@
+"""`raftos run` and `raftos flow`."""

@@ -1,0 +1,60 @@
+"""Options for every command that sends a script and inputs, or combines several results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftos_cli.common.base import WholeNumber
+
+if TYPE_CHECKING:
+    from raftos.client.fanout import FanOut
+
+Callback = Callable[..., Any]
+
+output_dir_option = click.option(
+    "--output-dir",
+    type=click.Path(),
+    metavar="DIR",
+    help="Fetch the files written to $RAFTOS_OUTPUT into DIR.",
+)
+
+
+def job_options(command: Callback) -> Callback:
+    """Adds `inputs` and `keep_logs`, as `client.jobs.stage` takes them."""
+    inputs = click.option(
+        "--input",
+        "inputs",
+        type=click.Path(),
+        multiple=True,
+        metavar="PATH",
+        help="Send this file or directory; repeatable.",
+    )
+    logs = click.option("--keep-logs", is_flag=True, help="Also store stdout and stderr in the file store.")
+    return inputs(logs(command))
+
+
+def _parse_need(ctx: click.Context, param: click.Parameter, value: str | None) -> str | int | None:
+    return value if value in {None, "all", "most"} else WholeNumber(1).convert(value, param, ctx)
+
+
+def fan_out_options(command: Callback) -> Callback:
+    """Adds `need`, `agree` and `merge`; `fan_out_of` reads them."""
+    need = click.option(
+        "--need", callback=_parse_need, metavar="all|most|N", help="Answer once this many have succeeded."
+    )
+    agree = click.option("--agree", is_flag=True, help="Answer with the result that a majority returns.")
+    merge = click.option(
+        "--merge", type=click.Choice(["list", "object", "sum"]), help="Combine the results into one value."
+    )
+    return need(agree(merge(command)))
+
+
+def fan_out_of(options: dict[str, Any]) -> FanOut | None:
+    """None if none of the options was given."""
+    from raftos.client.fanout import FanOut
+
+    rule = FanOut(options["need"], options["agree"], options["merge"])
+    return None if rule == FanOut() else rule

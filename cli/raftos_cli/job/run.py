@@ -1,0 +1,146 @@
+"""`raftos run`: send a local script and its inputs, follow it, and fetch its outputs."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftos.errors import InvalidInput, NotFound, RaftosError
+from raftos_cli.common.base import Invocation, pass_invocation
+from raftos_cli.common.output import Column, print_table, to_json
+from raftos_cli.common.passthrough import Wrapping, words_of
+from raftos_cli.common.sizes import progress_bar
+from raftos_cli.common.streams import FAILED
+from raftos_cli.job.options import fan_out_of, fan_out_options, job_options, output_dir_option
+from raftos_cli.task.items import placeholder_warnings
+from raftos_cli.task.options import submit_arguments, submit_options
+from raftos_cli.task.submit import wait_for_task
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+    from raftos.client.fanout import FanOut
+
+
+class ScriptCommand(Wrapping):
+    def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
+        return ["[OPTIONS]", "SCRIPT", "[-- ARGS...]"]
+
+
+@click.command(
+    "run",
+    cls=ScriptCommand,
+    examples="""
+        raftos run train.py --input data --output-dir out -- --epochs 3
+        ls in/* | raftos run job.sh --input in --each - --output-dir out -- {}
+        raftos run simulate.py --count 100 --merge sum
+        raftos run analytics.forecast sales.csv --output-dir out
+    """,
+)
+@click.argument("script", nargs=-1, type=click.Path(readable=False))
+@job_options
+@output_dir_option
+@click.option("-d", "--detach", is_flag=True, help="Print the job's id and return at once.")
+@click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
+@click.option("--list", is_flag=True, help="List the bundled jobs.")
+@click.option("--prune", is_flag=True, help="Delete your expired inputs, outputs and logs now.")
+@fan_out_options
+@submit_options
+@pass_invocation
+@click.pass_context
+def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], **options: Any) -> int:
+    """Run a local script on the cluster, with its files.
+
+    SCRIPT is a file or a bundled job. A Python script gets the dependencies in its PEP 723 block. Inputs
+    appear under their relative paths; with --each, an input that an item names goes only to that task. Exits
+    as the script did, 1 if part of an array failed, 2 for bad input, or 125 if raftos failed.
+    """
+    from raftos.client.job.outputs import check_directory
+
+    if sum(map(bool, (script, options["attach"], options["list"], options["prune"]))) != 1:
+        raise click.UsageError("Give exactly one of SCRIPT, --attach, --list and --prune.", ctx)
+    if options["list"]:
+        return _list_bundled(invocation)
+    if options["prune"]:
+        return _prune(invocation)
+    rule, output_dir = fan_out_of(options), options["output_dir"]
+    if options["detach"] and (rule or output_dir or options["attach"]):
+        raise InvalidInput("--detach does not wait; get outputs and results with `raftos run --attach ID`")
+    if output_dir is not None:
+        check_directory(output_dir)
+    words = [*script[1:], *words_of(ctx)]
+    arguments = _job_arguments(invocation, words, options) if script else {}
+    try:
+        with invocation.client() as client:
+            if options["attach"]:
+                return _follow(invocation, client, options["attach"], rule, output_dir, may_retry=True)
+            with progress_bar("Uploading") as progress:
+                job = client.jobs.submit(script[0], words, progress=progress, **arguments)
+            if options["detach"]:
+                invocation.output.data(job, lambda: job.id)
+                return 0
+            invocation.output.remark(f"Submitted job {job.id}.")
+            return _follow(invocation, client, job.id, rule, output_dir, may_retry=options["retries"] > 0)
+    except RaftosError as error:
+        # A plain RaftosError says that the tasks gave no answer, which is not a failure of raftos.
+        if options["detach"] or isinstance(error, InvalidInput) or (rule and type(error) is RaftosError):
+            raise
+        invocation.report(error)
+        return FAILED
+
+
+def _job_arguments(invocation: Invocation, words: list[str], options: dict[str, Any]) -> dict[str, Any]:
+    arguments = submit_arguments(options)
+    if rule := fan_out_of(options):
+        rule.required(len(arguments["items"] or ()) or arguments["count"] or arguments["together"] or 1)
+    if arguments["items"] and not options["placeholders"]:
+        for warning in placeholder_warnings(words, options["replace"]):
+            invocation.output.warn(warning)
+    return {**arguments, "inputs": options["inputs"], "keep_logs": options["keep_logs"], "large_output": True}
+
+
+def _follow(
+    invocation: Invocation,
+    client: Client,
+    job: str,
+    rule: FanOut | None,
+    output_dir: str | None,
+    *,
+    may_retry: bool,
+) -> int:
+    output, code, only = invocation.output, 0, None
+    if rule:
+        gathered = client.jobs.gather(job, need=rule.need, agree=rule.agree, merge=rule.merge)
+        for failure in gathered.failures:
+            output.warn(f"{job}.{failure.index + 1} ({failure.name}): {failure.error}")
+        output.record(gathered, job, lambda: to_json(gathered.value))
+        only = gathered.tasks[:1] if rule.agree else gathered.tasks
+    else:
+        code = wait_for_task(invocation, client, job, may_retry=may_retry)
+    if output_dir is not None:
+        count = len(client.jobs.fetch(job, output_dir, only=only))
+        output.say(f"Fetched {count} {'file' if count == 1 else 'files'} into {output_dir}.")
+    else:
+        with suppress(NotFound, InvalidInput):  # It stored nothing, or it is a plain task.
+            folder = client.files.status(client.jobs.folder(job)).path
+            output.say(f"Stored in {folder}; `raftos run --attach {job} --output-dir DIR` fetches outputs.")
+    return code
+
+
+def _list_bundled(invocation: Invocation) -> int:
+    from raftos.bundled.catalog import JOBS
+
+    items = [{"name": job.name, "arguments": job.usage, "summary": job.summary} for job in JOBS.values()]
+    columns = [Column("NAME"), Column("ARGUMENTS"), Column("SUMMARY", wraps=True)]
+    invocation.output.data(
+        {"items": items}, lambda: print_table(columns, [[*each.values()] for each in items])
+    )
+    return 0
+
+
+def _prune(invocation: Invocation) -> int:
+    with invocation.client() as client:
+        deleted = client.jobs.prune()
+    invocation.output.data({"deleted": deleted}, lambda: f"Deleted {deleted} expired files.")
+    return 0

@@ -1,0 +1,96 @@
+"""The Python and uv with which this node runs jobs, and the launcher's command line.
+
+An isolated task may be unable to read the daemon's installation. It then runs the launcher from an archive
+beside the scratch directories, with the first Python that the task user can execute.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from raftos.agent.supervisor.commands import is_own_folder
+from raftos.agent.supervisor.spawn import SHELL_PATH
+from raftos.launcher import layout
+
+PROBE_S = 10
+_PROBE = "import _ssl, sys, zlib; sys.exit(sys.version_info < (3, 11))"
+_MAIN = (
+    "import sys; sys.path.append(sys.argv.pop(1)); from raftos.launcher.main import main; sys.exit(main())"
+)
+_CA_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
+
+
+class JobRuntime:
+    """`user` is the task user, or None for the daemon's own; `work` holds the scratch directories."""
+
+    def __init__(self, user: str | None, work: Path, task_env: Mapping[str, str]) -> None:
+        self._user = user
+        self._archive = work / "launcher.zip"
+        self._is_current = False
+        paths = (task_env.get("PATH"), str(Path(sys.executable).parent), os.environ.get("PATH"), SHELL_PATH)
+        self._directories = dict.fromkeys(":".join(filter(None, paths)).split(":"))
+        self._python = self._find("python3", "-IS", "-c", _PROBE)
+        self._uv = self._find("uv", "--version")
+
+    def labels(self) -> dict[str, str]:
+        problem = f"no: {self._user or 'the task user'} cannot run any python3 of version 3.11 or later"
+        return {
+            layout.LAUNCHER_LABEL: "yes" if self._python else problem,
+            layout.UV_LABEL: "yes" if self._uv else "no",
+            "arch": os.uname().machine,
+        }
+
+    def prepare(self, argv: list[str]) -> tuple[list[str], dict[str, str]]:
+        """The command and default variables of a task; only those of a job change."""
+        if argv[0] != layout.PROGRAM or self._python is None:
+            return argv, {}
+        try:
+            if not (self._is_current and self._archive.exists() and is_own_folder(str(self._archive.parent))):
+                self._write_archive()
+        except OSError as error:  # The attempt fails with this message as its reason.
+            return ["sh", "-c", 'echo "$0" >&2; exit 125', f"cannot install the job launcher: {error}"], {}
+        variables = {name: os.environ[name] for name in _CA_VARIABLES if name in os.environ}
+        if self._uv:
+            variables[layout.UV_VARIABLE] = self._uv
+        return [self._python, "-IS", "-c", _MAIN, str(self._archive), *argv[1:]], variables
+
+    def _find(self, name: str, *probe: str) -> str | None:
+        candidates = (f"{each}/{name}" for each in self._directories if each.startswith("/"))
+        return next((each for each in candidates if self._can_run(each, probe)), None)
+
+    def _can_run(self, program: str, arguments: Sequence[str]) -> bool:
+        if not os.access(program, os.X_OK):
+            return False
+        if self._user is None:
+            return True
+        account = pwd.getpwnam(self._user)
+        with suppress(OSError, subprocess.SubprocessError):
+            subprocess.run(
+                [program, *arguments], user=account.pw_uid, group=account.pw_gid, extra_groups=[],
+                env={"PATH": SHELL_PATH}, cwd="/", capture_output=True, timeout=PROBE_S, check=True,
+            )  # fmt: skip
+            return True
+        return False
+
+    def _write_archive(self) -> None:
+        import zipfile
+
+        work = self._archive.parent
+        work.mkdir(exist_ok=True)
+        if not is_own_folder(str(work)):
+            raise PermissionError(f"{work} belongs to another user; remove it")
+        work.chmod(0o711)
+        part = self._archive.with_suffix(".part")
+        with zipfile.ZipFile(part, "w") as archive:
+            archive.writestr("raftos/__init__.py", "")
+            for source in Path(layout.__file__).parent.glob("*.py"):
+                archive.writestr(f"raftos/launcher/{source.name}", source.read_bytes())
+        part.chmod(0o644)
+        part.replace(self._archive)
+        self._is_current = True

@@ -1,0 +1,154 @@
+"""A small blocking HTTP client with the task's credential. It fails over, so requests must be idempotent.
+
+With TLS, the token is sent only to a member whose CA has the fingerprint in the token.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import os
+import re
+import ssl
+import threading
+import time
+from collections.abc import Callable
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from io import BytesIO
+from typing import IO, Any
+from urllib.parse import quote, urlencode
+
+RETRY_S = 60.0
+CONNECT_S = 3.0
+SILENCE_S = 30.0
+PAUSE_S = 0.1
+BLOCK_BYTES = 1 << 20
+_CONTENT = "/v1/files/content"
+_CERTIFICATE = "(?s)-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----"
+_IGNORE_DATES = 0x200000
+"""X509_V_FLAG_NO_CHECK_TIME, as in `raftos.security.tls`."""
+
+
+class JobError(Exception):
+    """A failure to show to the user; `code` is the API's error code, if there is one."""
+
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class Api(threading.local):
+    """Each thread has its own connection. All methods raise JobError."""
+
+    def __init__(self) -> None:
+        if "RAFTOS_TOKEN" not in os.environ:
+            raise JobError("the task has no credential; submit it with --access user")
+        self._token = os.environ["RAFTOS_TOKEN"]
+        self._endpoints = os.environ["RAFTOS_ENDPOINTS"].split(",")
+        self._connection: HTTPConnection | None = None
+
+    def query(self, name: str, /, **fields: object) -> Any:
+        return self._request("GET", f"/v1/{name}?{urlencode(fields)}", json.load)
+
+    def find(self, name: str, /, **fields: object) -> Any:
+        """Like `query`, but returns None for `not_found`."""
+        try:
+            return self.query(name, **fields)
+        except JobError as error:
+            if error.code != "not_found":
+                raise
+            return None
+
+    def command(self, name: str, /, **fields: object) -> Any:
+        return self._request("POST", f"/v1/{name}", json.load, BytesIO(json.dumps(fields).encode()))
+
+    def upload(self, path: str, file: IO[bytes]) -> None:
+        self._request("PUT", _CONTENT + quote(os.fsencode(path)), json.load, file)
+
+    def download(self, path: str, file: IO[bytes]) -> str:
+        """Write a stored file to `file`, and return its SHA-256."""
+
+        def receive(response: HTTPResponse) -> str:
+            digest = hashlib.sha256()
+            file.seek(0)
+            file.truncate()
+            while block := response.read(BLOCK_BYTES):
+                digest.update(block)
+                try:
+                    file.write(block)
+                except OSError as error:  # Not a reason to try another member.
+                    raise JobError(f"cannot save {path} on this node: {error.strerror}") from error
+            if response.length:
+                raise ConnectionError("the download was interrupted")
+            return digest.hexdigest()
+
+        return str(self._request("GET", _CONTENT + quote(path), receive))
+
+    def _request(
+        self, method: str, target: str, read: Callable[[HTTPResponse], Any], body: IO[bytes] | None = None
+    ) -> Any:
+        deadline_s = None
+        while True:
+            try:
+                response = self._send(method, target, body)
+                if response.status == 200:
+                    return read(response)
+                error = json.load(response)["error"]
+                # A member that lags behind may not know yet that this attempt has started.
+                if not error.get("retryable") and response.status not in {401, 503, 504}:
+                    raise JobError(error["message"], error["code"])
+                cause = error["message"]
+            except (OSError, HTTPException, ValueError) as failure:
+                cause = str(failure)
+            deadline_s = deadline_s or time.monotonic() + RETRY_S
+            if time.monotonic() > deadline_s:
+                raise JobError(f"{method} {target} failed for {RETRY_S:g} s: {cause}")
+            if self._connection:
+                self._connection.close()
+            self._connection = None
+            self._endpoints.append(self._endpoints.pop(0))
+            time.sleep(PAUSE_S)
+
+    def _send(self, method: str, target: str, body: IO[bytes] | None) -> HTTPResponse:
+        if self._connection is None or self._connection.sock is None:
+            self._connection = self._connect()
+        headers = {"Authorization": f"Bearer {self._token}"}
+        if method == "POST":
+            headers["Content-Type"] = "application/json"
+        if body is not None:
+            headers["Content-Length"] = str(body.seek(0, os.SEEK_END))
+            body.seek(0)
+        try:
+            self._connection.request(method, target, body, headers)
+        except ConnectionError:  # A member rejects an upload without reading it; its response says why.
+            if method != "PUT":
+                raise
+        return self._connection.getresponse()
+
+    def _connect(self) -> HTTPConnection:
+        scheme, _, address = self._endpoints[0].partition("://")
+        connection = (
+            HTTPSConnection(address, timeout=CONNECT_S, context=self._trust(address), blocksize=BLOCK_BYTES)
+            if scheme == "https"
+            else HTTPConnection(address, timeout=CONNECT_S, blocksize=BLOCK_BYTES)
+        )
+        connection.connect()
+        connection.sock.settimeout(SILENCE_S)
+        return connection
+
+    def _trust(self, address: str) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        with closing(HTTPSConnection(address, timeout=CONNECT_S, context=context)) as unverified:
+            unverified.request("GET", "/authority.pem")
+            offered = unverified.getresponse().read(1 << 16).decode("latin-1")
+        for certificate in re.findall(_CERTIFICATE, offered):
+            fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).digest()[:16]
+            if base64.b32encode(fingerprint).decode().rstrip("=").lower() == self._token.split("_")[1]:
+                context.load_verify_locations(cadata=certificate)
+                context.verify_mode = ssl.CERT_REQUIRED
+                context.verify_flags |= _IGNORE_DATES
+                return context
+        raise ConnectionError(f"{address} does not belong to this cluster")

@@ -1,0 +1,54 @@
+"""The names and formats that clients, agents and the launcher share.
+
+A job's command is `raftos-job MANIFEST PROGRAM ARG...`. MANIFEST is a path that ends with the manifest's
+SHA-256, and the manifest names every other file by its SHA-256, so the command determines all contents.
+
+    /.jobs/USER/staged/SHA256                     manifests, scripts, locks and inputs that expire
+    /.jobs/USER/pinned/SHA256                     the same, kept until they are deleted
+    /.jobs/USER/runs/SUBMISSION/TASK/ATTEMPT/     output/, stdout, stderr and result.json
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import TypedDict
+
+PROGRAM = "raftos-job"
+LAUNCHER_LABEL = "launcher"
+UV_LABEL = "uv"
+UV_VARIABLE = "RAFTOS_JOB_UV"
+AFTER_VARIABLE = "RAFTOS_FLOW_AFTER"
+RESULT_FILE = "result.json"
+STEPS_FOLDER = "steps"
+
+FileTable = dict[str, tuple[str, bool]]
+"""By relative path: the SHA-256 (empty for a directory), and whether the file is executable."""
+
+
+class Manifest(TypedDict):
+    files: FileTable
+    """The script, and the inputs of every task."""
+    shards: list[str]
+    """Hashes of JSON objects from item to FileTable. A task reads only the shard of its own item."""
+    environment: FileTable
+    """`env.py` with the PEP 723 block and `env.py.lock`; empty without dependencies."""
+    python: bool
+    keep_logs: bool
+
+
+def shard_of(item: str, shard_count: int) -> int:
+    return zlib.crc32(item.encode()) % shard_count
+
+
+def root_of(manifest_path: str) -> str:
+    """The user's folder that holds a manifest."""
+    return manifest_path.rsplit("/", 2)[0]
+
+
+def task_folder(root: str, task: str) -> str:
+    return f"{root}/runs/{task.partition('.')[0]}/{task}"
+
+
+def task_ids(submission: str, count: int | None) -> list[str]:
+    """The tasks of a submission; `count` is None unless it is an array."""
+    return [submission] if count is None else [f"{submission}.{number}" for number in range(1, count + 1)]

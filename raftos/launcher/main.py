@@ -1,0 +1,88 @@
+"""`raftos-job MANIFEST PROGRAM ARG...`: exits as the program did, or with 125 if the launcher failed.
+
+Outputs are stored before a successful exit, so an accepted attempt always has all of them.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from contextlib import ExitStack
+from io import BytesIO
+from pathlib import Path
+
+from raftos.launcher import layout
+from raftos.launcher.api import Api, JobError
+from raftos.launcher.environment import virtual_environment
+from raftos.launcher.files import StagedFiles, upload_tree
+from raftos.launcher.process import run_program
+from raftos.launcher.steps import fetch_step
+
+FAILED = 125
+MAX_RESULT_BYTES = 64 * 1024
+
+
+def main() -> int:
+    try:
+        return launch(sys.argv[1], sys.argv[2:])
+    except (JobError, OSError, subprocess.TimeoutExpired) as error:
+        sys.stderr.write(f"{layout.PROGRAM}: {error}\n")
+        return FAILED
+
+
+def launch(manifest_path: str, argv: list[str]) -> int:
+    api, env, root = Api(), os.environ, layout.root_of(manifest_path)
+    folder, _, sha256 = manifest_path.rpartition("/")
+    staged = StagedFiles(api, folder)
+    manifest: layout.Manifest = staged.read_json(sha256)
+    result = Path(env["RAFTOS_RESULT"])
+    work, output, logs = (result.with_name(name) for name in ("job", "output", "logs"))
+    for directory in (work, output, logs):
+        directory.mkdir()
+    env.update({"RAFTOS_OUTPUT": str(output), "RAFTOS_JOB_ROOT": root})
+    if not os.access(env["HOME"], os.W_OK):  # As for `nobody`. Caches then last for one attempt.
+        env["HOME"] = str(result.parent)
+    staged.extract({**_item_inputs(staged, manifest["shards"]), **manifest["files"]}, work)
+    if after := env.pop(layout.AFTER_VARIABLE, None):
+        _fetch_steps(api, root, json.loads(after), work / layout.STEPS_FOLDER)
+    with ExitStack() as stack:
+        if manifest["python"]:
+            env.setdefault("PYTHONUNBUFFERED", "1")
+            env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
+        if manifest["environment"]:
+            venv = stack.enter_context(virtual_environment(staged, manifest["environment"]))
+            env.update(VIRTUAL_ENV=str(venv), PATH=f"{venv}/bin:{env['PATH']}")
+        code = run_program(argv, work, logs if manifest["keep_logs"] else None)
+    attempt = f"{layout.task_folder(root, env['RAFTOS_TASK_ID'])}/{env['RAFTOS_TASK_ATTEMPT']}"
+    upload_tree(api, logs, attempt)
+    if code == 0:
+        upload_tree(api, output, f"{attempt}/output")
+        if after:  # Written last: it marks the step's task as complete after the task has expired.
+            api.upload(f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result)))
+    return code
+
+
+def _item_inputs(staged: StagedFiles, shards: list[str]) -> layout.FileTable:
+    if not shards:
+        return {}
+    item = os.environ.get("RAFTOS_TASK_ITEM", "")
+    return dict(staged.read_json(shards[layout.shard_of(item, len(shards))]).get(item, {}))
+
+
+def _fetch_steps(api: Api, root: str, after: dict[str, tuple[str, int | None]], directory: Path) -> None:
+    for name, (submission, count) in after.items():
+        result = fetch_step(api, root, submission, count, directory / name)
+        (directory / f"{name}.json").write_text(json.dumps(result))
+
+
+def _read_result(file: Path) -> bytes:
+    if not file.exists():
+        return b"null"
+    if file.stat().st_size > MAX_RESULT_BYTES:
+        raise JobError(f"the result has more than {MAX_RESULT_BYTES} bytes; write it to $RAFTOS_OUTPUT")
+    try:
+        return json.dumps(json.loads(file.read_bytes().strip() or b"null"), allow_nan=False).encode()
+    except ValueError as error:
+        raise JobError(f"the result is not valid JSON: {error}") from error

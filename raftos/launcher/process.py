@@ -1,0 +1,52 @@
+"""Runs a job's program, and optionally copies its stdout and stderr to files."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+POLL_S = 0.2
+DRAIN_S = 1.0
+"""How long background processes may keep the pipes open after the program has exited."""
+
+
+def run_program(argv: list[str], directory: Path, logs: Path | None) -> int:
+    """Return the exit code as a shell reports it."""
+    # The supervisor signals the whole process group. The program decides when to exit.
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    pipe = subprocess.PIPE if logs else None
+    try:
+        process = subprocess.Popen(argv, cwd=directory, stdout=pipe, stderr=pipe)
+    except OSError as error:
+        sys.stderr.write(f"cannot run {argv[0]} on this node: {error.strerror}\n")
+        return 127 if isinstance(error, FileNotFoundError) else 126
+    with process:
+        if logs:
+            _copy_output(process, logs)
+    return process.returncode if process.returncode >= 0 else 128 - process.returncode
+
+
+def _copy_output(process: subprocess.Popen[bytes], logs: Path) -> None:
+    with ExitStack() as stack:
+        sinks = {
+            getattr(process, name): (getattr(sys, name).buffer, stack.enter_context((logs / name).open("wb")))
+            for name in ("stdout", "stderr")
+        }
+        running_s, is_last_round = time.monotonic(), False
+        while sinks and not is_last_round:
+            if process.poll() is None:
+                running_s = time.monotonic()
+            is_last_round = process.returncode is not None and time.monotonic() > running_s + DRAIN_S
+            for source in select.select(list(sinks), [], [], POLL_S)[0]:
+                block = os.read(source.fileno(), 1 << 20)
+                for sink in sinks[source]:
+                    sink.write(block)
+                    sink.flush()
+                if not block:
+                    del sinks[source]

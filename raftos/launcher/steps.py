@@ -1,0 +1,62 @@
+"""Gives a flow step the results and outputs of the steps that it depends on."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+
+from raftos.launcher.api import Api, JobError
+from raftos.launcher.files import for_each
+from raftos.launcher.layout import RESULT_FILE, task_folder, task_ids
+
+
+def fetch_step(api: Api, root: str, submission: str, count: int | None, directory: Path) -> Any:
+    """Download a step's outputs and return its result, which is a list for an array."""
+    directory.mkdir(parents=True)
+    results, sources = [], dict[str, str]()
+    for task in task_ids(submission, count):
+        folder, result = _accepted_attempt(api, task, task_folder(root, task))
+        results.append(result)
+        for name in _list_files(api, f"{folder}/output"):
+            if name in sources:
+                raise JobError(f"several tasks of step {directory.name} wrote {name!r}; use distinct names")
+            sources[name] = f"{folder}/output/{name}"
+
+    def download(name: str) -> None:
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        with (directory / name).open("wb") as file:
+            api.download(sources[name], file)
+
+    for_each(download, sources)
+    return results[0] if count is None else results
+
+
+def _accepted_attempt(api: Api, task: str, folder: str) -> tuple[str, Any]:
+    if shown := api.find("tasks/show", id=task):
+        if api.find("files/stat", path=f"{folder}/{shown['attempt']}/{RESULT_FILE}"):
+            return f"{folder}/{shown['attempt']}", shown["result"]
+    # The task has expired. No attempt follows a successful one, so the last one was accepted.
+    elif attempts := [int(each["name"]) for each in _list(api, folder) if each["name"].isdecimal()]:
+        saved = BytesIO()
+        api.download(f"{folder}/{max(attempts)}/{RESULT_FILE}", saved)
+        return f"{folder}/{max(attempts)}", json.loads(saved.getvalue())
+    raise JobError(f"the outputs of task {task} have expired or were deleted; run the flow again")
+
+
+def _list(api: Api, folder: str) -> Iterator[dict[str, Any]]:
+    after = ""
+    while page := api.find("files/list", path=folder, after=after):
+        yield from page["items"]
+        if not (after := page["next"]):
+            return
+
+
+def _list_files(api: Api, folder: str) -> Iterator[str]:
+    for entry in _list(api, folder):
+        if entry["kind"] == "file":
+            yield entry["name"]
+        else:
+            yield from (f"{entry['name']}/{name}" for name in _list_files(api, f"{folder}/{entry['name']}"))
