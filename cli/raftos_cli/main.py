@@ -48,6 +48,7 @@ SECTIONS = {
     },
     "Task Commands": {
         "run": "raftos_cli.job.run",
+        "flow": "raftos_cli.job.flow",
         "task": "raftos_cli.task.commands",
         "exec": "raftos_cli.exec",
     },

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from raftos.client.chat import AsyncChat, BlockingChat
     from raftos.client.core import Core
     from raftos.client.files import AsyncFiles, BlockingFiles
+    from raftos.client.flows import AsyncFlows, BlockingFlows
     from raftos.client.jobs import AsyncJobs, BlockingJobs
     from raftos.client.kv import AsyncKv, BlockingKv
     from raftos.client.leader import AsyncLeader, BlockingLeader
@@ -110,6 +111,13 @@ class AsyncNouns:
         from raftos.client.jobs import AsyncJobs
 
         return AsyncJobs(self._core, self.files, self.tasks)
+
+    @cached_property
+    def flows(self) -> AsyncFlows:
+        """Jobs with dependencies."""
+        from raftos.client.flows import AsyncFlows
+
+        return AsyncFlows(self._core, self.kv, self.files, self.tasks)
 
     @cached_property
     def machines(self) -> AsyncMachines:
@@ -214,6 +222,13 @@ class BlockingNouns(Blocking):
         from raftos.client.jobs import BlockingJobs
 
         return BlockingJobs(self._background, self._verbs.jobs)
+
+    @cached_property
+    def flows(self) -> BlockingFlows:
+        """Jobs with dependencies."""
+        from raftos.client.flows import BlockingFlows
+
+        return BlockingFlows(self._background, self._verbs.flows)
 
     @cached_property
     def machines(self) -> BlockingMachines:

@@ -47,6 +47,15 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    """One member for all tests of a file."""
+    with running_cluster(tmp_path_factory.mktemp("node"), 1) as made:
+        made.start()
+        made.settle()
+        yield made
+
+
 def is_calm(cluster: Cluster) -> bool:
     """Whether the log rests: a new cluster has members, machines and places for files to agree on."""
     before = cluster.status(cluster.members[0])["commit_index"]

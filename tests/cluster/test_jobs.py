@@ -4,42 +4,17 @@ import hashlib
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 from raftos.client.job import store
 from tests.cluster.daemons import running_cluster, wait_until
+from tests.trees import read, write
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [pytest.mark.timeout(240), pytest.mark.usefixtures("project")]
 nightly = pytest.mark.nightly
 
 UPPER = 'tr a-z A-Z < "$1" > "$RAFTOS_OUTPUT/${1##*/}"\n'
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("node"), 1) as made:
-        made.start()
-        made.settle()
-        yield made
-
-
-@pytest.fixture(autouse=True)
-def in_tmp_path(tmp_path, monkeypatch):
-    (tmp_path / "project").mkdir()
-    monkeypatch.chdir(tmp_path / "project")
-
-
-def write(files):
-    for name, text in files.items():
-        Path(name).parent.mkdir(parents=True, exist_ok=True)
-        Path(name).write_text(text)
-
-
-def read(directory):
-    files = filter(Path.is_file, Path(directory).rglob("*"))
-    return {str(file.relative_to(directory)): file.read_text() for file in files}
 
 
 def each(cluster, items, *arguments):

@@ -1,1 +1,1 @@
-"""The parts of `client.jobs` and `client.flows`."""
+"""The parts of `client.jobs`."""

@@ -52,7 +52,12 @@ class Destinations:
         return next(filter(None, map(self._files.get, (path, *path.parents))), self._folders.get(path))
 
 
-async def download_outputs(files: AsyncFiles, attempts: Mapping[str, str], directory: Path) -> list[Path]:
+async def download_outputs(
+    files: AsyncFiles,
+    attempts: Mapping[str, str],
+    directory: Path,
+    subdirectories: Mapping[str, str] | None = None,
+) -> list[Path]:
     """`attempts` has the folder of each task's accepted attempt. Fetches all it can before it raises."""
 
     async def list_outputs(task: str) -> list[tuple[str, str, str]]:
@@ -69,7 +74,11 @@ async def download_outputs(files: AsyncFiles, attempts: Mapping[str, str], direc
             (path, target)
             for outputs in await gather(map(list_outputs, tasks[at : at + WINDOW]))
             for task, path, name in outputs
-            if (target := destinations.choose(task, name))
+            if (
+                target := destinations.choose(
+                    task, f"{subdirectories[task]}/{name}" if subdirectories else name
+                )
+            )
         ]
         problems += [each for each in await files.get_many(pairs) if isinstance(each, RaftosError)]
         fetched += [target for _, target in pairs]

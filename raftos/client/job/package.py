@@ -25,7 +25,8 @@ class Package:
     """A job that is ready to upload. Without a script, `args` is a command that exists on the nodes.
 
     Paths are relative to `directory`. An input outside it appears under its last component, and arguments
-    and items that name it are changed to match. Raises InvalidInput.
+    and items that name it are changed to match. Paths under `provided` exist only in the task. Raises
+    InvalidInput.
     """
 
     def __init__(
@@ -37,6 +38,7 @@ class Package:
         items: Sequence[str] | None = None,
         keep_logs: bool = False,
         directory: Path = Path(),
+        provided: tuple[str, ...] = (),
     ) -> None:
         if isinstance(args, str) or isinstance(inputs, str):
             raise TypeError("args and inputs must be lists, not strings")
@@ -52,7 +54,8 @@ class Package:
         if self.bundled and self.bundled.takes_file and not {"-h", "--help"} & set(args):
             if not args or args[0].startswith("-"):
                 raise InvalidInput(f"name the file first: raftos run {script} {self.bundled.usage}")
-            inputs = inputs or (items if items and args[0] == "{}" else args[:1])
+            named = [args[0].replace("{}", item) for item in items or ["{}"]]
+            inputs = inputs or [name for name in named if not name.startswith(provided)]
         try:
             for each in inputs:
                 self._add_input(each)

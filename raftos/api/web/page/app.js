@@ -6,6 +6,7 @@ import { followTasks } from "./lanes.js";
 import { Chat } from "./pages/chat.js";
 import { Events } from "./pages/events.js";
 import { Files } from "./pages/files.js";
+import { Flows } from "./pages/flows.js";
 import { Keys } from "./pages/keys.js";
 import { More } from "./pages/more.js";
 import { Node } from "./pages/node.js";
@@ -17,6 +18,7 @@ const PAGES = {
   overview: { title: "Overview", view: Overview },
   nodes: { title: "Nodes", view: Node, hidden: true, domains: ["members", "agents"] },
   tasks: { title: "Tasks", view: Tasks, domains: ["tasks"] },
+  flows: { title: "Flows", view: Flows, hidden: true },
   files: { title: "Files", view: Files, domains: ["files"] },
   chat: { title: "Chat", view: Chat, domains: ["chat"] },
   keys: { title: "Keys", view: Keys, domains: ["kv"] },

@@ -1,0 +1,158 @@
+"""`raftos flow`: run a TOML file of steps with dependencies."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftos.errors import InvalidInput
+from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
+from raftos_cli.common.output import Column, echo, json_line, print_table
+from raftos_cli.common.sanitizer import one_line
+from raftos_cli.common.sizes import progress_bar
+from raftos_cli.job.options import Callback, output_dir_option
+from raftos_cli.task.display import age_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from raftos.client.flow.records import FlowRun
+    from raftos.client.flows import BlockingFlows
+
+_run_argument = click.argument("id", type=Text(), metavar="RUN")
+_otlp_option = click.option(
+    "--otlp", metavar="URL", help="Export the run as a trace to this OTLP/HTTP collector."
+)
+
+
+def _submit_options(command: Callback) -> Callback:
+    wait = click.option(
+        "--wait/--detach", default=True, help="Follow the run, or print its id and return.  [default: wait]"
+    )
+    return wait(output_dir_option(_otlp_option(command)))
+
+
+@click.group(cls=Group, examples="raftos flow run nightly.toml --output-dir out")
+def flow() -> None:
+    """Run jobs that depend on each other."""
+
+
+@flow.command("run", examples="raftos flow run nightly.toml --output-dir out")
+@click.argument("file", type=click.Path())
+@_submit_options
+@pass_invocation
+def run_file(run: Invocation, file: str, **options: Any) -> int:
+    """Run the steps in a TOML file.
+
+    Each step gets the results and outputs of the steps that it depends on. Exits 1 unless all succeed.
+    """
+
+    def submit(flows: BlockingFlows) -> FlowRun:
+        with progress_bar("Uploading") as progress:
+            return flows.submit(file, progress=progress)
+
+    return _start(run, submit, **options)
+
+
+@flow.command(examples="raftos flow retry 5d41402abc4b2a76")
+@_run_argument
+@_submit_options
+@pass_invocation
+def retry(run: Invocation, id: str, **options: Any) -> int:
+    """Run the failed, cancelled and skipped steps again."""
+    return _start(run, lambda flows: flows.retry(id), **options)
+
+
+@flow.command(examples="raftos flow resume 5d41402abc4b2a76")
+@_run_argument
+@_submit_options
+@pass_invocation
+def resume(run: Invocation, id: str, **options: Any) -> int:
+    """Complete an interrupted submission, and follow the run."""
+    return _start(run, lambda flows: flows.resume(id), **options)
+
+
+@flow.command(examples="raftos flow show 5d41402abc4b2a76 --output-dir out")
+@_run_argument
+@output_dir_option
+@_otlp_option
+@pass_invocation
+def show(run: Invocation, id: str, output_dir: str | None, otlp: str | None) -> None:
+    """Show the steps of a run."""
+    with run.client() as client:
+        _report(run, client.flows, client.flows.show(id), output_dir, otlp)
+
+
+@flow.command(examples="raftos flow cancel 5d41402abc4b2a76")
+@_run_argument
+@pass_invocation
+def cancel(run: Invocation, id: str) -> None:
+    """Cancel the steps that have not finished."""
+    with run.client() as client:
+        _report(run, client.flows, client.flows.cancel(id), None, None)
+
+
+@flow.command(examples="raftos flow ls")
+@pass_invocation
+def ls(run: Invocation) -> None:
+    """List your runs, the latest first."""
+    with run.client() as client:
+        runs = client.flows.list()
+    rows = [[each.id, each.name, age_text(time.time() * 1000 - each.created_ms)] for each in runs]
+    columns = [Column("ID"), Column("NAME"), Column("AGE", number=True)]
+    items = [each.id for each in runs] if run.format == "name" else runs
+    run.output.data({"items": items}, lambda: print_table(columns, rows))
+
+
+def _start(
+    run: Invocation,
+    submit: Callable[[BlockingFlows], FlowRun],
+    wait: bool,
+    output_dir: str | None,
+    otlp: str | None,
+) -> int:
+    from raftos.client.flow.trace import check_export
+    from raftos.client.job.outputs import check_directory
+
+    if not wait and (output_dir or otlp):
+        raise InvalidInput("--detach does not wait; give --output-dir and --otlp to `raftos flow show` later")
+    if output_dir:
+        check_directory(output_dir)
+    if otlp:
+        check_export(otlp)
+    with run.client() as client:
+        started = submit(client.flows)
+        if not wait:
+            run.output.record(started, started.id, lambda: started.id)
+            return 0
+        try:
+            for step in client.flows.follow(started.id):
+                run.output.say(one_line(": ".join(filter(None, (step.name, step.state, step.reason)))))
+        except KeyboardInterrupt:
+            run.output.say(f"\nThe flow keeps running; `raftos flow cancel {started.id}` stops it.")
+            raise
+        done = client.flows.show(started.id)
+        _report(run, client.flows, done, output_dir, otlp)
+    return 0 if done.state == "succeeded" else 1
+
+
+def _report(
+    run: Invocation, flows: BlockingFlows, shown: FlowRun, output_dir: str | None, otlp: str | None
+) -> None:
+    run.output.record(shown, shown.id, lambda: _print_run(shown))
+    if output_dir:
+        count = len(flows.fetch(shown.id, output_dir))
+        run.output.say(f"Fetched {count} {'file' if count == 1 else 'files'} into {output_dir}.")
+    if otlp:
+        run.output.say(f"Exported trace {flows.export(shown.id, otlp)}.")
+
+
+def _print_run(shown: FlowRun) -> None:
+    echo(f"Run {shown.id} ({one_line(shown.name)}): {shown.state}")
+    rows = []
+    for step in shown.steps:
+        detail = step.reason if step.result is None else json_line(step.result)
+        rows.append([step.name, step.state, step.task, " ".join(step.after) or None, detail])
+    print_table([*map(Column, ("STEP", "STATE", "TASK", "AFTER")), Column("RESULT", wraps=True)], rows)

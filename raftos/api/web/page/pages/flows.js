@@ -1,0 +1,78 @@
+// Flow runs, drawn as graphs. Records are in keys that any user may write, so their shape is checked.
+
+import { Back, Command, Empty, Split, ago, html, shell, to, useState } from "../lib.js";
+import { useAnswer } from "../live.js";
+
+const PREFIX = ".flows/", WIDTH = 150, HEIGHT = 46, COLUMN = 200, ROW = 64, LETTERS = 16;
+
+function recordOf(item) {
+  try {
+    const { name, manifest, created_ms, steps } = JSON.parse(item.value);
+    const valid = [name, manifest].every((text) => typeof text === "string")
+      && steps.every((step, at) => typeof step.name === "string" && step.after.every((each) => steps[each] && each < at));
+    return valid ? { name, manifest, created_ms, steps, path: item.key.slice(PREFIX.length) } : null;
+  } catch { return null; }
+}
+
+export function Flows({ rest: [chosen] }) {
+  const [cursor, setCursor] = useState(), { answer, problem } = useAnswer("kv/list", { prefix: PREFIX, limit: 1000, cursor }, "tasks.submitted");
+  const runs = (answer?.items ?? []).map(recordOf).filter(Boolean).sort((a, b) => b.created_ms - a.created_ms);
+  const list = html`
+    <section class="card list">
+      <header><h1>Flows</h1></header>
+      ${problem && html`<p class="problem">${problem}</p>`}
+      ${answer && !runs.length && html`<${Empty} title="No flows yet"><${Command}>raftos flow run flow.toml<//><//>`}
+      <ul class="rows">${runs.map((run) => html`
+        <li key=${run.path}><a href=${to("flows", run.path)} aria-current=${chosen === run.path}><span><b>${run.name}</b> ${run.path}</span><small>${ago(run.created_ms)}</small></a></li>`)}</ul>
+      ${(answer?.cursor || cursor) && html`<button class="quiet wide" onClick=${() => setCursor(answer.cursor)}>More flows</button>`}
+    </section>`;
+  const pane = html`<section class="card pane">${chosen ? html`<${Run} key=${chosen} path=${chosen} />` : html`<${Empty} title="Choose a flow" />`}</section>`;
+  return html`<${Split} chosen=${Boolean(chosen)} list=${list} pane=${pane} />`;
+}
+
+function Run({ path }) {
+  const { answer, problem } = useAnswer("kv/get", { key: PREFIX + path }, "kv."), run = recordOf(answer);
+  return html`
+    <header><${Back} page="flows" /><h2>${run?.name ?? path}</h2></header>
+    ${problem && html`<p class="problem">${problem}</p>`}
+    ${run && html`<${Graph} run=${run} />`}
+    <footer><span class="grow"></span><${Command}>${shell("raftos flow show", path.split("/").at(-1))}<//></footer>`;
+}
+
+/** Each step stands one column to the right of its last dependency. */
+function layOut(steps, states) {
+  const boxes = [], rows = [];
+  for (const step of steps) {
+    const after = step.after.map((at) => boxes[at]), column = Math.max(-1, ...after.map((each) => each.column)) + 1;
+    let state = step.task ? states.get(step.task) ?? "expired" : "unsubmitted";
+    if (state === "failed" && after.some((each) => ["failed", "cancelled", "skipped"].includes(each.state))) state = "skipped";
+    rows[column] = (rows[column] ?? -1) + 1;
+    boxes.push({ ...step, after, state, column, x: 2 + column * COLUMN, y: 2 + rows[column] * ROW });
+  }
+  return boxes;
+}
+
+/** Renders itself with the next page of submissions until it has seen the run's oldest task. */
+function Graph({ run, cursor, found = [] }) {
+  const { answer, problem } = useAnswer("tasks/submissions", { search: `flow/${run.manifest}`, limit: 1000, cursor }, "tasks.");
+  if (!answer) return problem && html`<p class="problem">${problem}</p>`;
+  const states = [...found, ...answer.items.map((each) => [each.id, each.state])];
+  if (run.steps.some((step) => Number(step.task) < Number(answer.cursor))) return html`<${Graph} run=${run} cursor=${answer.cursor} found=${states} />`;
+  const boxes = layOut(run.steps, new Map(states)), extent = (axis) => Math.max(0, ...boxes.map((box) => box[axis])) + 2;
+  const edge = (from, box) => {
+    const start = from.y + HEIGHT / 2, end = box.y + HEIGHT / 2, bend = (COLUMN - WIDTH) / 2, x = from.x + WIDTH;
+    // An edge that skips a column runs between the rows, not behind other steps.
+    const far = box.column > from.column + 1, lane = far ? start + ROW / 2 : start;
+    const detour = far ? `C${x + bend} ${start} ${x} ${lane} ${x + 2 * bend} ${lane}H${box.x - 2 * bend}` : "";
+    return html`<path d=${`M${x} ${start}${detour}C${box.x - bend} ${lane} ${box.x - bend} ${end} ${box.x} ${end}m-6 -4l6 4l-6 4`} />`;
+  };
+  return html`
+    <div class="scroll grow"><svg class="flow" width=${extent("x") + WIDTH} height=${extent("y") + ROW} role="group" aria-label="Steps">
+      ${boxes.flatMap((box) => box.after.map((from) => edge(from, box)))}
+      ${boxes.map((box) => html`
+        <a class=${box.state} href=${box.task && to("tasks", box.task)} transform=${`translate(${box.x} ${box.y})`}>
+          <title>${box.name}: ${box.state}</title><rect width=${WIDTH} height=${HEIGHT} rx="8" />
+          <text x="10" y="19">${box.name.length > LETTERS ? `${box.name.slice(0, LETTERS - 1)}…` : box.name}</text>
+          <text x="10" y="37">${box.state}${box.count ? ` × ${box.count}` : ""}</text></a>`)}
+    </svg></div>`;
+}
