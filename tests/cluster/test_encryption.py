@@ -179,7 +179,7 @@ def test_agent_is_encrypted_with_its_token(cluster, image, tmp_path, monkeypatch
     with started(home.folder):
         wait_until("it joins", lambda: expected in json.loads(cli("encryption", "status", "-ojson"))["items"])
         script = f"echo {markers['output']} | tee f; sync"
-        cli("task", "submit", "--wait", "--on", "disk_encrypted=yes", "--", "sh", "-c", script)
+        cli("task", "submit", "--wait", "--label", "disk_encrypted=yes", "--", "sh", "-c", script)
     assert not image.find(markers)
 
 
