@@ -89,12 +89,22 @@ def create(run: Invocation, target: str, passphrase: str | None) -> None:
         f"Backed up revision {made.revision} with {counted(made.files, 'file')}: "
         f"{readable_size(made.added_bytes)} added, {'encrypted' if made.encrypted else 'not encrypted'}."
     )
+    _warn_without_store_key(run, made)
     for version in made.missing:
         run.output.say(f"missing: {one_line(version)}")
     if not made.complete:
         raise RaftosError(
             f"backup {made.id} is incomplete: no reachable member has the contents of some file versions; "
             "check `raftos status` and `raftos fs fsck`"
+        )
+
+
+def _warn_without_store_key(run: Invocation, made: Backup) -> None:
+    if made.secrets and not made.has_store_key:
+        cause = "the key was unavailable" if made.encrypted else "it has no passphrase"
+        run.output.warn(
+            f"this backup carries no store key, because {cause}; after a restore, reading its "
+            f"{counted(made.secrets, 'secret')} needs the old cluster secret and `raftos secret unlock`"
         )
 
 
@@ -222,6 +232,7 @@ def restore(
     run.output.say(
         f"Backup {chosen.id}: {counted(chosen.files, 'file')} as of {timestamp(chosen.created_ms)}."
     )
+    _warn_without_store_key(run, chosen)
     if state_file is not None:
         write_state_file(repository, chosen.id, state_file)
         run.output.data({"id": chosen.id, "file": str(state_file)}, lambda: None)

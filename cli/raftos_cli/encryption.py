@@ -79,7 +79,7 @@ def enable(
     if done.changed and not new_data_key:
         run.output.say("Freed disk blocks keep the old plaintext until they are overwritten or trimmed.")
     for warning in done.warnings:
-        run.output.say(f"Warning: {warning}.")
+        run.output.warn(warning)
 
 
 @encryption.command("rotate", examples="raftos encryption rotate --new-key-file /run/keys/raftos-2")

@@ -44,6 +44,7 @@ SECTIONS = {
         "kv": "raftos_cli.kv.commands",
         "lock": "raftos_cli.lock",
         "fs": "raftos_cli.fs.commands",
+        "secret": "raftos_cli.secret",
         "chat": "raftos_cli.chat.commands",
     },
     "Task Commands": {

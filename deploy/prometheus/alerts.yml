@@ -97,6 +97,14 @@ groups:
         annotations:
           summary: "A member has no space for file contents"
           runbook: docs/operations/alarms.md#store_full
+      - alert: RaftosSecretKey
+        expr: max by (job) (raftos_alarm{alarm="SECRET_KEY"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A member's cluster secret does not open the stored secrets"
+          runbook: docs/operations/alarms.md#secret_key
       - alert: RaftosFewCopies
         expr: max by (job) (raftos_alarm{alarm="FEW_COPIES"}) == 1
         for: 10m

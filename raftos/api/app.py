@@ -37,6 +37,7 @@ from raftos.files.manager import Files
 from raftos.member.access import AccessService
 from raftos.member.member import Member
 from raftos.member.membership import MembershipService
+from raftos.member.secrets import SecretService
 from raftos.rpc.access import ENTER, ENTRANCES, LOGIN, LOGOUT
 from raftos.rpc.agents import RETURN, SYNC
 from raftos.rpc.base import Identity, Served
@@ -89,6 +90,7 @@ def routes_of(
         *MembershipService(member).served,
         *SnapshotService(member).served,
         *BeaconService(member).served,
+        *SecretService(member).served,
         *more,
         HISTORY.by(member.load_history.show),
         *(files.served if files else ()),

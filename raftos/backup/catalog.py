@@ -18,9 +18,10 @@ from raftos.backup.results import MAX_PATHS, DamagedBackup
 from raftos.consensus.snapshots.files import write_to
 from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Decoder, Header
 from raftos.errors import InvalidInput
-from raftos.levels import FIRST_LEVEL, unreadable
+from raftos.levels import FIRST_LEVEL, SECRETS_SINCE, unreadable
 from raftos.state.domains.files.losses import versions_with
-from raftos.state.tally import SCHEDULING
+from raftos.state.domains.secrets.domain import wrapped_keys
+from raftos.state.tally import SCHEDULING, enabled_level
 
 
 class Catalog:
@@ -33,6 +34,9 @@ class Catalog:
         if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'file_chunks'").fetchone():
             raise InvalidInput("this cluster's version stores no files; use `raftos snapshot save`")
         self.files: int = db.execute("SELECT files FROM file_folders WHERE id = 0").fetchone()[0]
+        has_table = enabled_level(db) >= SECRETS_SINCE
+        self.secrets: int = db.execute("SELECT count(*) FROM secrets").fetchone()[0] if has_table else 0
+        self.store_key_ids = set(wrapped_keys(db)) if self.secrets else set()
 
     def chunks(self) -> Iterator[tuple[bytes, int, int]]:
         """Hash, size and placement group of each stored chunk, ordered by group."""

@@ -21,6 +21,7 @@ from raftos.backup.repository import PACK_BYTES, PACK_CHUNKS, Manifest, Reposito
 from raftos.backup.results import Backup, Progress, TargetError
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.rpc.chunks import MAX_TOGETHER_BYTES
+from raftos.rpc.secrets import StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS
 
 MAX_SNAPSHOTS = 4
@@ -31,6 +32,8 @@ class Source(Protocol):
     """The cluster to back up."""
 
     def save_snapshot(self, file: BinaryIO) -> None: ...
+
+    def store_keys(self) -> StoreKeys: ...
 
     def fetch(self, group: int, names: list[bytes]) -> Future[dict[bytes, Content]]:
         """Start reading verified chunks. The result omits those that no member has."""
@@ -88,10 +91,13 @@ def _copy(
             source.save_snapshot(snapshot)
             created_s = time.time()
             with open_catalog(snapshot) as catalog:
+                wanted = catalog.store_key_ids if repository.cipher.encrypts else set()
+                exported = source.store_keys() if wanted else StoreKeys({}, [])
                 _copy_chunks(catalog, index, writer, source, progress)
                 before, missing = missing, catalog.unreadable_versions(index.find)
                 size_bytes = sum(size for _, size, _ in catalog.chunks()) + catalog.header.raw_bytes
-            if not missing or missing == before:
+            was_rotated = not wanted <= {*exported.keys, *exported.locked}
+            if not was_rotated and (not missing or missing == before):
                 break
         # In packs of its own, which are freed together with this backup.
         snapshot.seek(0)
@@ -112,10 +118,12 @@ def _copy(
         encrypted=repository.cipher.encrypts,
         complete=not missing,
         missing=missing,
+        secrets=catalog.secrets,
+        has_store_key=bool(wanted) and wanted <= exported.keys.keys(),
     )
     # A damaged manifest is for `verify` to report; it must not stop new backups.
     sequence = max((each.sequence for each in repository.manifests(problems=[])), default=0) + 1
-    return Manifest(backup, sequence, names)
+    return Manifest(backup, sequence, names, exported.keys)
 
 
 def _new_id(created_s: float, taken: list[str]) -> str:

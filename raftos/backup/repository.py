@@ -45,6 +45,8 @@ class Manifest(msgspec.Struct, frozen=True):
     sequence: int
     """Orders the backups of a repository, whatever the clocks of their clients showed."""
     snapshot: list[bytes]
+    store_keys: dict[str, str] = {}
+    """The keys of the snapshot's secrets, by id; only in an encrypted repository."""
 
 
 class Location(NamedTuple):

@@ -30,6 +30,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     """A backup. `size_bytes` is what a restore reads, `added_bytes` what this backup added to the target.
 
     It is not `complete` if no member had some contents; `missing` names up to 1,000 affected file versions.
+    Without `has_store_key`, its `secrets` are locked after a restore under another cluster secret.
     """
 
     id: str
@@ -43,6 +44,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     encrypted: bool
     complete: bool
     missing: list[str] = []
+    secrets: int = 0
+    has_store_key: bool = False
 
 
 class Verification(msgspec.Struct, frozen=True):

@@ -6,6 +6,7 @@ import asyncio
 import builtins
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -16,8 +17,9 @@ from raftos.client.chunk_reader import decode_groups, decode_members
 from raftos.client.core import Core
 from raftos.client.quota import AsyncQuota
 from raftos.client.transfer.atomic_file import begun, place_of, put_in_place, sync, sync_folder
-from raftos.errors import Denied, NotReady
+from raftos.errors import Denied, NotEnabled, NotReady
 from raftos.rpc.chunks import CHECK, HAS, AskStore, Checked, CheckFiles
+from raftos.rpc.secrets import EXPORT, UNLOCK, ExportKeys, UnlockSecrets
 from raftos.state.domains import files, members
 from raftos.state.tally import SCHEDULING
 
@@ -118,12 +120,14 @@ class AsyncBackup:
 
         It changes no name or version, so it is safe on a live cluster and can be repeated. Needs the role
         admin. Raises NotFound, Denied, Unavailable, and RaftosError if contents are still missing.
+        An encrypted target also unlocks the restored secrets.
         """
         from raftos.backup.restore import send_contents
 
         repository = await self._run(lambda _: _open(target, passphrase))
         await self._require_admin()
         await self._wait_for_placement()
+        await self._unlock_secrets(repository)
         sent_bytes, damaged = await self._run(
             lambda worker: send_contents(repository, worker, worker.progress), progress
         )
@@ -153,6 +157,17 @@ class AsyncBackup:
             await self._core.ask(HAS, AskStore([]))
         except Denied as error:
             raise Denied("backup and restore need a token with the role admin") from error
+
+    async def _unlock_secrets(self, repository: Repository) -> None:
+        """Send the store keys that the cluster cannot unwrap, if the backups have them."""
+        manifests = await self._run(lambda _: repository.manifests(problems=[]))
+        if keys := {name: key for each in manifests for name, key in each.store_keys.items()}:
+            with suppress(NotEnabled):  # Restored from before there were secrets.
+                locked = (await self._core.ask(EXPORT, ExportKeys())).locked
+                if locked and keys.keys() >= {*locked}:
+                    await self._core.ask(
+                        UNLOCK, UnlockSecrets(store_keys=tuple(keys[each] for each in locked))
+                    )
 
     async def _wait_for_placement(self) -> None:
         """A restored state assigns its placement groups to the members of the old cluster at first."""

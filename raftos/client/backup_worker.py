@@ -18,6 +18,7 @@ from raftos.client.snapshot import AsyncSnapshot
 from raftos.client.transfer.bundler import Chunk
 from raftos.client.transfer.sender import Sender
 from raftos.rpc.chunks import LACKING, FindLacking
+from raftos.rpc.secrets import EXPORT, ExportKeys, StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS, Needed, NeededChunks
 
 Value = TypeVar("Value")
@@ -59,6 +60,9 @@ class BackupWorker:
     def save_snapshot(self, file: BinaryIO) -> None:
         self._start(AsyncSnapshot(self._core).save(file)).result()
         self._start(self._reader.refresh()).result()
+
+    def store_keys(self) -> StoreKeys:
+        return self._start(self._core.ask(EXPORT, ExportKeys())).result()
 
     def fetch(self, group: int, names: list[bytes]) -> Future[dict[bytes, Content]]:
         return self._start(self._reader.read(group, names))

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from raftos.client.machines import AsyncMachines, BlockingMachines
     from raftos.client.members import AsyncMembers, BlockingMembers
     from raftos.client.quota import AsyncQuota, BlockingQuota
+    from raftos.client.secrets import AsyncSecrets, BlockingSecrets
     from raftos.client.snapshot import AsyncSnapshot, BlockingSnapshot
     from raftos.client.tasks import AsyncTasks, BlockingTasks
 
@@ -76,6 +77,13 @@ class AsyncNouns:
         from raftos.client.quota import AsyncQuota
 
         return AsyncQuota(self._core)
+
+    @cached_property
+    def secrets(self) -> AsyncSecrets:
+        """Encrypted values for programs and tasks."""
+        from raftos.client.secrets import AsyncSecrets
+
+        return AsyncSecrets(self._core)
 
     @cached_property
     def beacons(self) -> AsyncBeacons:
@@ -187,6 +195,13 @@ class BlockingNouns(Blocking):
         from raftos.client.quota import BlockingQuota
 
         return BlockingQuota(self._background, self._verbs.quota)
+
+    @cached_property
+    def secrets(self) -> BlockingSecrets:
+        """Encrypted values for programs and tasks."""
+        from raftos.client.secrets import BlockingSecrets
+
+        return BlockingSecrets(self._background, self._verbs.secrets)
 
     @cached_property
     def beacons(self) -> BlockingBeacons:

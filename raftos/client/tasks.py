@@ -22,6 +22,7 @@ from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark
 from raftos.client.machines import absolute_cwd
+from raftos.client.secrets import secret_variables
 from raftos.client.task_output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
 from raftos.client.task_template import Quote, compile_command
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, RaftosError
@@ -92,6 +93,7 @@ class AsyncTasks:
         output_limit_bytes: int | None = None,
         large_output: bool = False,
         access: Access | None = None,
+        secrets: Sequence[str] = (),
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -99,6 +101,7 @@ class AsyncTasks:
         counts. `where` selects node labels (`node` is its name). Reusing a `key` returns the existing
         submission. A relative `cwd` is resolved at the client. With `access`, each attempt gets a token with
         at most that role, so `Client()` works inside the task. `count` defaults to `together`.
+        Each of `secrets`, `NAME` or `NAME=VARIABLE`, sets an environment variable to that secret.
 
         A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
         the cluster (else NotEnabled) and the node. `large_output` raises it to 1 GiB only where supported.
@@ -126,6 +129,7 @@ class AsyncTasks:
             output_limit_bytes=output_limit_bytes,
             large_output=large_output,
             access=access,
+            secrets=secret_variables(secrets),
         )
         parts = _parts(count, items, together or 1)
         first = parts[0]

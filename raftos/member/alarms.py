@@ -16,6 +16,7 @@
 | `DAMAGED`   | chunks of files were found damaged on a member's disk and are not replaced yet        |
 | `FEW_COPIES`| a member has lacked chunks that it is to hold for `FEW_COPIES_AFTER_MS`               |
 | `STORE_FULL`| a member has no room for more files                                                   |
+| `SECRET_KEY`| the store key of the secrets is not wrapped under each cluster secret of a member     |
 
 Nothing is agreed through the log here, raised or taken back: an alarm is true while its reason is. Whoever
 is asked gathers reports and computes them anew. Only LAGGING needs to remember; the leader does (`Heard`),
@@ -48,9 +49,10 @@ NO_QUORUM = "NO_QUORUM"
 DAMAGED = "DAMAGED"
 FEW_COPIES = "FEW_COPIES"
 STORE_FULL = "STORE_FULL"
+SECRET_KEY = "SECRET_KEY"  # noqa: S105 - the name of an alarm
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
-    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL,
+    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, SECRET_KEY,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """A copy that comes later than the others is fetched within a moment, and worth no alarm."""
@@ -212,6 +214,12 @@ def _files(picture: AlarmInputs) -> Iterable[Alarm]:
             )
 
 
+def _secret_key(picture: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in picture.reports():
+        if report.secret_key:
+            yield Alarm(SECRET_KEY, report.secret_key, name)
+
+
 def _old(picture: AlarmInputs) -> int:
     return picture.tallies.get(OLD_BYTES, 0)
 
@@ -226,6 +234,7 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
     _lagging,
     _clocks,
     _files,
+    _secret_key,
 )
 
 

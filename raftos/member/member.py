@@ -22,6 +22,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, Literal, TypeVar, TypeVarTuple
 
 import msgspec
@@ -49,17 +50,19 @@ from raftos.member.feature_gate import BOOTSTRAPPING, not_enabled
 from raftos.member.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
 from raftos.member.policy.rate import RateLimiter
 from raftos.member.policy.rules import Rule
+from raftos.member.policy.secrets import check_spec
 from raftos.member.proposer import Outcome, Proposer, Settle, Write
 from raftos.member.quarantine import Quarantine
 from raftos.member.queries import Admitted, Guarded, answer_all
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
+from raftos.member.secret_cipher import SecretCipher
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Leader, StateHash, Status
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
-from raftos.state.domains import access, agents, chat, files, members, tasks
+from raftos.state.domains import access, agents, chat, files, members, secrets, tasks
 from raftos.state.domains.access.domain import find
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import owners
@@ -118,6 +121,8 @@ class Member:
         self.identify, self.identify_signer = authorizer.identify, authorizer.identify_signer
         self.allow, self.still_allow = authorizer.allow, authorizer.still_allow
         self.rate_limiter = RateLimiter()
+        self.secret_cipher = SecretCipher(self.credentials.secrets)
+        self._spec_rule = Rule(lookup=partial(check_spec, self.secret_cipher))
         self.on_done: Done = lambda *_: None
         """Hears of each thing that the audit keeps."""
         self.settle: Settle | None = None
@@ -182,6 +187,7 @@ class Member:
                 admitted[place] = (request_id, wanted)
             except RaftosError as error:
                 refused[place] = error
+        refused |= await self.authorizer.look_up(who, self._secret_lookups(who, admitted), deadline)
         refused |= await ownership.refusals(who, admitted, self.consensus, self.read_now, deadline)
         # These errors replace those of the ownership check, which name other users.
         refused |= await self.authorizer.look_up(who, lookups, deadline)
@@ -195,6 +201,14 @@ class Member:
             if (tag := tag_of(type(command))) in roles.AUDITED:
                 self.done(who, tag, command, outcome if isinstance(outcome, RaftosError) else None)
         return outcomes
+
+    def _secret_lookups(self, who: Identity, writes: Mapping[int, Write]) -> dict[int, tuple[Rule, Command]]:
+        """The check of each command whose `spec` names secrets. A planner's tasks wait for theirs instead."""
+        return {
+            place: (self._spec_rule, command)
+            for place, (_, command) in writes.items()
+            if (spec := getattr(command, "spec", None)) and spec.secrets and who is not MEMBER
+        }
 
     def done(
         self, who: Identity, name: str, wanted: Command | msgspec.Struct, error: RaftosError | None
@@ -364,7 +378,16 @@ class Member:
             lagging=dict(self.monitor.heard.lagging),
             store=self.report_store(),
             machines=self.agent_relay.machines(),
+            secret_key=self._secret_key_problem(),
         )
+
+    def _secret_key_problem(self) -> str | None:
+        try:
+            return (
+                self.read_now(self.secret_cipher.problem) if self.machine.tallies.get(secrets.COUNT) else None
+            )
+        except RaftosError:  # An unreadable state has its own alarm.
+            return None
 
     def distrust(self, reason: str) -> None:
         """The state of this member is wrong, because of `reason`: it serves no more, also after a restart."""

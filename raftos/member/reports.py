@@ -60,6 +60,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """The chunks it keeps, if it keeps any."""
     machines: Machines = Machines()
     """On the leader."""
+    secret_key: str | None = None
+    """What is wrong with the store key of the secrets, if anything."""
 
 
 encode_report = msgspec.msgpack.Encoder().encode

@@ -9,6 +9,7 @@
     verdict       where the disk did not take the verdict on this member's state: write it now
     audit         what operators did, and once a minute how many strangers were refused
     renew         the certificate, with TLS: browsers take none that is older than a year
+    wrap          with two cluster secrets: wrap the store key of the secrets under both
     scan          look through the state for damage, table by table, on threads that give way to all else
     control       on the leader: the planners (raftos/control)
     scheduler     on the leader: tasks and agents (`scheduler/loop.py`)
@@ -34,10 +35,11 @@ from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.consensus.base import Role
 from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, Places, View, gather
-from raftos.errors import Expired, RaftosError, Unavailable
+from raftos.errors import Conflict, Expired, RaftosError, Unavailable
 from raftos.member import beacons
 from raftos.member.audit import Audit
 from raftos.member.member import Member
+from raftos.member.secrets import SecretService
 from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS
 from raftos.scheduler.loop import Scheduler
@@ -49,6 +51,7 @@ REGISTER_RETRY_S = 0.25
 REFUSED_RETRY_S = 10.0
 """A name that is taken, or a bug, does not go away in a moment; each time is logged."""
 VERDICT_RETRY_S = 5.0
+WRAP_S = 0.25
 SUM_UP_S = 60.0
 RENEW_S = 24 * 3600.0
 SCAN_REST_S = 1.0
@@ -102,6 +105,8 @@ class Background:
         self._tasks.append(asyncio.create_task(_every(SUM_UP_S, self._audit.sum_up), name="refusals"))
         if self._renew is not None:
             self._tasks.append(asyncio.create_task(_every(RENEW_S, self._renew_certificate), name="renew"))
+        if len(self._member.credentials.secrets) > 1:
+            self._tasks.append(asyncio.create_task(_every(WRAP_S, self._wrap_store_keys), name="wrap"))
         scan_s = self._member.config.scan_interval_ms / 1000
         if scan_s:
             self._tasks.append(asyncio.create_task(_every(scan_s, self.scan), name="scan"))
@@ -152,6 +157,10 @@ class Background:
     async def _renew_certificate(self) -> None:
         assert self._renew is not None
         self._renew()
+
+    async def _wrap_store_keys(self) -> None:
+        with suppress(Unavailable, Conflict):  # An alarm shows until a later try succeeds.
+            await SecretService(self._member).wrap_for_both_secrets(self._deadline())
 
     async def _keep_verdict(self) -> None:
         self._member.keep_verdict()

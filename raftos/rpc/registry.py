@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftos.rpc import access, agents, beacons, chunks, cluster, history, machines, snapshot
+from raftos.rpc import access, agents, beacons, chunks, cluster, history, machines, secrets, snapshot
 from raftos.rpc.base import Verb
 
 SERVICES: dict[str, tuple[Verb[Any, Any], ...]] = {
@@ -19,4 +19,5 @@ SERVICES: dict[str, tuple[Verb[Any, Any], ...]] = {
     "agents": agents.VERBS,
     "machines": machines.VERBS,
     "chunks": chunks.VERBS,
+    "secrets": secrets.VERBS,
 }

@@ -24,7 +24,7 @@ _ADDED: dict[Role, str] = {
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
-        etcd.range etcd.changes etcd.lease etcd.leases
+        etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk
         files.needed files.chunks files.groups files.stores files.check chunks.replicas
@@ -32,7 +32,7 @@ _ADDED: dict[Role, str] = {
     "user": """
         kv.put kv.delete kv.delete_prefix kv.txn kv.touch kv.lock kv.renew kv.unlock
         chat.create chat.archive chat.post chat.edit chat.redact chat.mark beacons.announce
-        etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact
+        etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact secrets.set secrets.remove
         tasks.submit tasks.extend tasks.cancel tasks.retry tasks.definition
         chunks.group chunks.lacking chunks.store
         files.claim files.claim_many files.abandon files.commit files.commit_many
@@ -47,7 +47,7 @@ _ADDED: dict[Role, str] = {
         access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
         access.default_policy access.policies access.check
-        stores.has stores.keep stores.read stores.inspect
+        stores.has stores.keep stores.read stores.inspect secrets.rotate secrets.unlock secrets.export_keys
     """,
     "member": "cluster.join",
     "agent": "agents.enroll agents.sync agents.return",
@@ -85,14 +85,15 @@ _ROUTINE = {
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
 }  # fmt: skip
 AUDITED = frozenset(
-    {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _ROUTINE | {"login"}
+    {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _ROUTINE
+    | {"login", "secrets.get", "secrets.set", "secrets.remove"}
 )
 """The names of all that becomes an entry of the audit."""
 
 LASTING = {
     "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
-    "access.default_policy", "cluster.join", "agents.enroll",
+    "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",
 }  # fmt: skip
 """Their outcome outlasts a JWT, which others may have seen: they take the login's own token."""
 

@@ -97,10 +97,12 @@ class Queue(msgspec.Struct):
     explained: str = ""
     usual_ms: float | None = None
     """How long its tasks take, rather more than less; None until one has ended."""
+    blocked: str = ""
+    """Why its secrets cannot be delivered now."""
 
     def most(self) -> int:
         """How many of it may be placed now."""
-        if self.waits:
+        if self.waits or self.blocked:
             return 0
         parallel = self.demand.parallel
         return len(self.waiting) if parallel is None else min(len(self.waiting), parallel - self.under_way)
@@ -154,6 +156,12 @@ class SchedulerCache:
         self.ended: Counter[str] = Counter()
         """Tasks that ended under this leader, by state."""
         self.waits = Histogram(WAIT_BUCKETS_S)
+        self.unchecked: set[int] = set()
+        """Submissions whose secrets must be checked before the next placement."""
+        self.unexplained: set[int] = set()
+        """Submissions whose `blocked` has changed and is not recorded yet."""
+        self.has_blocked = False
+        """Whether any submission was blocked under this leader."""
         self.has_ended = False
         """Whether a submission ended, or began to, since somebody looked."""
         self.cancelled: set[int] = set()
@@ -204,6 +212,8 @@ class SchedulerCache:
         for number, sentence in explained:
             if number in self.queues:
                 self.queues[number].explained = sentence
+                if sentence == self.queues[number].blocked:
+                    self.unexplained.discard(number)
 
     def forget(self, name: str) -> None:
         """A machine that is known no more; what it held is still there until it is lost."""
@@ -317,6 +327,14 @@ class SchedulerCache:
             queue.waits = True
             self._line_up(queue)
 
+    def block(self, number: int, reason: str) -> None:
+        """Place no tasks of a submission; an empty reason ends that."""
+        queue = self.queues[number]
+        if queue.blocked != reason:
+            queue.blocked, self.has_blocked = reason, True
+            self.unexplained.add(number)
+            self._line_up(queue)
+
     # Tasks
 
     def _queue(self, number: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
@@ -330,6 +348,8 @@ class SchedulerCache:
                 demand.level,
             )
             queue = self.queues[number] = Queue(number, demand, key, since_ms, waits)
+            if demand.secrets:
+                self.unchecked.add(number)
         return queue
 
     def _line_up(self, queue: Queue) -> None:
@@ -398,6 +418,8 @@ class SchedulerCache:
         return place
 
     def _drop(self, number: int) -> None:
+        self.unchecked.discard(number)
+        self.unexplained.discard(number)
         queue = self.queues.pop(number, None)
         if queue is not None and (line := self.lines.get(queue.line)) is not None:
             self._leave_line(line, number)

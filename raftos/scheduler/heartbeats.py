@@ -267,13 +267,14 @@ class HeartbeatTracker:
         for key in sorted(own - ended):
             if places[key[0]].state == STOPPING:
                 stop.append(Stop(name_of(key[0]), key[1], cancelled=True))
-            elif key not in held and self._understands(node, key[0]):
+            elif key not in held and self._can_send(node, key[0]):
                 self._withheld.pop(key, None)
                 new.append(key)
         return Told(assigned=tuple(self._assigned(new, node.level)), stop=tuple(stop))
 
-    def _understands(self, node: Node, task: int) -> bool:
-        return node.level >= self.cache.queues[task >> NUMBER_BITS].demand.level
+    def _can_send(self, node: Node, task: int) -> bool:
+        queue = self.cache.queues[task >> NUMBER_BITS]
+        return node.level >= queue.demand.level and not queue.blocked
 
     def _assigned(self, new: list[Key], level: int) -> Iterable[Assigned]:
         found = self._work_of(task for task, _ in new) if new else {}
@@ -328,13 +329,15 @@ class HeartbeatTracker:
         return commands + self._lose()
 
     def _give_up_withheld(self, listened_s: float) -> None:
-        """Give up attempts whose agent was downgraded after placement, once any lease on them has expired."""
+        """Give up attempts that can no longer be sent to their agent, once any lease on them has expired."""
         self._withheld = {
             key: self._withheld.get(key, listened_s)
             for node in self.cache.nodes.values()
-            if node.level < LEVEL and node.agent and (heard := self._heard.get(node.agent.id))
+            if (node.level < LEVEL or self.cache.has_blocked)
+            and node.agent
+            and (heard := self._heard.get(node.agent.id))
             for key in self._own(node) - heard.held
-            if not self._understands(node, key[0])
+            if not self._can_send(node, key[0])
         }
         for key, since_s in self._withheld.items():
             if (listened_s - since_s) * 1000 >= self._patience_ms(key[0], self.cache.places[key[0]]):

@@ -38,6 +38,7 @@ from raftos.scheduler import metrics, placement, stealing
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.environment import with_environment
 from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.secrets import SecretGate
 from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
@@ -77,6 +78,7 @@ class SchedulerTerm:
         """Events that came before the board was built."""
         self._cache = SchedulerCache()
         self._agents: HeartbeatTracker | None = None
+        self._secrets = SecretGate(member)
         self._stirred = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
         self._placing: dict[asyncio.Task[bool], list[tasks.Assignment]] = {}
@@ -165,7 +167,8 @@ class SchedulerTerm:
 
     def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
         works = self._member.read_now(lambda db: work_of(db, numbers))
-        return {task: with_environment(self._member, task, work) for task, work in works.items()}
+        filled = {task: with_environment(self._member, task, work) for task, work in works.items()}
+        return {task: work for task, work in filled.items() if work is not None}
 
     # Planning
 
@@ -173,6 +176,7 @@ class SchedulerTerm:
         assert self._agents is not None
         now_s, now_ms = time.monotonic(), self._member.consensus.cluster_time_ms()
         self._cache.release_due(now_ms)
+        self._secrets.update(self._cache)
         commands = self._agents.tick(now_s)
         changes = self._cache.changes
         is_time = now_s - self._explained_s >= EXPLAIN_S

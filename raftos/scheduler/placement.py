@@ -371,7 +371,8 @@ def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> li
     Only what is not noted yet: a cluster that is merely busy has nothing to note. `common` is a reason
     that applies to all submissions.
     """
-    found: list[tuple[int, str]] = []
+    changed = (cache.queues[number] for number in cache.unexplained)
+    found = [(queue.number, queue.blocked) for queue in changed if not queue.waits]
     for line in islice(cache.lines.values(), MOST_EXPLAINED):
         sentence = common
         for number in islice(line.members, MOST_EXPLAINED):

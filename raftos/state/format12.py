@@ -22,7 +22,24 @@ POLICIES = (
 
 # Secrets
 
-SECRETS = ()
+SECRETS = (
+    """CREATE TABLE secrets (
+        name TEXT PRIMARY KEY,
+        version INTEGER NOT NULL,
+        updated_ms INTEGER NOT NULL,
+        key_id TEXT NOT NULL,
+        nonce BLOB NOT NULL,
+        ciphertext BLOB NOT NULL
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX secrets_by_key ON secrets (key_id)",
+    """CREATE TABLE secret_keys (
+        id TEXT NOT NULL,
+        fingerprint TEXT NOT NULL,
+        wrapped BLOB NOT NULL,
+        revision INTEGER NOT NULL,
+        PRIMARY KEY (id, fingerprint)
+    ) STRICT, WITHOUT ROWID""",
+)
 
 # Triggers
 

@@ -64,6 +64,7 @@ MAY_IMPORT = {
         "body_reader", "chunks", "client", "member", "state", "rpc", "security.keys", "durable", "errors",
     },
     "scheduler": {"histogram", "rpc", "state", "levels", "config", "errors"},
+    "scheduler.secrets": {"scheduler", "member", "state", "errors"},
     "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
     "control": {"rpc", "state", "levels", "config", "errors"},
     "member.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},

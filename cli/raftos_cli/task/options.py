@@ -132,6 +132,13 @@ _OPTIONS = (
         help="Set an environment variable; its value is never shown.",
     ),
     click.option(
+        "--secret",
+        type=Text(),
+        multiple=True,
+        metavar="NAME[=VARIABLE]",
+        help="Set a variable to a secret; db/password sets DB_PASSWORD by default.",
+    ),
+    click.option(
         "--access",
         type=click.Choice(["viewer", "user"]),
         help="Give the task a token with at most this role, in RAFTOS_TOKEN.",
@@ -189,6 +196,7 @@ def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
         "parallel": options["parallel"],
         "together": options["together"],
         "env": dict(options["env"]),
+        "secrets": options["secret"],
         "access": options["access"],
         "cwd": options["cwd"],
         "needs": needs,

@@ -92,6 +92,7 @@ _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
     "chat.created chat.archived chat.trimmed": Readable("chat", "room"),
     "chat.posted chat.edited chat.redacted chat.marked": Readable("chat", "room"),
     "files.written files.removed files.made": Readable("files", "path"),
+    "secrets.written secrets.removed": Readable("secret", "name"),
     "files.moved": _moved,
     "files.stored files.released files.placed": hidden,
     "tasks.submitted tasks.released tasks.returned tasks.ended": _own_submission,

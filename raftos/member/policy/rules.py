@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from raftos.errors import Denied
-from raftos.member.policy import chat, etcd, files, kv, tasks
+from raftos.member.policy import chat, etcd, files, kv, secrets, tasks
 from raftos.rpc.base import Identity
 from raftos.state.domains.access.grants import Kind, Mode
 
@@ -88,6 +88,10 @@ _TABLE: dict[str, Rule] = {
     "etcd.lease": Rule(lookup=etcd.check_lease),
     "etcd.leases": Rule(answer=etcd.list_leases),
     "etcd.changes etcd.compact": FORBIDDEN,
+    # Secrets
+    "secrets.get": needs("read", "secret", "name"),
+    "secrets.set secrets.remove": needs("write", "secret", "name"),
+    "secrets.list": Rule(answer=secrets.list_readable, everyone=True),
     # Tasks
     "tasks.submit": Rule(tasks.check_submitter, tasks.check_references),
     "tasks.extend tasks.retry": Rule(tasks.check_submitter, tasks.check_owner),

@@ -18,6 +18,7 @@ from raftos.state.domains.files import domain as files
 from raftos.state.domains.kv import domain as kv
 from raftos.state.domains.members import domain as members
 from raftos.state.domains.quota import domain as quota
+from raftos.state.domains.secrets import domain as secrets
 from raftos.state.domains.tasks import domain as tasks
 
 DOMAINS: tuple[Domain, ...] = (
@@ -32,6 +33,7 @@ DOMAINS: tuple[Domain, ...] = (
     audit.DOMAIN,
     files.DOMAIN,
     etcd.DOMAIN,
+    secrets.DOMAIN,
 )
 
 

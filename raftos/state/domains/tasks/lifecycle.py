@@ -108,6 +108,7 @@ def demand_of(kept: Kept) -> Demand:
         spec.lost_after_ms,
         bool(spec.ports),
         agent_level(spec),
+        secrets=bool(spec.secrets),
     )
 
 

@@ -209,6 +209,7 @@ def _unfinished(db: sqlite3.Connection, number: int, kept: Kept) -> str:
 def _wanted(kept: Kept) -> dict[str, Any]:
     return {
         "argv": kept.spec.argv,
+        "secrets": kept.spec.secrets,
         "env": sorted(kept.spec.env),
         "needs": demand_of(kept).needs,
         "where": kept.spec.where,

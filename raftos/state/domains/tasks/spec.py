@@ -10,12 +10,13 @@ in bytes, `gpu` and any other name in pieces. A task that does not name `cpu` ne
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Literal
 
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import PRINCIPALS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import PRINCIPALS_SINCE, SECRETS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, described
 from raftos.state.features import required_level, since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
@@ -160,6 +161,11 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("Give each attempt a token with at most this role, in `RAFTOS_TOKEN`."),
         since(PRINCIPALS_SINCE),
     ] = None
+    secrets: Annotated[
+        dict[str, str],
+        described("Environment variables, each with the name of the secret that gives its value."),
+        since(SECRETS_SINCE),
+    ] = {}
 
 
 def port_variable(name: str, kind: str = "PORT") -> str:
@@ -197,6 +203,7 @@ def check_spec(spec: Spec) -> None:
         _check_argument(f"value of {shown(name)}", value)
     _check_argument("folder", spec.cwd or "")
     _check_demands(spec)
+    _check_secrets(spec)
     if spec.time_limit_ms is not None:
         check_number("time_limit_ms", spec.time_limit_ms, 1, MAX_TIME_MS)
     if spec.lost_after_ms is not None:
@@ -223,6 +230,20 @@ def _check_argument(what: str, text: str) -> None:
     """Arguments may have line ends, but no NUL, which ends them for the system."""
     if "\0" in text:
         raise InvalidInput(f"the {what} contains a NUL character; leave it out")
+
+
+def _check_secrets(spec: Spec) -> None:
+    check_count("secrets", len(spec.secrets), 0, MAX_NAMES)
+    for variable, name in spec.secrets.items():
+        check_name("secret's name", name, MAX_TEXT_BYTES)
+        if len(variable) > MAX_TEXT_BYTES or not re.fullmatch("[A-Za-z_][A-Za-z0-9_]*", variable):
+            raise InvalidInput(
+                f"the secret {shown(name)} needs a valid variable: write NAME=VARIABLE, with letters, `_` "
+                "and, after the first character, digits"
+            )
+        is_credential = spec.access is not None and variable in {"RAFTOS_TOKEN", "RAFTOS_ENDPOINTS"}
+        if variable in spec.env or variable.startswith("RAFTOS_TASK_") or is_credential:
+            raise InvalidInput(f"{variable} is already set for this task; give the secret another variable")
 
 
 def _check_demands(spec: Spec) -> None:

@@ -447,6 +447,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     principal: str | msgspec.UnsetType = msgspec.UNSET
     created_ms: int
     since_ms: int
+    secrets: dict[str, str] = {}
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -471,6 +472,7 @@ class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
     ports: bool = False
     level: int = TASKS_SINCE
     """The feature level that a node needs."""
+    secrets: bool = False
 
 
 class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):

@@ -1,0 +1,102 @@
+"""Secrets: values that the cluster stores encrypted, and hands to tasks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking
+from raftos.client.core import Core
+from raftos.errors import Expired, InvalidInput
+from raftos.rpc import secrets as rpc
+from raftos.state.command import format_request_id
+from raftos.state.domains.secrets import List, Remove, Secret, Secrets, check_secret
+
+_decode_secret = msgspec.msgpack.Decoder(Secret).decode
+_decode_secrets = msgspec.msgpack.Decoder(Secrets).decode
+
+
+class AsyncSecrets:
+    """`client.secrets`: encrypted values. Everyone but admins needs a `secret:` grant."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    async def set(self, name: str, value: bytes | str) -> Secret:
+        """Create or replace a secret of at most 64 KiB. Raises Denied, TooLarge, Conflict (locked)."""
+        content = value.encode(errors="surrogateescape") if isinstance(value, str) else value
+        check_secret(name, content)
+        clock = self._core.open_pool().clock
+
+        async def send() -> Secret:
+            return await self._core.ask(
+                rpc.SET, rpc.SetSecret(name, content, format_request_id(clock.mint()))
+            )
+
+        try:
+            return await send()
+        except Expired:  # The id came from a wrong local clock; the response has corrected that.
+            return await send()
+
+    async def get(self, name: str) -> bytes:
+        """Read the value of a secret. Raises Denied, NotFound, Conflict (locked)."""
+        check_secret(name)
+        return (await self._core.ask(rpc.GET, rpc.GetSecret(name))).value
+
+    async def list(self, prefix: str = "") -> Sequence[Secret]:
+        """List the secrets that the caller may read, by name and without their values."""
+        page = await self._core.query(List(prefix), _decode_secrets)
+        items = page.items
+        while page.more:
+            page = await self._core.query(List(prefix, items[-1].name), _decode_secrets)
+            items += page.items
+        return items
+
+    async def remove(self, name: str) -> Secret:
+        """Delete a secret. Raises Denied, NotFound."""
+        return await self._core.command(Remove(name), _decode_secret)
+
+    async def rotate(self) -> int:
+        """Re-encrypt all secrets under a new store key, and return their number; needs the role admin.
+
+        Repeat it if it is interrupted. Raises Conflict while they are locked or the cluster secret changes.
+        """
+        rotation = await self._core.ask(rpc.ROTATE, rpc.RotateSecrets())
+        while not rotation.done:
+            rotation = await self._core.ask(rpc.ROTATE, rpc.RotateSecrets(resume=True))
+        return rotation.secrets
+
+    async def unlock(self, old_secret: str) -> bool:
+        """Unlock restored secrets with the text of the former cluster's secret file; needs the role admin.
+
+        Returns false if nothing was locked. Raises InvalidInput, Conflict (the wrong secret).
+        """
+        if not (former := tuple(old_secret.split())):
+            raise InvalidInput("the old cluster secret is empty; it has to be 32 bytes as hex")
+        return (await self._core.ask(rpc.UNLOCK, rpc.UnlockSecrets(former))).changed
+
+
+class BlockingSecrets(Blocking):
+    """`client.secrets`: encrypted values. Everyone but admins needs a `secret:` grant."""
+
+    set = blocking(AsyncSecrets.set)
+    get = blocking(AsyncSecrets.get)
+    list = blocking(AsyncSecrets.list)
+    remove = blocking(AsyncSecrets.remove)
+    rotate = blocking(AsyncSecrets.rotate)
+    unlock = blocking(AsyncSecrets.unlock)
+
+
+def secret_variables(references: Sequence[str]) -> dict[str, str]:
+    """`Spec.secrets` for references of the form `NAME[=VARIABLE]`. Raises InvalidInput."""
+    if isinstance(references, str | dict):
+        raise TypeError("`secrets` must be a list of NAME or NAME=VARIABLE")
+    found: dict[str, str] = {}
+    for reference in references:
+        name, equals, variable = reference.partition("=")
+        variable = variable if equals else re.sub("[^A-Za-z0-9]", "_", name).upper()
+        if found.setdefault(variable, name) != name:
+            raise InvalidInput(f"the secrets {found[variable]!r} and {name!r} would set the same variable")
+    return found

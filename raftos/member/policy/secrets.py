@@ -1,0 +1,23 @@
+"""The rules for listing secrets, and for commands whose `spec` names secrets."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import suppress
+from typing import Any
+
+from raftos.errors import Conflict
+from raftos.member.secret_cipher import SecretCipher
+from raftos.rpc.base import Identity
+from raftos.state.domains.secrets import List, Secrets
+from raftos.state.domains.secrets.domain import list_secrets
+
+
+def list_readable(db: sqlite3.Connection, who: Identity, query: List) -> Secrets:
+    return list_secrets(db, query, who.grants.prefixes("read", "secret", query.prefix))
+
+
+def check_spec(cipher: SecretCipher, db: sqlite3.Connection, who: Identity, command: Any) -> None:
+    """Raises Denied, NotFound, InvalidInput."""
+    with suppress(Conflict):  # Its tasks wait until the secrets are unlocked.
+        cipher.variables(db, command.spec.secrets, who.grants)

@@ -1,0 +1,116 @@
+"""Encryption of secrets and wrapping of their store keys, with AES-SIV.
+
+AES-SIV is deterministic, so a retried write produces the same command on every member. The name and the
+request id are associated data: equal values look different, and no value can be moved to another name.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from raftos.errors import Conflict, Fault, InvalidInput, TooLarge
+from raftos.security.keys import derive
+from raftos.state.domains.access.grants import Grants
+from raftos.state.domains.secrets import Store, WrapKey
+from raftos.state.domains.secrets.domain import stored, wrapped_keys
+from raftos.state.limits import shown
+
+KEY_BYTES = 64
+MAX_TASK_BYTES = 256 * 1024
+LOCKED = (
+    "the secrets are locked by a former cluster secret; run `raftos secret unlock --old-secret-file FILE`"
+)
+UNWRAPPED = "the store key is not yet wrapped under both cluster secrets; keep the old secret until it is"
+_FORMAT = b"\x01"
+"""Precedes each plaintext, because some versions of OpenSSL reject an empty one."""
+
+
+class SecretCipher:
+    """Opens what is wrapped under one of `cluster_secrets`."""
+
+    def __init__(self, cluster_secrets: Sequence[bytes]) -> None:
+        self._wrapping_keys = {
+            derive(each, "raftos secrets fingerprint", 8).hex(): derive(each, "raftos secrets", KEY_BYTES)
+            for each in cluster_secrets
+        }
+
+    def wrap(self, key: bytes) -> dict[str, bytes]:
+        return {name: _encrypt(each, key, []) for name, each in self._wrapping_keys.items()}
+
+    def keys(self, db: sqlite3.Connection) -> dict[str, bytes]:
+        """The store keys that can be unwrapped, by id."""
+        return {
+            key_id: _decrypt(self._wrapping_keys[fingerprint], wrapped[fingerprint], [])
+            for key_id, wrapped in wrapped_keys(db).items()
+            for fingerprint in wrapped.keys() & self._wrapping_keys.keys()
+        }
+
+    def locked(self, db: sqlite3.Connection) -> list[str]:
+        """The ids of the other store keys."""
+        return [
+            name for name, each in wrapped_keys(db).items() if each.keys().isdisjoint(self._wrapping_keys)
+        ]
+
+    def missing_wraps(self, db: sqlite3.Connection) -> list[WrapKey]:
+        """Commands for the store keys that only one of two cluster secrets opens."""
+        return [
+            WrapKey(key_id, self.wrap(self.keys(db)[key_id]))
+            for key_id, wrapped in wrapped_keys(db).items()
+            if 0 < len(wrapped.keys() & self._wrapping_keys.keys()) < len(self._wrapping_keys)
+        ]
+
+    def problem(self, db: sqlite3.Connection) -> str | None:
+        """The text of the alarm, if there is a reason for it."""
+        if self.locked(db):
+            return LOCKED
+        return UNWRAPPED if self.missing_wraps(db) else None
+
+    def variables(self, db: sqlite3.Connection, wanted: Mapping[str, str], grants: Grants) -> dict[str, str]:
+        """A task's variables. Raises Denied, NotFound, Conflict (locked) or InvalidInput, in that order."""
+        for name in wanted.values():
+            grants.require("read", "secret", name)
+        rows, keys = {variable: stored(db, name) for variable, name in wanted.items()}, self.keys(db)
+        values = {variable: decrypt(row, keys) for variable, row in rows.items()}
+        if sum(map(len, values.values())) > MAX_TASK_BYTES:
+            raise TooLarge(f"the secrets of one task may have {MAX_TASK_BYTES:,} bytes together; use fewer")
+        return {variable: _as_text(wanted[variable], value) for variable, value in values.items()}
+
+
+def id_of(key: bytes) -> str:
+    return derive(key, "raftos store key id", 16).hex()
+
+
+def encrypt(name: str, value: bytes, nonce: bytes, key: bytes) -> Store:
+    return Store(name, id_of(key), nonce, _encrypt(key, value, [name.encode(), nonce]))
+
+
+def decrypt(secret: Store, keys: Mapping[str, bytes]) -> bytes:
+    """Raises Conflict without its store key."""
+    if secret.key_id not in keys:
+        raise Conflict(LOCKED)
+    return _decrypt(keys[secret.key_id], secret.ciphertext, [secret.name.encode(), secret.nonce])
+
+
+def _as_text(name: str, value: bytes) -> str:
+    if b"\0" not in value:
+        with suppress(UnicodeDecodeError):
+            return value.decode()
+    raise InvalidInput(f"the secret {shown(name)} is not UTF-8 text, as a variable needs; store it as base64")
+
+
+def _encrypt(key: bytes, plaintext: bytes, associated: list[bytes]) -> bytes:
+    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+
+    return AESSIV(key).encrypt(_FORMAT + plaintext, associated)
+
+
+def _decrypt(key: bytes, ciphertext: bytes, associated: list[bytes]) -> bytes:
+    from cryptography.exceptions import InvalidTag
+    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+
+    try:
+        return AESSIV(key).decrypt(ciphertext, associated)[len(_FORMAT) :]
+    except InvalidTag:
+        raise Fault("a secret or its key is damaged on this member; try another member") from None

@@ -1,0 +1,3 @@
+"""Secrets, stored encrypted."""
+
+from raftos.state.domains.secrets.vocabulary import *
