@@ -220,6 +220,8 @@ class Member:
             return
         found = (getattr(wanted, field, None) for field in _SUBJECTS)
         subject = next((str(value) for value in found if value), "")
+        if isinstance(wanted, access.AttachPolicy | access.DetachPolicy):
+            subject = f"{wanted.name} {wanted.principal}"
         self.on_done(who.name or subject, who.address, name, subject, error)
 
     async def _revoke_agent(self, name: str, deadline: float) -> None:

@@ -400,7 +400,9 @@ def line_of(message: Message) -> str:
     """The message for people, as one line or more."""
     answered = "" if message.reply_to is None else f" (to #{message.reply_to})"
     marks = " (redacted)" if message.redacted else " (edited)" if message.edited_at else ""
-    head = f"#{message.sequence} {_time(message.sent_at)} {one_line(message.sender)}{answered}:"
+    # Scripts parse piped lines, so those keep their format; `-o json` has the login.
+    sender = message.sender + (message.attribution if sys.stdout.isatty() else "")
+    head = f"#{message.sequence} {_time(message.sent_at)} {one_line(sender)}{answered}:"
     lines = [one_line(line.expandtabs(4)) for line in f"{head} {message.text}".split("\n")]
     lines[-1] = lines[-1].rstrip() + marks
     return f"\n{INDENT}".join(piece for line in lines for piece in _wrapped(line))

@@ -104,9 +104,7 @@ def _message(message: Message, quoted: tuple[str, str] | None, setting: Setting)
 def _head(message: Message, width: int) -> Text:
     time = looks.local(message.sent_at).strftime("  %H:%M")
     # The sender is clipped first, so that a long name cannot hide the login.
-    login = looks.clipped(
-        Text(looks.one_line(message.attribution), looks.FAINT), (width - len(time)) * 2 // 3
-    )
+    login = looks.clipped(Text(looks.clean(message.attribution), looks.FAINT), (width - len(time)) * 2 // 3)
     name = looks.clipped(looks.sender_text(message.sender), width - len(time) - login.cell_len)
     return Text.assemble(name, login, (time, looks.FAINT))
 

@@ -164,7 +164,7 @@ class Search(Dialog[Found | None]):
         width = self.query_one(OptionList).scrollable_content_region.width - 2
         day = looks.local(found.sent_at).strftime("%d %b")
         place = (f"{looks.one_line(found.room)} {found.sequence}  {day}  ", looks.FAINT)
-        name = looks.sender_text(found.sender).append(looks.one_line(found.attribution), looks.FAINT)
+        name = looks.sender_text(found.sender).append(looks.clean(found.attribution), looks.FAINT)
         return looks.clipped(Text.assemble(place, name, "  ", looks.one_line(found.text)), width)
 
     @on(OptionList.OptionSelected)

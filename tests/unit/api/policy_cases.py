@@ -1,0 +1,189 @@
+"""The data and the requests of `test_policy_markers.py`.
+
+Everything outside the grants has `hidden` in its name, or MARKER in its name or value. Requests never contain
+MARKER, and none of them may change the state.
+"""
+
+from base64 import b64encode
+from typing import Any, NamedTuple
+
+MARKER = "zebramarker"
+GRANTS = ["kv:own/", "kv:lock/own/", "etcd:own/", "files:/shared/own", "chat:own", "secret:own/", "tasks"]
+
+# These names extend a granted name, so they also catch a wrong prefix match.
+KEY, LOCK, ROOM, FOLDER = "own-hidden/key", "own-hidden", "own-hidden", "/shared/own-hidden"
+FILE, OWN_FILE = f"{FOLDER}/file", "/shared/own/file"
+FILES = {
+    FILE: MARKER,
+    f"/shared/{MARKER}": MARKER,
+    f"/{MARKER}/file": MARKER,
+    "/hidden/file": MARKER,
+    OWN_FILE: "own",
+}
+UPLOAD, NEW_UPLOAD, HASH, SHA256, LEASE = "u" * 16, "n" * 16, "h" * 32, "0" * 64, 424242424242
+TASK, CONTENT = "$TASK", "$CONTENT"
+"""Replaced by the ids of the hidden task and of the hidden multipart upload."""
+SPEC = {"argv": ["true"]}
+
+
+def etcd_put(key, **fields):
+    return {"type": "put", "key": key, **fields}
+
+
+SEED = [
+    ("kv.put", {"key": KEY, "value": MARKER}),
+    ("kv.put", {"key": MARKER, "value": MARKER}),
+    ("kv.put", {"key": "own/key", "value": "own"}),
+    ("kv.lock", {"name": LOCK, "holder": MARKER, "ttl_ms": 3_600_000}),
+    ("chat.create", {"room": "own"}),
+    ("chat.create", {"room": ROOM}),
+    ("chat.post", {"room": ROOM, "sender": "ann", "text": f"word {MARKER}"}),
+    ("chat.mark", {"room": ROOM, "reader": MARKER, "sequence": 1}),
+    ("beacons.announce", {"topic": f"chat/{ROOM}", "name": MARKER, "state": "", "ttl_ms": 60_000}),
+    ("files.mkdir", {"path": f"/shared/own-{MARKER}"}),
+    ("files.move", {"path": f"/shared/own-{MARKER}", "to": "/shared/own/moved"}),
+    ("files.move", {"path": "/shared/own/moved", "to": f"/shared/own-{MARKER}"}),
+    ("files.mkdir", {"path": FOLDER}),
+    ("files.begin", {"upload": UPLOAD, "path": f"{FOLDER}/{MARKER}"}),
+    ("etcd.grant", {"id": LEASE, "ttl_s": 3600}),
+    ("etcd.txn", {"branches": [{"success": [etcd_put(KEY, value=MARKER), etcd_put(MARKER, lease=LEASE)]}]}),
+    ("tasks.submit", {"spec": {"argv": ["echo", MARKER]}, "key": "hidden"}),
+]
+"""Sent by an admin whose name is MARKER."""
+
+
+class Case(NamedTuple):
+    name: str
+    fields: dict[str, Any]
+    status: int
+
+
+def denied(name, /, **fields):
+    return Case(name, fields, 403)
+
+
+def absent(name, /, **fields):
+    """Fails as if the resource did not exist."""
+    return Case(name, fields, 404)
+
+
+def filtered(name, /, **fields):
+    """Succeeds, without anything hidden in its response."""
+    return Case(name, fields, 200)
+
+
+CASES = [
+    *map(
+        filtered, ["whoami", "status", "history", "leader", "quota.list", "cluster.members", "cluster.show"]
+    ),
+    *map(filtered, ["cluster.seed", "members.list", "members.removed", "agents.list"]),
+    filtered("members.get", name="n1"),
+    filtered("agents.get", name="worker"),
+    # Keys and locks
+    denied("kv.get", key=KEY),
+    denied("kv.put", key=KEY, value="x"),
+    denied("kv.delete", key=KEY),
+    denied("kv.touch", key=KEY, ttl_ms=1),
+    denied("kv.delete_prefix", prefix="own"),
+    denied("kv.txn", writes=[{"op": "delete", "key": "own/key"}, {"op": "delete", "key": KEY}]),
+    denied("kv.txn", writes=[{"op": "delete", "key": "own/key"}], compare=[{"key": KEY, "version": 1}]),
+    denied("kv.lock", name=LOCK, holder="x", ttl_ms=1),
+    denied("kv.renew", name=LOCK, token=1, ttl_ms=1),
+    denied("kv.unlock", name=LOCK, token=1),
+    denied("kv.list", prefix=KEY),
+    filtered("kv.list"),
+    filtered("kv.list", prefix="lock/"),
+    # Chat
+    *(denied(f"chat.{verb}", room=ROOM) for verb in ("create", "archive", "history", "markers")),
+    denied("chat.post", room=ROOM, sender="ann", text="x"),
+    denied("chat.edit", room=ROOM, sender="ann", text="x", sequence=1),
+    denied("chat.redact", room=ROOM, sender="ann", sequence=1),
+    denied("chat.mark", room=ROOM, reader="ann", sequence=1),
+    denied("chat.search", room=ROOM, text="word"),
+    filtered("chat.search", text="word"),
+    filtered("chat.rooms"),
+    denied("beacons", topic=f"chat/{ROOM}"),
+    denied("beacons", topic="own"),
+    denied("beacons.announce", topic=f"chat/{ROOM}", name="ann", state="", ttl_ms=1),
+    # Files
+    *(denied(f"files.{verb}", path=FILE) for verb in ("open", "log", "policy", "stat", "remove", "restore")),
+    *(denied(f"files.{verb}", path=FOLDER) for verb in ("list", "walk", "mkdir", "loosen")),
+    *(denied(f"files.{verb}", path=FILE, to=OWN_FILE) for verb in ("move", "copy", "restore")),
+    *(denied(f"files.{verb}", path=OWN_FILE, to=FILE) for verb in ("move", "copy", "restore")),
+    *(filtered(f"files.{verb}", path=path) for verb in ("list", "walk", "stat") for path in ("/", "/shared")),
+    *map(filtered, ["files.uploads", "files.groups", "files.stores"]),
+    filtered("files.walk", prefix=f"{FOLDER[1:]}/"),
+    denied("files.remove", path="/shared", recursive=True),
+    denied("files.commit", upload=NEW_UPLOAD, path=FILE, size_bytes=1, sha256=SHA256),
+    denied(
+        "files.commit_many",
+        upload=NEW_UPLOAD,
+        files=[
+            {"path": path, "chunk": chunk, "size_bytes": 1, "sha256": SHA256}
+            for chunk, path in enumerate([OWN_FILE, FILE])
+        ],
+    ),
+    denied("files.begin", upload=NEW_UPLOAD, path=FILE),
+    denied("files.begun", upload=UPLOAD),
+    denied("files.abandon", upload=UPLOAD),
+    denied("files.part", whole=UPLOAD, number=1, upload=NEW_UPLOAD, size_bytes=1),
+    denied("files.join", upload=UPLOAD, parts=[1]),
+    denied("files.parts", content=CONTENT),
+    denied("files.claim", upload=NEW_UPLOAD, number=0, group=2, hashes=[HASH], size_bytes=1),
+    denied("files.claim_many", upload=NEW_UPLOAD, group=2, hashes=[HASH], sizes=[1]),
+    denied("files.chunks", group=2),
+    denied("files.segment", content=CONTENT),
+    denied("files.needed", hashes=HASH),
+    denied("files.check"),
+    denied("chunks.group", path=FILE),
+    denied("chunks.replicas", path=FILE),
+    denied("chunks.lacking", group=2, hashes=[HASH]),
+    denied("chunks.store", group=2, contents=["x"]),
+    # etcd
+    denied("etcd.range", key=KEY),
+    denied("etcd.range", key="own/", range_end="zz"),
+    denied("etcd.txn", branches=[{"compare": [{"key": KEY}]}]),
+    denied(
+        "etcd.txn", branches=[{"failure": [{"type": "nested", "branch": 1}]}, {"failure": [etcd_put(KEY)]}]
+    ),
+    denied("etcd.txn", branches=[{"success": [etcd_put("own/key", lease=LEASE)]}]),
+    *(denied(f"etcd.{verb}", id=LEASE) for verb in ("renew", "revoke", "lease")),
+    Case("etcd.grant", {"id": LEASE, "ttl_s": 2}, 409),
+    denied("etcd.changes", since=1),
+    denied("etcd.compact", revision=1),
+    filtered("etcd.leases"),
+    # Tasks
+    *(absent(f"tasks.{verb}", id=TASK) for verb in ("show", "definition", "logs", "cancel", "retry")),
+    absent("tasks.logs", id=TASK, node="n1", attempt=1, relayed=True),
+    absent("tasks.extend", id=TASK, count=1),
+    absent("tasks.submit", spec=SPEC, after=[TASK]),
+    denied("tasks.submit", spec=SPEC, key="hidden"),
+    *map(filtered, ["tasks.list", "tasks.submissions", "tasks.summary"]),
+    filtered("tasks.list", id=TASK),
+    filtered("tasks.reservations", node="worker"),
+]
+
+
+def base64(text):
+    return b64encode(text.encode()).decode()
+
+
+_HIDDEN, _OPEN_ENDED = {"key": base64(KEY)}, {"key": base64("own/"), "range_end": base64("\0")}
+ETCD_CASES = [
+    *(denied(name, **keys) for name in ("kv/range", "kv/deleterange") for keys in (_HIDDEN, _OPEN_ENDED)),
+    *(denied("watch", create_request={**keys, "start_revision": 1}) for keys in (_HIDDEN, _OPEN_ENDED)),
+    denied("kv/put", **_HIDDEN),
+    denied("kv/txn", failure=[{"request_txn": {"success": [{"request_range": _HIDDEN}]}}]),
+    denied("kv/compaction", revision=1),
+    Case("lease/grant", {"ID": LEASE, "TTL": 2}, 412),
+    denied("lease/keepalive", ID=LEASE),
+    *(
+        denied(f"{group}/{verb}", ID=LEASE)
+        for group in ("lease", "kv/lease")
+        for verb in ("revoke", "timetolive")
+    ),
+    *map(
+        filtered,
+        ["lease/leases", "kv/lease/leases", "maintenance/alarm", "maintenance/status", "cluster/member/list"],
+    ),
+]
