@@ -47,6 +47,7 @@ SEED = [
     ("files.begin", {"upload": UPLOAD, "path": f"{FOLDER}/{MARKER}"}),
     ("etcd.grant", {"id": LEASE, "ttl_s": 3600}),
     ("etcd.txn", {"branches": [{"success": [etcd_put(KEY, value=MARKER), etcd_put(MARKER, lease=LEASE)]}]}),
+    ("secrets.set", {"name": "hidden", "value": MARKER}),
     ("tasks.submit", {"spec": {"argv": ["echo", MARKER]}, "key": "hidden"}),
 ]
 """Sent by an admin whose name is MARKER."""
@@ -152,6 +153,11 @@ CASES = [
     denied("etcd.changes", since=1),
     denied("etcd.compact", revision=1),
     filtered("etcd.leases"),
+    # Secrets
+    denied("secrets.get", name="hidden"),
+    denied("secrets.set", name="hidden", value="x"),
+    denied("secrets.remove", name="hidden"),
+    filtered("secrets.list"),
     # Tasks
     *(absent(f"tasks.{verb}", id=TASK) for verb in ("show", "definition", "logs", "cancel", "retry")),
     absent("tasks.logs", id=TASK, node="n1", attempt=1, relayed=True),

@@ -47,7 +47,7 @@ def test_a_known_head_is_judged_again_only_once_it_was_forgotten(tmp_path: Path)
 
     async def scenario(api: Api, peers: list[Peer]) -> None:
         [peer] = peers
-        api.member.credentials = Credentials([bytes(32)])
+        api.member.credentials = api.member.authorizer._credentials = Credentials([bytes(32)])
         second = await exchange(peer, put(api, "b"))
         assert second.json == {"key": "b", "version": 1, "revision": 2}
         assert (await exchange(peer, put(api, "b", expect_version=7))).code == "conflict"

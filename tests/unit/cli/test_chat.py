@@ -73,11 +73,11 @@ def test_long_lines_are_wrapped_at_a_terminal_and_nowhere_else(
     monkeypatch: pytest.MonkeyPatch, text: str, columns: int
 ) -> None:
     """Nothing is lost by it: the pieces are the line."""
-    line = chat.line_of(Message(1, "ann", text, sent_at()))
+    line = chat.line_of(Message(1, "ann", text, sent_at(), login="ann"))
     assert "\n" not in line
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", str(columns))
-    pieces = chat.line_of(Message(1, "ann", text, sent_at())).split("\n")
+    pieces = chat.line_of(Message(1, "ann", text, sent_at(), login="ann")).split("\n")
     assert max(map(cell_len, pieces)) <= columns
     assert "".join([pieces[0], *(piece.removeprefix("    ") for piece in pieces[1:])]) == line
 
@@ -136,3 +136,11 @@ def test_a_cluster_that_is_not_there_ends_them_all(
     """With 5, and nothing on stdout; JSON too stays empty rather than half a list."""
     ended = raftos("chat", *arguments, "--timeout", "0.3", "-o", "json")
     assert (ended.exit_code, ended.stdout) == (5, "")
+
+
+@pytest.mark.parametrize(
+    ("login", "shown"), [("ann", "ann"), ("bob", "ann (via bob)"), (None, "ann (unverified)")]
+)
+def test_terminal_shows_the_verified_login(monkeypatch, login, shown):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert chat.line_of(Message(1, "ann", "hi", sent_at(), login=login)).endswith(f" {shown}: hi")

@@ -35,7 +35,7 @@ def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def said(sequence: int, text: str = "", *, sender: str = "bob", **rest: Any) -> Message:
     at = f"2026-11-21T10:{sequence % 60:02}:00.000Z"
-    return Message(sequence, sender, text or f"text {sequence}", at, **rest)
+    return Message(sequence, sender, text or f"text {sequence}", at, login=sender, **rest)
 
 
 def several(first: int, last: int) -> list[Message]:
