@@ -30,7 +30,7 @@ _TYPES = {
     if field.name not in IDENTITY | START_OPTIONS
 }
 _BOOLEANS = {"yes": "true", "on": "true", "no": "false", "off": "false"}
-_Settings = TypeVar("_Settings", Config, AgentConfig)
+_Settings = TypeVar("_Settings", bound=Config | AgentConfig)
 
 
 def variable_of(setting: str) -> str:

@@ -50,7 +50,9 @@ def enable(config_file: Path, source: KeySource | None = None, *, new_data_key: 
         config = load_agent(config_file) or load(config_file)
         outside = outside_directories(config, keys[0])
         # Also if tasks are turned off now: the previous data key is about to be dropped.
-        outside = outside or tuple(filter(fscrypt.key_id_of, task_directories(apply_overrides(config))))
+        outside = outside or tuple(
+            each for each in task_directories(apply_overrides(config)) if fscrypt.key_id_of(each)
+        )
         former = [each for each in storage.data.parent.glob("data.was-*") if each.suffix != CONVERTING]
         directories = [each for each in (storage.data, storage.private, *former, *outside) if each.exists()]
         for directory in directories:
@@ -58,8 +60,13 @@ def enable(config_file: Path, source: KeySource | None = None, *, new_data_key: 
         pending = [each for each in directories if fscrypt.key_id_of(each) != key_id]
         finished = wrap(keys[:1], source)
         write_json(storage.keyring_file, wrap(keys, source, converting=True))
-        for directory in pending:
-            _convert(directory, storage)
+        try:
+            for directory in pending:
+                _convert(directory, storage)
+        except BaseException:
+            if before is None and not any(map(fscrypt.key_id_of, directories)):
+                storage.keyring_file.unlink()  # Nothing needs it, so the node can start as it was.
+            raise
         ensure_encrypted(storage.private, keys[0])
         storage.protect_credentials(config_file, config)
         if (log := storage.data.parent / "member.log").exists():

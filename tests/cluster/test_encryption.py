@@ -59,7 +59,7 @@ def cli(*arguments, code=0):
     return result.output.strip()
 
 
-def init(code=0):
+def free_port_pair():
     while True:
         with socket.create_server((LOOPBACK, 0)) as first, socket.socket() as second:
             port = first.getsockname()[1]
@@ -67,7 +67,11 @@ def init(code=0):
                 second.bind((LOOPBACK, port + 1))
             except OSError:
                 continue
-        return cli("init", "--prepare", "--advertise", LOOPBACK, "--port", port, code=code)
+        return port
+
+
+def init(code=0):
+    return cli("init", "--prepare", "--advertise", LOOPBACK, "--port", free_port_pair(), code=code)
 
 
 @pytest.fixture
@@ -183,6 +187,46 @@ def test_agent_is_encrypted_with_its_token(cluster, image, tmp_path, monkeypatch
     assert not image.find(markers)
 
 
+def test_member_with_seeds_keeps_its_data_after_a_reboot(image, tmp_path, monkeypatch):
+    for name in ("SEEDS", "LISTEN", "ADVERTISE"):
+        monkeypatch.setenv(f"RAFTOS_{name}", os.environ.get("RAFTOS_SEEDS", f"{LOOPBACK}:{free_port_pair()}"))
+    monkeypatch.setenv("RAFTOS_SECRET_FILE", str(key_file(tmp_path, "2")))
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+    with started(image.folder / "member"):
+        wait_ready()
+        cli("kv", "put", "key", MARKERS["value"])
+    assert not image.find(MARKERS)
+    with started(image.folder / "member"):
+        wait_ready()
+        assert cli("kv", "get", "key") == MARKERS["value"]
+
+
+def test_conversion_needs_no_root(node, image):
+    subprocess.run(["chown", "-R", "1234", image.folder], check=True)
+    enable = ["encryption", "enable", "--key-command", f"echo {'1' * 64}"]
+    assert "daemon's user" in cli(*enable, code=1)
+    script = (  # That user may be unable to read the modules.
+        "import os, raftos_cli.encryption, raftos_cli.main, cryptography.hazmat.primitives.ciphers.aead\n"
+        "import cryptography.exceptions, locale; os.setuid(1234); raftos_cli.main.main()"
+    )
+    subprocess.run([sys.executable, "-c", script, *enable], check=True)
+    assert cli("encryption", "status", "--local") == "unlocked"
+
+
+def test_sqlite_temporary_files_are_redirected(tmp_path):
+    script = """
+import pathlib, sqlite3, sys
+from raftos.node.encryption import _redirect_sqlite_temporaries
+db = sqlite3.connect(":memory:")
+_redirect_sqlite_temporaries(pathlib.Path(sys.argv[1]))
+db.execute("CREATE TEMP TABLE large AS SELECT randomblob(9000000)")
+print([each.resolve() for each in pathlib.Path("/proc/self/fd").iterdir()])
+"""
+    assert f"{tmp_path}/etilqs" in subprocess.check_output(
+        [sys.executable, "-c", script, tmp_path], text=True
+    )
+
+
 def test_start_is_refused_without_the_right_key(node, image, tmp_path, monkeypatch):
     key = key_file(tmp_path)
     monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key))
@@ -235,6 +279,9 @@ def test_conversion_without_space_or_a_stable_key_changes_nothing(node, image, t
     command = "head -c 32 /dev/urandom | base64"
     assert "different key" in cli("encryption", "enable", "--key-command", command, code=1)
     assert "inside" in cli("encryption", "enable", "--key-file", key_file(node.data), code=1)
+    once = f"test ! -e {node.folder}/data.converting && cat {key_file(tmp_path)}"
+    assert "exited with code 1" in cli("encryption", "enable", "--key-command", once, code=1)
+    assert (node.data / "journal" / "log").read_text() == "entries"
     fill(image.folder / "ballast")
     assert "are free" in cli("encryption", "enable", "--key-file", key_file(tmp_path), code=1)
     assert cli("encryption", "status", "--local") == "unencrypted"
