@@ -96,6 +96,7 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"voters": (*VOTERS, "m4"), "readings": READINGS}, [("NO_SPARE", None)]),
     ({"readings": says(store=StoreReport(capacity_bytes=9, free_bytes=1))}, []),
     ({"readings": says(store=StoreReport(capacity_bytes=9))}, [("STORE_FULL", "n3")]),
+    ({"readings": says(secret_key="the secrets are locked; unlock them")}, [("SECRET_KEY", "n3")]),
     ({"failing": {"n3": "no such folder"}}, [("NO_STARTS", "n3")]),
     ({"readings": says(store=StoreReport(damaged=1))}, [("DAMAGED", "n3")]),
     ({"readings": says(store=StoreReport(lacking={2: 5}, lacking_ms=9_999))}, []),

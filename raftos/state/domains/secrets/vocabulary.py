@@ -24,6 +24,7 @@ CHANGES = "secrets.changes"
 """The tally of changes that can affect whether a task may start."""
 
 Name = Annotated[str, described("The secret's name, without `=`.", minLength=1, maxLength=MAX_NAME_BYTES)]
+KeyId = Annotated[str, described("The id of a store key.")]
 
 
 def check_secret(name: str, value: bytes = b"") -> None:
@@ -56,9 +57,9 @@ class Store(Command, frozen=True, tag="secrets.store"):
     internal: ClassVar[bool] = True
 
     name: Name
-    key_id: str
-    nonce: bytes
-    ciphertext: bytes
+    key_id: KeyId
+    nonce: Annotated[bytes, described("Associated data, unique to this version.")]
+    ciphertext: Annotated[bytes, described("The encrypted value.")]
 
     def validate(self) -> None:
         check_secret(self.name)
@@ -69,13 +70,13 @@ class Reencrypt(Store, frozen=True, tag="secrets.reencrypt"):
 
 
 class WrapKey(Command, frozen=True, tag="secrets.wrap_key"):
-    """Store an existing store key wrapped under more cluster secrets, by their fingerprints."""
+    """Store an existing store key wrapped under more cluster secrets."""
 
     since: ClassVar[int] = SECRETS_SINCE
     internal: ClassVar[bool] = True
 
-    key_id: str
-    wrapped: dict[str, bytes]
+    key_id: KeyId
+    wrapped: Annotated[dict[str, bytes], described("By the fingerprint of a cluster secret.")]
 
     def validate(self) -> None:
         check_count("wrapped keys", len(self.wrapped), 1, 2)
@@ -84,7 +85,7 @@ class WrapKey(Command, frozen=True, tag="secrets.wrap_key"):
 class AddKey(WrapKey, frozen=True, tag="secrets.add_key"):
     """Make a new store key the current one, if `previous` still is."""
 
-    previous: str | None
+    previous: Annotated[str | None, described("The id of the current key; null for the first one.")]
 
 
 class DropKeys(Command, frozen=True, tag="secrets.drop_keys"):
