@@ -34,6 +34,7 @@ PLACES = (
     "more",
     "more/cluster",
     "more/quota",
+    "more/secrets",
     "more/access",
     "nodes/n1",
 )
