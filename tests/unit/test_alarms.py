@@ -118,7 +118,7 @@ def test_every_known_alarm_is_in_the_table() -> None:
     """And what the rules can raise is known, so that metrics show it also while it is not raised."""
     tried = {alarm for _, expected in TABLE for alarm, _ in expected}
     assert tried == set(NAMES)
-    assert len(RULES) == 9
+    assert len(RULES) == 10
 
 
 def test_suspects_are_both_named() -> None:
