@@ -61,6 +61,16 @@ PARTS = {
         ("tests/cluster/test_backup.py", "tests/cluster/test_stdlib_job.py"),
         packages=("curl",),
     ),
+    "jobs": Part(
+        "`raftos run` and flows, also on isolated nodes and while a node is killed",
+        ("tests/cluster/test_jobs.py", "tests/cluster/test_flows.py"),
+        packages=("python3",),
+    ),
+    "bundled": Part(
+        "the bundled jobs, Dask, torchrun and OTLP export, with their libraries",
+        modules=(("tox", "run", "-e", "jobs", "--"),),
+        packages=("libgomp1", "openssl", "python3"),
+    ),
     "compat": Part("released versions, built from git history, with this one", ("tests/compat",)),
     "kills": Part(
         "members that are killed, paused or too few, one after another or all at once",

@@ -13,7 +13,7 @@ class BundledJob(NamedTuple):
     name: str
     usage: str
     summary: str
-    count: int | None = None
+    task_count: int | None = None
     group_port: str | None = None
     """If set, the tasks start together and get a port with this name."""
 

@@ -64,6 +64,8 @@ class AsyncJobs:
         until they are deleted. Without a script, `args` is a command on the nodes. Raises InvalidInput.
         """
         package = await asyncio.to_thread(Package, script, args, inputs, keep_logs=keep_logs)
+        if package.bundled and package.bundled.group_port:
+            raise InvalidInput(f"{script} needs a group of tasks; start it with `raftos run` or in a flow")
         folder = await self._store.folder(expires=expires)
         spec = package.spec(folder, base or Spec(()))
         await self._store.upload(folder, package.contents, progress)
@@ -71,6 +73,7 @@ class AsyncJobs:
 
     async def submit(
         self,
+        /,
         script: str | Path,
         args: Sequence[str] = (),
         *,
@@ -101,6 +104,7 @@ class AsyncJobs:
 
     async def run(
         self,
+        /,
         script: str | Path,
         args: Sequence[str] = (),
         *,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -44,6 +45,8 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     env.update({"RAFTOS_OUTPUT": str(output), "RAFTOS_JOB_ROOT": root})
     if not os.access(env["HOME"], os.W_OK):  # As for `nobody`. Caches then last for one attempt.
         env["HOME"] = str(result.parent)
+    if "RAFTOS_TASK_HEAD_ADDRESS" not in env:
+        env.update(_group_of_one())
     staged.extract({**_item_inputs(staged, manifest["shards"]), **manifest["files"]}, work)
     if after := env.pop(layout.AFTER_VARIABLE, None):
         _fetch_steps(api, root, json.loads(after), work / layout.STEPS_FOLDER)
@@ -62,6 +65,15 @@ def launch(manifest_path: str, argv: list[str]) -> int:
         if after:  # Written last: it marks the step's task as complete after the task has expired.
             api.upload(f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result)))
     return code
+
+
+def _group_of_one() -> dict[str, str]:
+    """Make a single task its own head, so that a script for groups also runs with `--together 1`."""
+    own = [name for name in os.environ if re.match("RAFTOS_TASK_(ADDRESS|PORT_)", name)]
+    return {
+        "RAFTOS_TASK_RANK": "0",
+        **{name.replace("TASK", "TASK_HEAD", 1): os.environ[name] for name in own},
+    }
 
 
 def _item_inputs(staged: StagedFiles, shards: list[str]) -> layout.FileTable:

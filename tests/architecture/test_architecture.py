@@ -464,6 +464,11 @@ def test_the_supervisor_needs_the_standard_library_alone() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+def test_the_launcher_needs_the_standard_library_alone() -> None:
+    used = {name for file in (ROOT / "raftos" / "launcher").glob("*.py") for _, name in imports(file)}
+    assert {name.partition(".")[0] for name in used} - sys.stdlib_module_names == {"raftos"}
+
+
 def test_only_the_engine_imports_pysyncobj() -> None:
     """PySyncObj could be replaced by changing one file."""
     users = {

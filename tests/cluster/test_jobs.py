@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import shlex
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from raftos.client.job import store
 from tests.cluster.daemons import running_cluster, wait_until
 from tests.trees import read, write
+from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.usefixtures("project")]
 nightly = pytest.mark.nightly
@@ -153,19 +155,26 @@ def test_staged_files_are_reused_and_expire_unless_needed_or_pinned(node, monkey
 
 @nightly
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to run tasks as another user")
-@pytest.mark.parametrize(("tls", "uid_base"), [("", 0), ("1", 200_000)])
-def test_plain_user_runs_a_job_on_an_isolated_node(tmp_path, monkeypatch, tls, uid_base):
+@pytest.mark.parametrize(("tls", "uid_base", "policy"), [("", 0, ()), ("1", 200_000, ("--policy", "jobs"))])
+def test_user_runs_jobs_and_flows_on_an_isolated_node(tmp_path, monkeypatch, tls, uid_base, policy):
     monkeypatch.setenv("RAFTOS_DEV_TLS", tls)
     write({"job.sh": f"id -u; echo $INDEX; {UPPER}", "a": "x"})
     with running_cluster(tmp_path, 1) as made:
         made.configure(made.members[0], task_user="nobody", task_uid_base=uid_base, task_env={"INDEX": "i"})
         made.start()
         made.settle()
-        token = made.cli("token", "create", "--role", "user", "--name", "ann").stdout.strip()
+        [grants] = [each.text for each in blocks(ROOT / "docs/howto/jobs.md", "sh") if "policy" in each.text]
+        assert made.cli(*shlex.split(grants.replace("\\\n", ""))[1:]).exit_code == 0
+        token = made.cli("token", "create", "--role", "user", "--name", "ann", *policy).stdout.strip()
         monkeypatch.setenv("RAFTOS_TOKEN", token)
         ran = made.cli("run", "job.sh", "a", "--input", "a", "--output-dir", "out")
         assert (ran.exit_code, read("out")) == (0, {"a": "X"}), ran.stderr
         assert made.cli("fs", "ls", "/.jobs/ann/runs").exit_code == 0
+        [flow] = blocks(ROOT / "docs/howto/flows.md", "toml")
+        write({"flow.toml": flow.text, "texts/a.txt": "a " * 99_999, "texts/b.txt": ""})
+        run = made.cli("flow", "run", "flow.toml", "--detach").stdout.strip()
+        resumed = made.cli("flow", "resume", run, "--output-dir", "flow")
+        assert read("flow") == {"report/words.json": "[99999, 0]"}, resumed.stderr
     uid, index = ran.stdout.split()
     assert (int(uid) >= max(uid_base, 1), index) == (True, "i")
 

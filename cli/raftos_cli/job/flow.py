@@ -43,7 +43,7 @@ def flow() -> None:
 @click.argument("file", type=click.Path())
 @_submit_options
 @pass_invocation
-def run_file(run: Invocation, file: str, **options: Any) -> int:
+def run_file(run: Invocation, /, file: str, **options: Any) -> int:
     """Run the steps in a TOML file.
 
     Each step gets the results and outputs of the steps that it depends on. Exits 1 unless all succeed.
@@ -60,7 +60,7 @@ def run_file(run: Invocation, file: str, **options: Any) -> int:
 @_run_argument
 @_submit_options
 @pass_invocation
-def retry(run: Invocation, id: str, **options: Any) -> int:
+def retry(run: Invocation, /, id: str, **options: Any) -> int:
     """Run the failed, cancelled and skipped steps again."""
     return _start(run, lambda flows: flows.retry(id), **options)
 
@@ -69,7 +69,7 @@ def retry(run: Invocation, id: str, **options: Any) -> int:
 @_run_argument
 @_submit_options
 @pass_invocation
-def resume(run: Invocation, id: str, **options: Any) -> int:
+def resume(run: Invocation, /, id: str, **options: Any) -> int:
     """Complete an interrupted submission, and follow the run."""
     return _start(run, lambda flows: flows.resume(id), **options)
 

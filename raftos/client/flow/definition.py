@@ -17,6 +17,7 @@ from msgspec import Meta
 from raftos.client.flow.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.job.package import Package
 from raftos.client.job.submission import task_arguments
+from raftos.client.secrets import secret_variables
 from raftos.errors import InvalidInput
 from raftos.launcher.layout import STEPS_FOLDER
 from raftos.state.domains.tasks import spec
@@ -29,7 +30,9 @@ MAX_FILE_BYTES = 4 << 20
 Count = Annotated[int, Meta(ge=1, le=spec.MAX_ARRAY)]
 Retries = Annotated[int, Meta(ge=0, le=spec.MAX_RETRIES)]
 Seconds = Annotated[float, Meta(ge=0.001, le=spec.MAX_TIME_MS // 1000)]
-_SAME_AS_TASK_OPTIONS = "count parallel together env ports retries losses priority time_limit_s lost_after_s"
+_SAME_AS_TASK_OPTIONS = (
+    "count parallel together env secrets ports retries losses priority time_limit_s lost_after_s"
+)
 
 
 class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -51,6 +54,7 @@ class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     resources: dict[str, int] = {}
     labels: dict[str, str] = {}
     env: dict[str, str] = {}
+    secrets: tuple[str, ...] = ()
     ports: tuple[str, ...] = ()
     priority: int = 50
     retries: Retries = 0
@@ -149,7 +153,10 @@ def _checked_count(arguments: dict[str, Any]) -> int | None:
     for item in items:
         spec.check_argument_size(item)
     Submit(
-        spec.Spec(**{name: arguments[name] for name in ("argv", "env", "needs", "where", "ports")}),
+        spec.Spec(
+            **{name: arguments[name] for name in ("argv", "env", "needs", "where", "ports")},
+            secrets=secret_variables(arguments["secrets"]),
+        ),
         count=together,
         together=together,
         parallel=arguments.get("parallel"),

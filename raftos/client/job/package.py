@@ -51,14 +51,12 @@ class Package:
             files={}, shards=[], environment={}, python=False, keep_logs=keep_logs
         )
         self.bundled = None if (directory / str(script)).is_file() else catalog.JOBS.get(str(script))
-        if self.bundled and self.bundled.takes_file and not {"-h", "--help"} & set(args):
-            if not args or args[0].startswith("-"):
-                raise InvalidInput(f"name the file first: raftos run {script} {self.bundled.usage}")
-            named = [args[0].replace("{}", item) for item in items or ["{}"]]
-            inputs = inputs or [name for name in named if not name.startswith(provided)]
         try:
             for each in inputs:
                 self._add_input(each)
+            for name in _bundled_inputs(self.bundled, args, items):
+                if not name.startswith(provided) and self._translate(name) not in self.sources:
+                    self._add_input(name)
             program = [] if script is None else self._add_script(script)
             self.command = [*program, *map(self._translate, args)]
             self.items = None if items is None else [*map(self._translate, items)]
@@ -149,6 +147,17 @@ class Package:
         for item, table in own.items():
             shards[layout.shard_of(item, len(shards))][item] = table
         self._manifest["shards"] = [self._add(msgspec.json.encode(each, order="sorted")) for each in shards]
+
+
+def _bundled_inputs(
+    job: catalog.BundledJob | None, args: Sequence[str], items: Sequence[str] | None
+) -> list[str]:
+    """The files that a bundled job's first argument names."""
+    if job is None or not job.takes_file or {"-h", "--help"} & set(args):
+        return []
+    if not args or args[0].startswith("-"):
+        raise InvalidInput(f"name the file first: raftos run {job.name} {job.usage}")
+    return [args[0].replace("{}", item) for item in items or ["{}"]]
 
 
 def _walk(name: Path, path: Path) -> Iterator[tuple[str, Path]]:

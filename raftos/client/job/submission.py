@@ -8,6 +8,7 @@ from typing import Any
 
 from raftos.client.job.package import Package
 from raftos.client.task_template import compile_command
+from raftos.errors import InvalidInput
 from raftos.state.domains.tasks.spec import Spec
 
 
@@ -22,10 +23,12 @@ def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) ->
         # Compiled here, because a shell that expands placeholders must run inside the launcher.
         command = compile_command(command, package.items, **template)
         given.update(items=package.items, quote="never")
-    elif package.bundled and package.bundled.count:
-        given.setdefault("count", given.get("together", package.bundled.count))
+    elif package.bundled and package.bundled.task_count:
+        given.setdefault("count", given.get("together", package.bundled.task_count))
     if package.bundled and package.bundled.group_port:
         given.setdefault("together", given.get("count", 1))
+        if given["together"] != given.get("count"):
+            raise InvalidInput(f"{package.bundled.name} runs as one group; set its size with --together only")
         given["ports"] = sorted({*given.get("ports", ()), package.bundled.group_port})
     given.setdefault("lost_after_s", (spec.lost_after_ms or 0) / 1000)
     return {**given, "argv": (*launcher, *command), "where": spec.where, "access": spec.access}

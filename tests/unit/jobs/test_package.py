@@ -1,0 +1,90 @@
+"""What the client and the node do with a job's files, without a cluster."""
+
+import fcntl
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from raftos.agent.job_runtime import JobRuntime
+from raftos.bundled.catalog import JOBS
+from raftos.client.job.outputs import Destinations
+from raftos.client.job.package import Package
+from raftos.client.job.script import read_script
+from raftos.errors import InvalidInput
+from raftos.launcher.environment import evict_unused
+from raftos.launcher.layout import shard_of
+from tests.trees import write
+
+pytestmark = pytest.mark.usefixtures("project")
+
+
+def test_item_that_names_a_directory_gets_all_its_files():
+    write({"job.sh": "", "in/a/1": "", "in/a/deep/2": "", "in/ab": ""})
+    package = Package("job.sh", inputs=["."], items=["in/a/"])
+    manifest = json.loads(package.contents[package.sha256])
+    shard = json.loads(package.contents[manifest["shards"][shard_of("in/a/", 1)]])
+    assert (set(manifest["files"]), set(shard["in/a/"])) == ({"job.sh", "in/ab"}, {"in/a/1", "in/a/deep/2"})
+
+
+def test_script_outside_the_directory_stays_beside_its_inputs():
+    write({"../src/job.py": "", "../src/data": ""})
+    package = Package("../src/job.py", ["../src/data", "/etc"], ["../src"])
+    assert package.command == ["python3", "./src/job.py", "src/data", "/etc"]
+
+
+@pytest.mark.parametrize("inputs", [["a", "../a"], ["fifo"], ["loop"], ["../job.sh"], [""], ["\udcff"]])
+def test_input_that_cannot_be_sent_is_an_error(inputs):
+    write(dict.fromkeys(["job.sh", "../job.sh", "a", "../a", "loop/a", "\udcff"], ""))
+    os.mkfifo("fifo")
+    Path("loop/again").symlink_to(".")
+    with pytest.raises(InvalidInput):
+        Package("job.sh", inputs=inputs)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_script_saved_on_windows(encoding):
+    Path("job").write_text("#!/bin/bash -e\r\necho\r\n", encoding)
+    assert read_script(Path("job"))[:2] == (b"#!/bin/bash -e\necho\n", ["/bin/bash", "-e"])
+
+
+@pytest.mark.parametrize("block", ["# dependencies = [\n# ///\n", '# dependencies = ["six"]\n'])
+def test_bad_dependency_block(block):
+    write({"job.py": f"# /// script\n{block}"})
+    with pytest.raises(InvalidInput, match=r"job\.py"):
+        read_script(Path("job.py"))
+
+
+def test_catalog_lists_every_script():
+    files = {job.file for job in JOBS.values()}
+    assert files == set(min(files).parent.glob("*.py"))
+
+
+def test_outputs_stay_in_their_directory_and_do_not_replace_each_other():
+    destinations = Destinations(Path("out"))
+    Path("out/link").symlink_to("..")
+    names = ["a/b", "a", "a/b/c", "link/x"]
+    chosen = [destinations.choose(str(task), name) for task, name in enumerate(names)]
+    assert chosen == [Path("out/a/b"), Path("out/task-1/a"), Path("out/task-2/a/b/c"), None]
+    assert len(destinations.problems) == 3
+
+
+def test_only_old_environments_that_are_not_in_use_are_evicted():
+    write({f"{name}/{file}": "" for name in ("old", "busy", "new") for file in ("ready", "venv/lib")})
+    for name in ("old", "busy"):
+        os.utime(f"{name}/ready", (0, 0))
+    with Path("busy/in-use").open("w") as in_use:
+        fcntl.flock(in_use, fcntl.LOCK_SH)
+        evict_unused(Path())
+    assert {each.parent.name for each in Path().glob("*/venv")} == {"busy", "new"}
+
+
+def test_node_reports_a_python_that_the_task_user_cannot_run(monkeypatch, tmp_path):
+    write({"python3": "#!/bin/sh\n"})
+    Path("python3").chmod(0o700)
+    monkeypatch.setattr("sys.executable", str(Path("python3").absolute()))
+    monkeypatch.setattr("raftos.agent.job_runtime.SHELL_PATH", "")
+    monkeypatch.delenv("PATH")
+    assert JobRuntime(None, tmp_path, {}).labels()["launcher"] == "yes"
+    assert JobRuntime("nobody", tmp_path, {}).labels()["launcher"].startswith("no: nobody")
