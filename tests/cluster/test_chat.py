@@ -157,8 +157,8 @@ def test_the_command_line_speaks_and_reads(shared: Cluster) -> None:
     assert cli("chat", "send", "shapes", "?", "--reply-to", "9").exit_code == 3
     assert cli("chat", "send", "nowhere", "hello").exit_code == 3
     first, second = json.loads(cli("chat", "history", "shapes", "-o", "json").stdout)
-    assert first.keys() == {"sequence", "sender", "text", "sent_at"}
-    assert second.keys() == {"sequence", "sender", "text", "sent_at", "reply_to"}
+    assert first.keys() == {"sequence", "sender", "text", "sent_at", "login"}
+    assert second.keys() == {"sequence", "sender", "text", "sent_at", "login", "reply_to"}
     assert first["text"] == "grüße\nan alle"
     lines = cli("chat", "history", "shapes").stdout.splitlines()
     assert [line.split(" ", 2)[0] for line in lines] == ["#1", "", "#2"]
@@ -205,7 +205,7 @@ def test_the_api_speaks_chat_as_well(shared: Cluster) -> None:
     assert post("post", room="api", sender="ann", text="hello")["sequence"] == 1
     page = shared.request(member, "/v1/chat/history?room=api&last=1").json
     assert (page["room"], page["more"], page["first"], page["last"]) == ("api", False, 1, 1)
-    assert page["items"][0].keys() == {"sequence", "sender", "text", "sent_at"}
+    assert page["items"][0].keys() == {"sequence", "sender", "text", "sent_at", "login"}
     found = shared.request(member, "/v1/chat/search?text=hello&room=api").json
     assert [each["room"] for each in found["items"]] == ["api"]
     assert shared.request(member, "/v1/chat/search?text=-hello").error_code() == "invalid"
