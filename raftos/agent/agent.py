@@ -31,18 +31,19 @@ import structlog
 from raftos.agent import lease_renewer
 from raftos.agent.accounts import Accounts
 from raftos.agent.address import find_address
-from raftos.agent.attempts import Allocation, Attempts, attempt_of
+from raftos.agent.attempts import GRACE_S, Allocation, Attempts, attempt_of
 from raftos.agent.environment import environment
 from raftos.agent.exec import SESSION
 from raftos.agent.gpu_sampler import GpuSampler
+from raftos.agent.instances import InstanceMonitor
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.output_store import OutputStore
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
 from raftos.client.contexts import Target
-from raftos.errors import InvalidInput, RaftosError
-from raftos.levels import AGENT_LEVELS_SINCE, GPU_LOAD_SINCE, GROUPS_SINCE, TASK_OUTPUT_SINCE
+from raftos.errors import InvalidInput, RaftosError, Unauthorized
+from raftos.levels import AGENT_LEVELS_SINCE, GPU_LOAD_SINCE, GROUPS_SINCE, SERVICES_SINCE, TASK_OUTPUT_SINCE
 from raftos.rpc import agents
 from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
 from raftos.rpc.base import Given, Verb, Wanted
@@ -66,6 +67,9 @@ RETRY_S = 0.5
 REFUSED_S = 2.0
 """How soon a machine that may not take part asks again: each time costs the cluster a command."""
 LOST_S = 5.0
+REVOKED_S = 10.0
+"""Service instances are stopped once the cluster has rejected this agent's token for this long."""
+SERVICE_OPEN_FILES = 65_536
 ADDRESS_REFRESH_S = 30.0
 ADDRESS_WAIT_S = 0.5
 MOST_SYNCS = 4
@@ -149,6 +153,8 @@ class Agent:
         self._endpoints = settings.access.endpoints if settings.access else ()
         self._address = ""
         self._address_looked_up = asyncio.Event()
+        self._instances = InstanceMonitor(self.supervisor, lambda: self._address, self._due.set)
+        self._rejected_s: float | None = None
 
     @property
     def user(self) -> str | None:
@@ -182,6 +188,7 @@ class Agent:
             await asyncio.to_thread(self.output_store.find, self._attempts.is_running)
             self._spawn(self._renew_overdue_leases(), self._chores)
             self._spawn(self._gpus.run(), self._chores)
+            self._spawn(self._instances.sample_cpu(), self._chores)
             self._spawn(self._follow_address(), self._chores)
             with suppress(TimeoutError):  # A slow resolver must not delay lease renewals.
                 await asyncio.wait_for(self._address_looked_up.wait(), ADDRESS_WAIT_S)
@@ -195,6 +202,7 @@ class Agent:
                 while len(self._syncs) >= MOST_SYNCS:
                     await asyncio.wait(self._syncs, return_when=asyncio.FIRST_COMPLETED)
         finally:
+            self._instances.close()
             tasks = (supervisor, *self._syncs, *self._chores)
             for task in tasks:
                 task.cancel()
@@ -241,10 +249,12 @@ class Agent:
             agent=self._settings.id, about=about if self._introduce or about != self._told_about else None,
             load=self._current_load(), held=held, starts=starts, ends=ends,
             wait_ms=wait_ms if self._cluster_level else 0,
+            instances=self._instances.reports() if self._cluster_level >= SERVICES_SINCE else (),
         )  # fmt: skip
         rest_s = RETRY_S
         try:
             told = await self._cluster.ask(verb, sync)
+            self._rejected_s = None
             self._note_trouble(told.refused or None)
             if told.errands and self.on_errands is not None:
                 self.on_errands(told.errands)
@@ -258,9 +268,7 @@ class Agent:
             if told.refused:
                 rest_s = REFUSED_S
         except RaftosError as error:
-            if isinstance(error, InvalidInput):  # The cluster may have been restored on an older version.
-                self._cluster_level = 0
-            self._note_trouble(error.message)
+            self._on_error(error)
         except Exception:  # noqa: BLE001 - a bug in one answer must not end the talk with the cluster
             _log.exception("a sync with the cluster ended in a bug")
         finally:
@@ -268,6 +276,16 @@ class Agent:
                 self._reporting = None
         if number == self._last_regular:
             self._sync_after(rest_s)
+
+    def _on_error(self, error: RaftosError) -> None:
+        if isinstance(error, InvalidInput):  # The cluster may have been restored on an older version.
+            self._cluster_level = 0
+        elif isinstance(error, Unauthorized):
+            self._rejected_s = self._rejected_s or boot_s()
+            if boot_s() - self._rejected_s >= REVOKED_S:  # Their leases would never end.
+                for run in self._instances.monitors:
+                    self.stop(run, GRACE_S)
+        self._note_trouble(error.message)
 
     def _sync_after(self, rest_s: float) -> None:
         if rest_s:
@@ -321,10 +339,14 @@ class Agent:
     def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None:
         spec, needs = assigned.spec, taken.needs
         account = self._settings.accounts.choose(assigned.origin, self._settings.user)
+        taken = msgspec.structs.replace(
+            taken, account=account, folder=spec.cwd or str(self._settings.work / run)
+        )
         variables = environment(
             assigned,
             taken,
             has_gpus=bool(self._settings.gpus),
+            node=self._settings.about.name,
             address=self._address,
             endpoints=self._endpoints,
         )
@@ -342,6 +364,7 @@ class Agent:
             time_limit_s=None if spec.time_limit_ms is None else spec.time_limit_ms / 1000,
             memory_bytes=needs.get("memory"),
             cpu_weight=max(1, min(10_000, needs["cpu"] * 100 // CORE)),
+            open_files=SERVICE_OPEN_FILES if assigned.service else None,
             note=msgspec.to_builtins(taken),
             output_limit_bytes=spec.output_limit_bytes or (LARGE_OUTPUT_BYTES if spec.large_output else None),
         ))  # fmt: skip
@@ -362,8 +385,11 @@ class Agent:
             self.supervisor.forget(event.run)
             return
         if isinstance(event, Running):
-            self._attempts.found(event.run, msgspec.convert(event.note, Allocation))
+            taken = msgspec.convert(event.note, Allocation)
+            self._attempts.found(event.run, taken)
+            self._instances.watch(event.run, taken)
             return
+        self._instances.forget(event.run)
         self._attempts.ended(event.run, ended_of(event))
         self._attempts.begin(boot_s())
         self._due.set()

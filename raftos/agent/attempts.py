@@ -21,8 +21,10 @@ from typing import Literal, Protocol
 
 import msgspec
 
+from raftos.agent.accounts import Account
 from raftos.rpc.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
 from raftos.state.domains.tasks import CORE
+from raftos.state.domains.tasks.instance import InstanceOptions
 
 GRACE_S = 10.0
 """From SIGTERM to SIGKILL, for a task that was cancelled."""
@@ -32,11 +34,12 @@ PATIENCE_S = 1.0
 """What was granted and has no room for so long is given back: another machine may have some."""
 MOST_RESULTS = 256 * 1024
 """Characters of results in one sync, or one result; a request may be no longer than 4 MiB."""
+PORT_TRIES = 100
 LEASE_SHARE = 0.8
 """Of the time after which the cluster gives an attempt up."""
 
 
-class Allocation(msgspec.Struct, frozen=True):
+class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
     """The share of the machine that an attempt has while it runs. The keeper tells it the next daemon."""
 
     needs: dict[str, int]
@@ -44,6 +47,10 @@ class Allocation(msgspec.Struct, frozen=True):
     gpus: tuple[int, ...] = ()
     lease_s: float = 0.0
     """A task may go on for so long without the cluster, if that is longer than usual."""
+    service: InstanceOptions | None = None
+    account: Account | None = None
+    folder: str | None = None
+    """Its working directory. Commands that join the attempt, such as health checks, use both."""
 
 
 class Executor(Protocol):
@@ -150,8 +157,20 @@ class Attempts:
                 assert each.assigned is not None
                 _take(room, each.taken.needs)
                 each.wanted = True
-                ports = self._pick_ports(each.assigned.spec.ports)
-                each.taken = msgspec.structs.replace(each.taken, ports=ports)
+                each.taken = msgspec.structs.replace(each.taken, ports=self._ports_for(each.assigned))
+
+    def _ports_for(self, assigned: Assigned) -> dict[str, int]:
+        """Ports that no other attempt has: one that is starting may not have bound its own yet."""
+        names = assigned.spec.ports
+        if not names:
+            return {}
+        used = {port for held in self._held.values() for port in held.taken.ports.values()}
+        ports = self._pick_ports(names)
+        for _ in range(PORT_TRIES):
+            if not (clashing := [name for name, port in ports.items() if port in used]):
+                break
+            ports |= self._pick_ports(clashing)
+        return ports | (assigned.service.fixed_ports if assigned.service else {})
 
     # What it says.
 
@@ -181,7 +200,9 @@ class Attempts:
         run, spec = run_of(assigned.task, assigned.attempt), assigned.spec
         if run not in self._held:
             taken = Allocation(
-                {"cpu": CORE, **spec.needs}, lease_s=LEASE_SHARE * (spec.lost_after_ms or 0) / 1000
+                {"cpu": CORE, **spec.needs},
+                lease_s=LEASE_SHARE * (spec.lost_after_ms or 0) / 1000,
+                service=assigned.service,
             )
             attempt = Attempt(assigned.task, assigned.attempt)
             self._held[run] = Held(

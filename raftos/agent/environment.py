@@ -10,7 +10,13 @@ from raftos.state.domains.tasks import port_variable
 
 
 def environment(
-    assigned: Assigned, taken: Allocation, *, has_gpus: bool, address: str = "", endpoints: Sequence[str] = ()
+    assigned: Assigned,
+    taken: Allocation,
+    *,
+    has_gpus: bool,
+    node: str = "",
+    address: str = "",
+    endpoints: Sequence[str] = (),
 ) -> dict[str, str]:
     """The variables by which a task knows itself; docs/configuration.md lists them."""
     _, _, number = assigned.task.partition(".")
@@ -27,6 +33,13 @@ def environment(
         own["RAFTOS_TASK_HEAD"] = assigned.head
     if has_gpus:
         own["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, taken.gpus))
+    if assigned.service is not None:
+        own["RAFTOS_TASK_SERVICE"] = assigned.service.name
+        own["RAFTOS_TASK_SERVICE_VERSION"] = str(assigned.service.version)
+        if taken.ports:
+            own["PORT"] = str(next(iter(taken.ports.values())))
+    if node:
+        own["RAFTOS_TASK_NODE"] = node
     if address:
         own["RAFTOS_TASK_ADDRESS"] = address
     own |= {port_variable(name): str(port) for name, port in taken.ports.items()}

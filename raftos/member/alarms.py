@@ -11,6 +11,7 @@
 | `CLOCK_SKEW`| a member's wall clock differs from the leader's by more than `clock_skew_ms`, for sure |
 | `DOWN`      | the cluster agreed that a member is down, and it is still silent                      |
 | `NO_STARTS` | three tasks in a row could not be started on a machine; it gets none for a minute     |
+| `SUSPENDED` | a service's owner may no longer run tasks                                             |
 | `NO_SPARE`  | voters are out of reach, and one more failure would leave no majority                 |
 | `NO_QUORUM` | there is no majority to be reached from here                                          |
 | `DAMAGED`   | chunks of files were found damaged on a member's disk and are not replaced yet        |
@@ -44,6 +45,7 @@ LAGGING = "LAGGING"
 CLOCK_SKEW = "CLOCK_SKEW"
 DOWN = "DOWN"
 NO_STARTS = "NO_STARTS"
+SUSPENDED = "SUSPENDED"
 NO_SPARE = "NO_SPARE"
 NO_QUORUM = "NO_QUORUM"
 DAMAGED = "DAMAGED"
@@ -52,7 +54,7 @@ STORE_FULL = "STORE_FULL"
 SECRET_KEY = "SECRET_KEY"  # noqa: S105 - the name of an alarm
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
-    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, SECRET_KEY,
+    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, SECRET_KEY, SUSPENDED,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """A copy that comes later than the others is fetched within a moment, and worth no alarm."""
@@ -160,6 +162,8 @@ def _starts(picture: AlarmInputs) -> Iterable[Alarm]:
     for name, reason in sorted(picture.failing.items()):
         sentence = "tasks fail to start on this node, so it is assigned none for a minute"
         yield Alarm(NO_STARTS, f"{sentence}: {reason}" if reason else sentence, name)
+    for _, report in picture.reports():
+        yield from report.machines.alarms
 
 
 def _lagging(picture: AlarmInputs) -> Iterable[Alarm]:

@@ -22,7 +22,7 @@ import msgspec
 
 from raftos.consensus.base import Role
 from raftos.rpc.chunks import StoreReport
-from raftos.rpc.cluster import StateHash
+from raftos.rpc.cluster import Alarm, StateHash
 
 
 class Machines(msgspec.Struct, frozen=True):
@@ -32,6 +32,8 @@ class Machines(msgspec.Struct, frozen=True):
     """Of those that are no members, by the agent's id: named as in the load of a member."""
     failing: dict[str, str] = {}
     """Those on which nothing starts, by name, each with the reason."""
+    alarms: tuple[Alarm, ...] = ()
+    """Those of the scheduler."""
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):

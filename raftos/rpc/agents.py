@@ -41,12 +41,13 @@ from typing import Annotated
 import msgspec
 
 from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
-from raftos.levels import GPU_LOAD_SINCE, TASKS_SINCE
+from raftos.levels import GPU_LOAD_SINCE, SERVICES_SINCE, TASKS_SINCE
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.access import Origin
 from raftos.state.domains.agents import Address, Level
 from raftos.state.domains.tasks import Spec, Usage
+from raftos.state.domains.tasks.instance import InstanceOptions
 from raftos.state.features import since
 
 MAX_GPUS = 64
@@ -128,6 +129,15 @@ class Ended(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     usage: Usage = Usage()
 
 
+class InstanceReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The health and load of a service instance."""
+
+    task: str
+    healthy: bool
+    detail: Annotated[str, msgspec.Meta(max_length=256)] = ""
+    cpu: Annotated[int, msgspec.Meta(ge=0, le=10**9, description="In thousandths of a core.")] | None = None
+
+
 class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """An agent's heartbeat, about once a second: its current, startable and finished attempts."""
 
@@ -145,6 +155,9 @@ class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     wait_ms: Annotated[
         int, described("How long to long-poll for updates.", minimum=0, maximum=MAX_WAIT_MS)
     ] = 0
+    instances: Annotated[
+        tuple[InstanceReport, ...], msgspec.Meta(max_length=MAX_HELD), since(SERVICES_SINCE)
+    ] = ()
 
 
 class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -167,6 +180,7 @@ class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     ] = None
     owner: str = ""
     origin: Origin | None = None
+    service: InstanceOptions | None = None
     rank: Annotated[int | None, described("Its position in its group, from 0.")] = None
     environment: Annotated[
         dict[str, str],

@@ -24,6 +24,7 @@ _ADDED: dict[Role, str] = {
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
+        services.list services.show services.instances
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk
@@ -34,12 +35,14 @@ _ADDED: dict[Role, str] = {
         chat.create chat.archive chat.post chat.edit chat.redact chat.mark beacons.announce
         etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact secrets.set secrets.remove
         tasks.submit tasks.extend tasks.cancel tasks.retry tasks.definition
+        services.put services.scale services.rollback services.stop services.remove
         chunks.group chunks.lacking chunks.store
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
         files.begin files.part files.join files.loosen
     """,
     "operator": """
+        services.register services.deregister
         files.set files.drop leader.transfer cluster.promote cluster.remove quota.set snapshot
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
@@ -47,6 +50,7 @@ _ADDED: dict[Role, str] = {
         access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
         access.default_policy access.policies access.check
+        services.chown
         stores.has stores.keep stores.read stores.inspect secrets.rotate secrets.unlock secrets.export_keys
     """,
     "member": "cluster.join",
@@ -91,6 +95,7 @@ AUDITED = frozenset(
 """The names of all that becomes an entry of the audit."""
 
 LASTING = {
+    "services.put", "services.chown", "services.register", "services.deregister",
     "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
     "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",
@@ -101,6 +106,8 @@ SIGNED = {"chat.post": "sender", "chat.edit": "sender", "chat.redact": "sender",
 """By command, the field in which everybody below an `operator` speaks under the name of the token."""
 OWNED = {
     "tasks.submit": "owner",
+    "services.put": "owner",
+    "services.register": "owner",
     "files.commit": "author",
     "files.commit_many": "author",
     "files.join": "author",

@@ -27,7 +27,7 @@ import msgspec
 
 from raftos.errors import UNDECODABLE
 from raftos.levels import GROUPS_SINCE, LEVEL, PRINCIPALS_SINCE
-from raftos.rpc.agents import About, Assigned, Attempt, Ended, Load, Stop, Sync, Told
+from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
 from raftos.scheduler.cache import (
     ASSIGNED,
     NUMBER_BITS,
@@ -96,6 +96,7 @@ class HeartbeatTracker:
         self._down_after_ms = down_after_ms
         self._work_of = work_of
         self._heard: dict[str, LastHeartbeat] = {}
+        self.on_health_change: Callable[[], None] = lambda: None
         self._given_up: set[Key] = set()
         self._withheld: dict[Key, float] = {}
         """Since when each attempt has had no lease because its agent's level is too low to receive it."""
@@ -115,6 +116,9 @@ class HeartbeatTracker:
                 commands += self._register(sync.agent, sync.about)
             # By its id: whoever had its name before is somebody else.
             held = {(task_of(each.task), each.attempt) for each in sync.held}
+            last = self._heard.get(sync.agent)
+            if last is not None and _health(sync) != _health(last.sync):
+                self.on_health_change()
             self._heard[sync.agent] = LastHeartbeat(listened_s, via, held, sync)
             for key in self._withheld.keys() & held:
                 del self._withheld[key]
@@ -230,6 +234,21 @@ class HeartbeatTracker:
             and (with_members or not node.agent.endpoint)
         }
 
+    def instance_reports(self) -> dict[int, InstanceReport]:
+        """The latest report on each service instance, by task. A node reports only on its own."""
+        reports = {}
+        for node in self.cache.nodes.values():
+            if node.agent and (heard := self._heard.get(node.agent.id)) and heard.sync.instances:
+                own = {name_of(task): task for task in node.tasks}
+                reports |= {own[each.task]: each for each in heard.sync.instances if each.task in own}
+        return reports
+
+    def silent_ms(self, name: str) -> float:
+        """For how long this leader has not heard from a node."""
+        node = self.cache.nodes.get(name)
+        heard = self._heard.get(node.agent.id) if node and node.agent else None
+        return (self._listened_s - (heard.at_s if heard else 0.0)) * 1000
+
     def news(self) -> dict[str, list[tuple[str, Told]]]:
         """The news for agents since they spoke: by the member they came by, each agent's id with it."""
         found: dict[str, list[tuple[str, Told]]] = {}
@@ -298,6 +317,7 @@ class HeartbeatTracker:
                 owner=work.owner,
                 origin=work.origin if level >= PRINCIPALS_SINCE else None,
                 rank=rank,
+                service=work.service,
                 environment=work.environment if level >= PRINCIPALS_SINCE else {},
             )
 
@@ -317,7 +337,7 @@ class HeartbeatTracker:
         listened_s = self._listen(now_s)
         for name, node in self.cache.nodes.items():
             heard = self._heard.get(node.agent.id) if node.agent else None
-            silent_ms = (listened_s - (heard.at_s if heard else 0.0)) * 1000
+            silent_ms = self.silent_ms(name)
             if silent_ms < self._down_after_ms:
                 if heard and node.is_known and not node.alive:
                     commands.append(agents.Mark(self._term, name, "alive"))
@@ -374,6 +394,10 @@ class HeartbeatTracker:
         if own_ms is None or place.state == ASSIGNED:
             return self._down_after_ms
         return max(own_ms, self._down_after_ms)
+
+
+def _health(sync: Sync) -> list[tuple[str, bool]]:
+    return [(each.task, each.healthy) for each in sync.instances]
 
 
 def _attempt(key: Key) -> Attempt:

@@ -39,6 +39,7 @@ from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.environment import with_environment
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.secrets import SecretGate
+from raftos.scheduler.services.controller import ServiceController
 from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
@@ -79,6 +80,7 @@ class SchedulerTerm:
         self._cache = SchedulerCache()
         self._agents: HeartbeatTracker | None = None
         self._secrets = SecretGate(member)
+        self._services: ServiceController | None = None
         self._stirred = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
         self._placing: dict[asyncio.Task[bool], list[tasks.Assignment]] = {}
@@ -101,6 +103,8 @@ class SchedulerTerm:
                         await self._stirred.wait()
                 self._stirred.clear()
         finally:
+            if self._services is not None:
+                self._services.close()
             for task in self._placing:
                 task.cancel()
 
@@ -137,6 +141,7 @@ class SchedulerTerm:
         for told in early:
             if told.last_revision > revision:
                 self._follow_one(told)
+        self._services = ServiceController(member, self._agents, self._term, self._submit)
         _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.places))
 
     def follow(self, told: Sequence[events.EventBatch]) -> None:
@@ -153,6 +158,8 @@ class SchedulerTerm:
             self._notify_soon()
 
     def _follow_one(self, told: events.EventBatch) -> None:
+        if self._services is not None and b"services.changed" in told.body:
+            self._services.wake()
         changes = self._cache.changes
         names = self._cache.follow(told)
         for name in dict.fromkeys(names):
@@ -265,7 +272,8 @@ class SchedulerTerm:
         known = self._agents
         if known is None:
             return Machines()
-        return Machines(known.loads(), self._cache.failing(self._member.consensus.cluster_time_ms()))
+        failing = self._cache.failing(self._member.consensus.cluster_time_ms())
+        return Machines(known.loads(), failing, self._services.alarms() if self._services else ())
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
         if self._agents is None:  # The cache is not built yet, and zeros would mislead an autoscaler.
@@ -273,6 +281,7 @@ class SchedulerTerm:
             return
         yield from metrics.load_metrics(own_load | self._agents.reported_loads(with_members=False))
         yield from metrics.gpu_metrics(self._agents.reported_loads(with_members=True))
+        yield from self._services.metrics() if self._services else ()
         yield from metrics.node_metrics(self._cache)
         yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
 

@@ -380,13 +380,13 @@ def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> li
             if now_ms - queue.since_ms < EXPLAIN_AFTER_MS:
                 continue
             if sentence is None:
-                sentence = _obstacle(cache, queue.demand)
+                sentence = obstacle(cache, queue.demand)
             if queue.explained != sentence:
                 found.append((number, sentence))
     return found[:MOST_EXPLAINED]
 
 
-def _obstacle(cache: SchedulerCache, demand: Demand) -> str:
+def obstacle(cache: SchedulerCache, demand: Demand) -> str:
     """The need that no node meets, and which comes nearest; empty if one meets all."""
     alive = [node for node in cache.nodes.values() if node.alive and not node.draining]
     if not alive:

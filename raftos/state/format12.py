@@ -47,7 +47,27 @@ TRIGGERS = ()
 
 # Services
 
-SERVICES = ()
+SERVICES = (
+    "CREATE TABLE services (name TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT, WITHOUT ROWID",
+    """CREATE TABLE service_versions (
+        service TEXT NOT NULL, version INTEGER NOT NULL, created_ms INTEGER NOT NULL, template BLOB NOT NULL,
+        PRIMARY KEY (service, version)
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE service_instances (
+        task INTEGER PRIMARY KEY, service TEXT NOT NULL, version INTEGER NOT NULL, node TEXT NOT NULL,
+        created_ms INTEGER NOT NULL, since_ms INTEGER NOT NULL, phase TEXT NOT NULL, detail TEXT NOT NULL
+    ) STRICT""",
+    "CREATE INDEX service_instances_service ON service_instances (service)",
+    """CREATE TABLE service_externals (
+        service TEXT NOT NULL, address TEXT NOT NULL, port INTEGER NOT NULL, phase TEXT NOT NULL,
+        detail TEXT NOT NULL, options BLOB NOT NULL, PRIMARY KEY (service, address, port)
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE service_routes (
+        host TEXT NOT NULL, path TEXT NOT NULL, service TEXT NOT NULL, principal INTEGER NOT NULL,
+        PRIMARY KEY (host, path)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX service_routes_service ON service_routes (service)",
+)
 
 # The whole step
 

@@ -115,7 +115,16 @@ class Commands:
             is_ours = order.folder is None
             began_s = boot_s()  # A short command may end before `launch` returns.
             with self._reserve.released():
-                pid = launch(order.argv, environment(of, own), order.place, group, given, of, is_ours=is_ours)
+                pid = launch(
+                    order.argv,
+                    environment(of, own),
+                    order.place,
+                    group,
+                    given,
+                    of,
+                    is_ours=is_ours,
+                    open_files=order.open_files,
+                )
             on_failure.pop_all()
         self._follow(Run(order, of, group, pid, began_s), reads)
 

@@ -69,6 +69,8 @@ class Order(NamedTuple):
     uid: int | None = None
     """Run with this uid and gid, which need no entry in /etc/passwd, and create `home` for it."""
     home: str | None = None
+    open_files: int | None = None
+    """The soft limit, if not the usual one."""
 
     @property
     def level(self) -> int:

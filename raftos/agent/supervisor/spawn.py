@@ -146,6 +146,7 @@ def launch(
     of: User,
     *,
     is_ours: bool = False,
+    open_files: int | None = None,
 ) -> int:
     """Start a command in a session of its own, and return its pid. Raises CannotRun, OSError.
 
@@ -155,7 +156,7 @@ def launch(
     stdin, stdout, stderr = streams
     changes = of.uid != os.geteuid()
     place = entered(folder, of) if changes and not is_ours else None
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES, most), most))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(open_files or FILES, most), most))
     try:
         with place or nullcontext(), group.entered():
             process = subprocess.Popen(

@@ -18,6 +18,7 @@ from raftos.errors import InvalidInput, RaftosError
 from raftos.member.member import Consistency, Member
 from raftos.member.proposer import Outcome, Write
 from raftos.state.command import Command, Query, tag_of
+from raftos.state.domains.services import FindInstances
 from raftos.state.domains.table import OFFERED, QUERIES
 
 Handler = Callable[[Request], Awaitable[Response]]
@@ -83,12 +84,21 @@ def answer_of(outcome: Outcome) -> Response:
     return Response(200, encode_json(codec.readable(value_of(outcome))))
 
 
+def _discovery_defaults(member: Member, fields: dict[str, Any]) -> dict[str, Any]:
+    """Discovery needs no quorum, and measures distance from this member unless the caller says otherwise."""
+    labels = member.config.labels
+    here = {"near": member.config.name, "zone": labels.get("zone", ""), "region": labels.get("region", "")}
+    return {"consistency": "stale", **({} if here.keys() & fields.keys() else here)}
+
+
 def _query_handler(member: Member, kind: type[Query]) -> Handler:
     tag = tag_of(kind)
 
     async def answer(request: Request) -> Response:
         member.allow(request.who, tag)
         fields = codec.parameters(request.query)
+        if kind is FindInstances:
+            fields = _discovery_defaults(member, fields) | fields
         consistency = consistency_of(fields.pop("consistency", "linearizable"))
         query = codec.typed(fields, kind, from_text=True)
         until = deadline(request, member.config.request_timeout_ms)

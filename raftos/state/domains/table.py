@@ -19,6 +19,7 @@ from raftos.state.domains.kv import domain as kv
 from raftos.state.domains.members import domain as members
 from raftos.state.domains.quota import domain as quota
 from raftos.state.domains.secrets import domain as secrets
+from raftos.state.domains.services import domain as services
 from raftos.state.domains.tasks import domain as tasks
 
 DOMAINS: tuple[Domain, ...] = (
@@ -29,6 +30,7 @@ DOMAINS: tuple[Domain, ...] = (
     cluster.DOMAIN,
     agents.DOMAIN,
     tasks.DOMAIN,
+    services.DOMAIN,
     access.DOMAIN,
     audit.DOMAIN,
     files.DOMAIN,

@@ -55,7 +55,7 @@ CREATE TABLE IF NOT EXISTS agents (
 # Apply
 
 
-class _More(msgspec.Struct, frozen=True, array_like=True):
+class Details(msgspec.Struct, frozen=True, array_like=True):
     """The parts that nobody searches by, in one column."""
 
     capacity: dict[str, int]
@@ -65,7 +65,7 @@ class _More(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(_More).decode
+decode_details = msgspec.msgpack.Decoder(Details).decode
 
 _BY_ID = "SELECT name FROM agents WHERE id = ?"
 _ALL = (
@@ -99,7 +99,7 @@ def _agent(
     since_ms: int,
     more: bytes,
 ) -> Agent:
-    rest = _decode(more)
+    rest = decode_details(more)
     return Agent(
         name,
         agent_id,
@@ -150,7 +150,7 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
         context.counts[AGENTS] += 1
     draining = known is not None and known.draining
     optional = takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address))
-    more = _encode((command.capacity, command.labels, *optional))  # A `_More`; arrays cannot encode UNSET.
+    more = _encode((command.capacity, command.labels, *optional))  # A `Details`; arrays cannot encode UNSET.
     row = (command.name, command.id, command.endpoint, command.version, draining, context.time_ms, more)
     db.execute(_WRITE, row)
     context.emit(AgentRegistered(command.name))

@@ -17,6 +17,7 @@ from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.tasks.instance import InstanceOptions
 from raftos.state.domains.tasks.lifecycle import (
     ASSIGNED,
     KEPT,
@@ -73,7 +74,9 @@ UPDATE submissions SET count = count + ?1, open = open + ?1, growing = ?2,
 """
 
 
-def apply_submit(db: sqlite3.Connection, command: Submit, context: Context) -> Result:
+def apply_submit(
+    db: sqlite3.Connection, command: Submit, context: Context, *, service: InstanceOptions | None = None
+) -> Result:
     if command.key is not None and (known := db.execute(_BY_KEY, (command.key,)).fetchone()):
         return Ok(Submitted(str(known[0]), known[1]))
     is_array = command.count is not None or bool(command.items)
@@ -102,6 +105,7 @@ def apply_submit(db: sqlite3.Connection, command: Submit, context: Context) -> R
         command.owner,
         is_array,
         origin,
+        service,
     )
     blob = encode(kept)
     row = (

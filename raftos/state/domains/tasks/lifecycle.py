@@ -29,10 +29,11 @@ from typing import Literal
 
 import msgspec
 
-from raftos.levels import GROUPS_SINCE
+from raftos.levels import GROUPS_SINCE, SERVICES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.tasks.instance import InstanceOptions
 from raftos.state.domains.tasks.spec import (
     CORE,
     MAX_ARRAY,
@@ -90,6 +91,7 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
     owner: str = ""
     array: bool = False
     origin: Origin | None = None
+    service: InstanceOptions | None = None
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -107,7 +109,7 @@ def demand_of(kept: Kept) -> Demand:
         kept.together,
         spec.lost_after_ms,
         bool(spec.ports),
-        agent_level(spec),
+        max(agent_level(spec), SERVICES_SINCE if kept.service else 0),
         secrets=bool(spec.secrets),
     )
 
@@ -416,6 +418,10 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     if row[1] in {CANCELLING, DOOMED}:
         return Rejected("conflict", f"{command.id} is still being cancelled; try again in a moment")
     kept = decode_kept(row[0])
+    if kept.service is not None:
+        return Rejected(
+            "conflict", f"{command.id} belongs to the service {kept.service.name}, which replaces it"
+        )
     if refusal := refuse_owner(db, kept.origin):
         return refusal
     over = db.execute(_OVER, (first, last, MAX_BULK)).fetchall()

@@ -31,6 +31,7 @@ _NOT_OF_CLUSTER = "SELECT kept FROM submissions WHERE id = ? AND principal > 0"
 _REFUSE = "UPDATE tasks SET state = 6, since_ms = ?, reason = ?, node = NULL WHERE id = ? AND state < 2"
 _OPEN = """
 SELECT id, open FROM submissions WHERE principal = ? AND principal > 0 AND ended_ms IS NULL AND ending = 0
+    AND NOT EXISTS (SELECT 1 FROM service_instances WHERE task = id << 20)
 ORDER BY id LIMIT ?
 """
 _RUNNING = """

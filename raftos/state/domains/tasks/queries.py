@@ -15,6 +15,7 @@ from raftos.state.clock import wall_of
 from raftos.state.command import Command
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import groups, owners
+from raftos.state.domains.tasks.instance import InstanceOptions
 from raftos.state.domains.tasks.lifecycle import (
     ASSIGNED,
     CANCELLED,
@@ -216,6 +217,7 @@ def _wanted(kept: Kept) -> dict[str, Any]:
         "priority": kept.priority,
         "after": list(kept.after),
         "owner": kept.owner,
+        "service": kept.service.name if kept.service else msgspec.UNSET,
         "principal": kept.origin.principal if kept.origin else msgspec.UNSET,
     }
 
@@ -365,6 +367,7 @@ class Work(msgspec.Struct, frozen=True):
     owner: str
     origin: Origin | None = None
     head: Head | None = None
+    service: InstanceOptions | None = None
     environment: dict[str, str] = {}
     """Filled in by the leader (`scheduler/environment.py`)."""
 
@@ -384,7 +387,9 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
             text = None if item is None else item.decode()
             together = kept.together or 1
             head = _head(db, task - rank_of(task, together)) if together > 1 else None
-            found[number] = Work(token, kept.spec, text, count, together, kept.owner, kept.origin, head)
+            found[number] = Work(
+                token, kept.spec, text, count, together, kept.owner, kept.origin, head, kept.service
+            )
     return found
 
 

@@ -444,6 +444,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     key: str | None = None
     after: list[str] = []
     owner: str = ""
+    service: str | msgspec.UnsetType = msgspec.UNSET
     principal: str | msgspec.UnsetType = msgspec.UNSET
     created_ms: int
     since_ms: int

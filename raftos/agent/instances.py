@@ -1,0 +1,129 @@
+"""Checks the health of this node's service instances, and samples their CPU use.
+
+Everything a check needs is in the attempt's `Allocation`, so checks resume after a restart of the daemon.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+
+import psutil
+
+from raftos.agent.attempts import Allocation, attempt_of
+from raftos.agent.exec import SESSION, Session
+from raftos.agent.supervisor.run import Order
+from raftos.agent.supervisor_client import SupervisorClient, connect
+from raftos.health import HealthMonitor, probe
+from raftos.rpc.agents import InstanceReport
+from raftos.rpc.machines import Read
+from raftos.state.domains.tasks import port_variable
+from raftos.state.domains.tasks.instance import HealthCheck
+
+SAMPLE_S = 3.0
+
+
+class InstanceMonitor:
+    """`address()` is the node's address; `on_change()` is called when an instance's health changes."""
+
+    def __init__(
+        self, supervisor: SupervisorClient, address: Callable[[], str], on_change: Callable[[], None]
+    ) -> None:
+        self._supervisor = supervisor
+        self._address = address
+        self._on_change = on_change
+        self.monitors: dict[str, HealthMonitor] = {}
+        """By run."""
+        self._cpu: dict[str, int] = {}
+
+    def watch(self, run: str, taken: Allocation) -> None:
+        if taken.service is not None and run not in self.monitors:
+            check = taken.service.check
+            self.monitors[run] = HealthMonitor(check, partial(self._check, check, taken), self._on_change)
+
+    def forget(self, run: str) -> None:
+        if (monitor := self.monitors.pop(run, None)) is not None:
+            monitor.close()
+
+    def close(self) -> None:
+        for run in list(self.monitors):
+            self.forget(run)
+
+    def reports(self) -> tuple[InstanceReport, ...]:
+        return tuple(
+            InstanceReport(attempt_of(run).task, monitor.healthy, monitor.detail, self._cpu.get(run))
+            for run, monitor in self.monitors.items()
+            if monitor.healthy is not None
+        )
+
+    async def sample_cpu(self) -> None:
+        """Sample until cancelled. Only healthy instances count, since start-up work is not load."""
+        before: dict[str, int] = {}
+        before_s = time.monotonic()
+        while True:
+            await asyncio.sleep(SAMPLE_S)
+            used: dict[str, int] = {}
+            if healthy := {run for run, monitor in self.monitors.items() if monitor.healthy}:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(SAMPLE_S):
+                        pids = {
+                            pid: run for pid, run in (await self._supervisor.pids()).items() if run in healthy
+                        }
+                    used = await asyncio.to_thread(_cpu_ms, pids)
+            elapsed_s = time.monotonic() - before_s
+            self._cpu = {
+                run: round((used[run] - before[run]) / elapsed_s)
+                for run in used.keys() & before.keys()
+                if used[run] >= before[run]
+            }
+            before, before_s = used, before_s + elapsed_s
+
+    async def _check(self, check: HealthCheck, taken: Allocation) -> str:
+        if check.kind == "command":
+            return await self._run_command(check, taken)
+        return await probe(check, _local(self._address()), next(iter(taken.ports.values()), 0))
+
+    async def _run_command(self, check: HealthCheck, taken: Allocation) -> str:
+        assert taken.account is not None
+        variables = {port_variable(name): str(port) for name, port in taken.ports.items()}
+        order = Order(
+            f"{SESSION}{secrets.token_hex(8)}",
+            ["/bin/sh", "-c", check.command],
+            {**variables, "RAFTOS_TASK_ADDRESS": _local(self._address())},
+            folder=taken.folder,
+            **taken.account._asdict(),
+        )
+        with closing(Session(connect(self._supervisor.folder))) as session:
+            await session.begin(order)
+            position = 0
+            while not (
+                page := await session.read(Read(node="", session="", after=position, wait_ms=1_000))
+            ).ended:
+                position = page.next
+        return "" if page.exit_code == 0 else f"the check command exited with code {page.exit_code}"
+
+
+def _local(address: str) -> str:
+    """The node's address if an interface has it, which behind NAT none does; else loopback."""
+    with (
+        suppress(OSError),
+        socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as test,
+    ):
+        test.bind((address, 0))
+        return address or "127.0.0.1"
+    return "127.0.0.1"
+
+
+def _cpu_ms(pids: dict[int, str]) -> dict[str, int]:
+    """The CPU time of each run's processes and of their children that have exited."""
+    totals: Counter[str] = Counter()
+    for pid, run in pids.items():
+        with suppress(psutil.Error):
+            totals[run] += round(1000 * sum(psutil.Process(pid).cpu_times()[:4]))
+    return totals

@@ -1,0 +1,105 @@
+"""Health checks by TCP or HTTP, and the thresholds that turn their results into a status."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from raftos.config import with_port
+from raftos.state.domains.tasks.instance import HealthCheck
+
+FALL = 2
+"""Failures in a row after which an instance is unhealthy."""
+MAX_RISE = 8
+CALM = 30
+"""Passes in a row after which earlier flapping is forgotten."""
+FIRST_PAUSE_S = 0.05
+BODY_BYTES, BODY_WAIT_S = 64 * 1024, 0.05
+
+_STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
+
+
+async def probe(check: HealthCheck, address: str, port: int) -> str:
+    """Run one check, and return why it failed or "". Never returns text from the peer. Raises OSError."""
+    if check.kind == "none":
+        return ""
+    reader, writer = await asyncio.open_connection(address, port)
+    try:
+        if check.kind == "tcp":
+            return ""
+        headers = f"Host: {with_port(address, port)}\r\nUser-Agent: raftos-check\r\nConnection: close"
+        writer.write(f"GET {check.path} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
+        status = None
+        with suppress(asyncio.IncompleteReadError, TimeoutError, ConnectionError):
+            status = _STATUS_LINE.fullmatch(await reader.readexactly(12))
+            async with asyncio.timeout(BODY_WAIT_S):  # Unread data would reset the connection.
+                await reader.readexactly(BODY_BYTES)
+        if status is None:
+            return "no HTTP response"
+        return "" if 200 <= int(status[1]) < 400 else f"HTTP status {int(status[1])}"
+    finally:
+        writer.transport.abort()
+
+
+class Thresholds:
+    """One pass makes a new instance healthy. Each time it turns unhealthy, it needs twice as many."""
+
+    def __init__(self) -> None:
+        self.healthy: bool | None = None
+        """None until there are enough results."""
+        self._rise = 1
+        self._passes = self._failures = 0
+
+    def record(self, *, passed: bool) -> None:
+        self._passes, self._failures = (self._passes + 1, 0) if passed else (0, self._failures + 1)
+        if self._passes >= CALM:
+            self._rise = 1
+        if self._passes >= self._rise:
+            self.healthy = True
+        elif self._failures >= FALL:
+            self._rise = min(2 * self._rise, MAX_RISE) if self.healthy else self._rise
+            self.healthy = False
+
+
+class HealthMonitor(Thresholds):
+    """Repeats one check in a task of its own, so that a hanging check delays no other."""
+
+    def __init__(
+        self, check: HealthCheck, run: Callable[[], Awaitable[str]], on_change: Callable[[], None]
+    ) -> None:
+        super().__init__()
+        self.detail = ""
+        """Why it is unhealthy."""
+        self._check = check
+        self._run = run
+        self._on_change = on_change
+        self._task = asyncio.create_task(self._repeat(), name="health check")
+
+    def close(self) -> None:
+        self._task.cancel()
+
+    async def _repeat(self) -> None:
+        interval_s, pause_s, began_s = self._check.interval_ms / 1000, FIRST_PAUSE_S, time.monotonic()
+        while True:
+            before, failure = self.healthy, await self._once()
+            # A starting program is polled quickly, and those early failures do not count.
+            if not failure or time.monotonic() - began_s >= interval_s:
+                self.record(passed=not failure)
+            self.detail = "" if self.healthy else failure or self.detail
+            if self.healthy != before:
+                self._on_change()
+            pause_s = interval_s if self.healthy else min(1.5 * pause_s, interval_s)
+            await asyncio.sleep(pause_s)
+
+    async def _once(self) -> str:
+        try:
+            async with asyncio.timeout(self._check.timeout_ms / 1000):
+                return await self._run()
+        except TimeoutError:
+            return f"the check timed out after {self._check.timeout_ms} ms"
+        except OSError as error:
+            return os.strerror(error.errno) if error.errno else "the connection failed"

@@ -1,0 +1,1 @@
+"""Keeps services at their desired state; runs on the leader beside task scheduling."""

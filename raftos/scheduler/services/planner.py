@@ -1,0 +1,315 @@
+"""Plans the next steps for every service, from the replicated state and the latest heartbeats. No I/O.
+
+An **outdated** instance has an old version or is on a draining node. It is retired only when enough **ready**
+instances (current, and healthy for `min_healthy_ms`) take its place. A quarter of the instances, at least
+one, are replaced at a time. All progress is in the replicated state, so a new leader continues a rollout.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+
+from raftos.rpc.agents import InstanceReport
+from raftos.scheduler.cache import PENDING, RUNNING, STOPPING, Node
+from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.services.autoscaler import Autoscaler
+from raftos.scheduler.services.capacity import Capacity
+from raftos.scheduler.services.view import Instance, ServiceView
+from raftos.state.command import Command
+from raftos.state.domains.services.steps import (
+    ACTIVE,
+    EndRollout,
+    Launch,
+    MarkInstance,
+    Reap,
+    Retire,
+    SetStatus,
+)
+from raftos.state.domains.tasks import Lose
+
+MAX_BACKOFF_MS = 60_000
+MOVE_PENDING_AFTER_MS = 5_000
+STOP_MS = 10_000
+"""From SIGTERM to SIGKILL: a rollout may have to wait that long for an old instance."""
+MAX_LAUNCHES = 100
+"""For one service in one round."""
+
+
+def backoff_ms(failures: int) -> int:
+    """The pause after this many failures in a row: none, then 1 s, doubling up to a minute."""
+    return 0 if failures < 2 else min(1_000 << min(failures - 2, 10), MAX_BACKOFF_MS)
+
+
+class ServicePlanner:
+    """The planner of one leader's term."""
+
+    def __init__(self, tracker: HeartbeatTracker, term: int) -> None:
+        self._tracker = tracker
+        self._term = term
+        self._autoscalers: dict[str, Autoscaler] = {}
+
+    def plan(self, services: Sequence[ServiceView], now_ms: int) -> list[Command]:
+        capacity, reports = Capacity(self._tracker.cache, services), self._tracker.instance_reports()
+        managed = {each.record.name: each for each in services if each.record.settings.mode != "external"}
+        self._autoscalers = {name: self._autoscalers.get(name) or Autoscaler() for name in managed}
+        commands: list[Command] = []
+        for name, service in managed.items():
+            commands += _Round(service, self._tracker, capacity, self._term, now_ms).plan(
+                reports, self._autoscalers[name]
+            )
+        return commands
+
+
+class _Round:
+    """One round for one service."""
+
+    def __init__(
+        self, service: ServiceView, tracker: HeartbeatTracker, capacity: Capacity, term: int, now_ms: int
+    ) -> None:
+        self._service = service
+        self._record = record = service.record
+        self._settings = record.settings
+        self._tracker = tracker
+        self._capacity = capacity
+        self._now_ms = now_ms
+        self._head = (record.name, term, record.revision)
+        """The first fields of every step."""
+        self._eligible = capacity.eligible(service.footprint)
+        self._launches = 0
+        self._waits_for = ""
+        self._commands: list[Command] = []
+
+    def plan(self, reports: dict[int, InstanceReport], autoscaler: Autoscaler) -> list[Command]:
+        record, instances = self._record, self._service.instances
+        for instance in instances:
+            self._observe(instance, reports.get(instance.task))
+        if any(
+            isinstance(each, Reap) or (isinstance(each, Retire) and each.failure) for each in self._commands
+        ):
+            return self._commands  # The backoff and the rollout depend on the outcome.
+        desired = self._desired(reports, autoscaler)
+        if failure := self._rollout_failure(desired):
+            return [*self._commands, EndRollout(*self._head, failure)]
+        if self._settings.mode == "every_node" and not record.stopped:
+            self._reconcile_nodes()
+        else:
+            self._reconcile(instances, desired, self._eligible)
+        if record.rollout.state in {"running", "failed"} and 0 < desired <= sum(
+            map(self._is_ready, instances)
+        ):
+            self._commands.append(EndRollout(*self._head))
+        if self._service.suspended and not record.stopped:
+            self._waits_for = f"a new owner (`raftos service chown`): {self._service.suspended}"
+        if (self._waits_for, desired) != (record.waits_for, record.desired):
+            self._commands.append(SetStatus(*self._head, self._waits_for, desired))
+        return self._commands
+
+    # One instance
+
+    def _node(self, instance: Instance) -> Node:
+        return self._tracker.cache.nodes.get(instance.node) or Node(instance.node)
+
+    def _is_serving(self, instance: Instance) -> bool:
+        return instance.phase == "healthy" and instance.task_state == RUNNING and self._node(instance).alive
+
+    def _is_current(self, instance: Instance) -> bool:
+        return instance.version == self._record.version and not self._node(instance).draining
+
+    def _is_ready(self, instance: Instance) -> bool:
+        has_settled = self._now_ms - instance.since_ms >= self._settings.min_healthy_ms
+        return has_settled and self._is_current(instance) and self._is_serving(instance)
+
+    def _retire(self, instance: Instance, failure: str = "") -> None:
+        self._commands.append(Retire(*self._head, instance.task, instance.phase, failure))
+        instance.phase = "stopping"
+
+    def _observe(self, instance: Instance, report: InstanceReport | None) -> None:
+        """Act on what happened to an instance, whatever the desired count is."""
+        settings, age_ms = self._settings, self._now_ms - instance.since_ms
+        if instance.task_state > STOPPING:
+            self._commands.append(Reap(*self._head, instance.task))
+        elif instance.task_state < RUNNING:
+            if self._should_move(instance, age_ms):
+                self._retire(instance)
+        elif not self._node(instance).alive:
+            is_due = (
+                instance.phase not in ACTIVE
+                or self._tracker.silent_ms(instance.node) >= settings.replace_after_ms
+            )
+            if is_due and settings.mode != "singleton":  # Only the end of its lease may lose a singleton.
+                self._commands.append(
+                    Lose(self._head[1], instance.node, ((instance.task, instance.attempt),))
+                )
+        elif instance.phase == "draining":
+            if age_ms >= settings.drain_ms:
+                self._retire(instance)
+        elif instance.phase in ACTIVE and report is not None:
+            if report.healthy != (instance.phase == "healthy") or (report.detail and not instance.detail):
+                self._commands.append(MarkInstance(*self._head, instance.task, report.healthy, report.detail))
+                if report.healthy or instance.phase == "healthy":
+                    instance.phase, instance.since_ms = (
+                        "healthy" if report.healthy else "unhealthy",
+                        self._now_ms,
+                    )
+            elif (
+                not report.healthy and age_ms >= settings.healthy_deadline_ms and not self._service.suspended
+            ):
+                self._retire(
+                    instance, f"not healthy within {settings.healthy_deadline_ms / 1000:g} s: {report.detail}"
+                )
+
+    def _should_move(self, instance: Instance, age_ms: int) -> bool:
+        """Whether an instance that has not started should give up its node."""
+        others = [node for node in self._eligible if node.name != instance.node]
+        if len(others) == len(self._eligible):
+            return True
+        if age_ms < MOVE_PENDING_AFTER_MS or self._settings.mode == "every_node":
+            return False
+        footprint, capacity = self._service.footprint, self._capacity
+        is_blocked = instance.task_state == PENDING or min(self._node(instance).free.values(), default=0) < 0
+        return is_blocked and any(
+            capacity.has_room(node, footprint) and capacity.can_start_now(node, footprint, self._now_ms)
+            for node in others
+        )
+
+    # The whole service
+
+    def _desired(self, reports: dict[int, InstanceReport], autoscaler: Autoscaler) -> int:
+        record, scale = self._record, self._settings.autoscale
+        if record.stopped:
+            return 0
+        if self._settings.mode == "every_node":
+            return len(self._eligible)
+        if scale is None:
+            return record.desired
+        reserved = self._service.footprint.demand.needs["cpu"] or 1
+        samples = (reports.get(each.task) for each in self._service.instances if self._is_serving(each))
+        percents = [
+            100 * each.cpu / reserved for each in samples if each is not None and each.cpu is not None
+        ]
+        return autoscaler.replicas(scale, record.desired, percents, self._now_ms)
+
+    def _rollout_failure(self, desired: int) -> str:
+        record, settings = self._record, self._settings
+        if (
+            record.rollout.state != "running"
+            or record.stopped
+            or not (desired or settings.mode == "every_node")
+        ):
+            return ""
+        if record.failure is not None:
+            return f"instance {record.failure.task} failed: {record.failure.reason}"
+        current = [each for each in self._service.instances if each.version == record.version]
+        for instance in current:
+            if instance.phase == "unhealthy":
+                return f"an instance on {instance.node} became unhealthy"
+        started = (each.since_ms for each in current if each.task_state == RUNNING)
+        idle_ms = self._now_ms - max((record.rollout.since_ms, *started))
+        if idle_ms < settings.healthy_deadline_ms + settings.min_healthy_ms + settings.drain_ms + STOP_MS:
+            return ""
+        if 0 < desired <= sum(map(self._is_ready, current)):
+            return ""
+        return f"no progress for {idle_ms // 1000} s" + (
+            record.waits_for and f", waiting for {record.waits_for}"
+        )
+
+    def _reconcile_nodes(self) -> None:
+        """Keep one instance on each eligible node, and update a quarter of the nodes at a time."""
+        by_node: defaultdict[str, list[Instance]] = defaultdict(list)
+        for instance in self._service.instances:
+            by_node[instance.node].append(instance)
+        untouched, changing = [], 0
+        for node in self._eligible:
+            instances = by_node.pop(node.name, [])
+            if instances and all(self._is_serving(each) and not self._is_current(each) for each in instances):
+                untouched.append((node, instances))
+            else:
+                changing += not any(map(self._is_ready, instances))
+                self._reconcile(instances, 1, [node])
+        at_once = min(max(1, len(self._eligible) // 4), self._settings.max_unavailable or len(self._eligible))
+        for node, instances in untouched[: max(0, at_once - changing)]:
+            self._reconcile(instances, 1, [node])
+        # A node that a failing version or a revoked owner excludes keeps its instance.
+        is_final = self._record.version == self._record.stable and not self._service.suspended
+        for instances in by_node.values():
+            node = self._node(instances[0])
+            if node.draining or (node.alive and is_final):
+                self._reconcile(instances, 0, [])
+        if not self._eligible:
+            self._waits_for = self._capacity.obstacle(self._service.footprint)
+
+    def _reconcile(self, instances: list[Instance], desired: int, nodes: list[Node]) -> None:
+        """Move these instances one step towards `desired` current ones on these nodes."""
+        active = [each for each in instances if each.phase in ACTIVE]
+        current = self._trim([each for each in active if self._is_current(each)], desired)
+        ready = sum(map(self._is_ready, current))
+        outdated = [each for each in active if not self._is_current(each)]
+        outdated = self._trim(outdated, min(desired - ready, sum(map(self._is_serving, outdated))))
+        if self._service.suspended or len(current) == desired:
+            return
+        if self._settings.mode == "singleton" and instances:
+            if not nodes:
+                self._waits_for = self._capacity.obstacle(self._service.footprint)
+            elif outdated:
+                self._retire(outdated[0])
+            return
+        count = desired - len(current) - max(0, len(outdated) - max(1, desired // 4))
+        launches = self._launches
+        if self._launch(count, current, nodes):
+            return
+        self._waits_for = self._capacity.obstacle(self._service.footprint)
+        names = {node.name for node in nodes}
+        in_the_way = [each for each in outdated if each.node in names]
+        if in_the_way and not self._settings.max_unavailable:
+            self._waits_for += "; --max-unavailable 1 would stop an old instance first"
+        elif launches == self._launches and all(each.phase in ACTIVE for each in instances):
+            allowed = ready + len(outdated) - desired + self._settings.max_unavailable
+            for instance in in_the_way[: max(0, allowed)]:
+                self._retire(instance)
+
+    def _domain(self, node: Node) -> str:
+        return node.labels.get(self._settings.spread, "")
+
+    def _trim(self, instances: list[Instance], count: int) -> list[Instance]:
+        """Retire all but `count`, and return those: serving ones, spread as widely as possible."""
+        if len(instances) <= count:
+            return instances
+        seen: Counter[tuple[bool, str]] = Counter()
+        ranks = {}
+        for instance in instances:
+            key = (not self._is_serving(instance), self._domain(self._node(instance)))
+            ranks[instance.task] = (key[0], instance.version != self._record.stable, seen[key])
+            seen[key] += 1
+        ordered = sorted(instances, key=lambda each: ranks[each.task])
+        for instance in ordered[count:]:
+            self._retire(instance)
+        return ordered[:count]
+
+    def _launch(self, count: int, beside: list[Instance], nodes: list[Node]) -> bool:
+        """Launch instances unless the service is backing off. Returns False if one fits on no node."""
+        failure, footprint, capacity = self._record.failure, self._service.footprint, self._capacity
+        suspect = None
+        if failure is not None and failure.version == self._record.version:
+            if self._now_ms < failure.at_ms + backoff_ms(failure.count):
+                return True
+            if failure.count > 2 and self._now_ms < failure.at_ms + 2 * MAX_BACKOFF_MS:
+                suspect = failure.node
+        on_node = Counter(each.node for each in beside)
+        in_domain = Counter(self._domain(self._node(each)) for each in beside)
+
+        def rank(node: Node) -> tuple[bool, bool, int, int, float, str]:
+            must_wait = not capacity.can_start_now(node, footprint, self._now_ms)
+            crowding = in_domain[self._domain(node)], on_node[node.name], capacity.cpu_share(node)
+            return must_wait, node.name == suspect, *crowding, node.name
+
+        for _ in range(min(count, MAX_LAUNCHES - self._launches)):
+            node = min((each for each in nodes if capacity.has_room(each, footprint)), key=rank, default=None)
+            if node is None:
+                return False
+            self._commands.append(Launch(*self._head, node.name, self._record.launches + self._launches))
+            self._launches += 1
+            capacity.take(node.name, footprint)
+            on_node[node.name] += 1
+            in_domain[self._domain(node)] += 1
+        return True

@@ -1,0 +1,93 @@
+"""The replicated state of all services, as the planner reads it at the start of a round."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import defaultdict
+
+import msgspec
+
+from raftos.state.domains.access import principals
+from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.services import HealthCheck, records
+from raftos.state.domains.services.records import ServiceRecord
+from raftos.state.domains.tasks import Demand
+from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.tasks.lifecycle import Kept, decode_kept, demand_of
+
+_INSTANCES = """
+SELECT service, task, version, instance.node, phase, detail, max(instance.since_ms, ifnull(tasks.since_ms, 0)),
+    ifnull(state, 6), ifnull(attempt, 0)
+FROM service_instances AS instance LEFT JOIN tasks ON tasks.id = task ORDER BY task
+"""
+_EXTERNALS = "SELECT address, port, phase, options FROM service_externals WHERE service = ?"
+
+
+class Footprint(msgspec.Struct, frozen=True):
+    """What an instance takes of a node."""
+
+    demand: Demand = Demand()
+    ports: frozenset[int] = frozenset()
+
+
+class Instance(msgspec.Struct):
+    task: int
+    version: int
+    node: str
+    phase: str
+    detail: str
+    since_ms: int
+    """When its phase or the state of its task last changed."""
+    task_state: int
+    attempt: int
+    footprint: Footprint = Footprint()
+
+
+class ExternalInstance(msgspec.Struct, frozen=True):
+    endpoint: tuple[str, int]
+    phase: str
+    check: HealthCheck
+
+
+class ServiceView(msgspec.Struct):
+    record: ServiceRecord
+    instances: list[Instance] = []
+    externals: list[ExternalInstance] = []
+    footprint: Footprint = Footprint()
+    """Of a new instance."""
+    suspended: str = ""
+    """Why its owner cannot launch tasks."""
+
+
+def read_services(db: sqlite3.Connection) -> list[ServiceView]:
+    instances: defaultdict[str, list[Instance]] = defaultdict(list)
+    for name, *row in db.execute(_INSTANCES):
+        instances[name].append(Instance(*row))
+    return [_view(db, record, instances[record.name]) for record in records.load_all(db)]
+
+
+def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instance]) -> ServiceView:
+    template = records.template_of(db, record.name, record.version)
+    if template is None:
+        externals = [
+            ExternalInstance((address, port), phase, records.decode_external(options).check)
+            for address, port, phase, options in db.execute(_EXTERNALS, (record.name,))
+        ]
+        return ServiceView(record, externals=externals)
+    spec = template.spec
+    if principals.needs_isolation(db, record.origin):
+        spec = msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
+    options = InstanceOptions(record.name, record.version, HealthCheck("none"), template.fixed_ports)
+    footprints = {record.version: _footprint(Kept(spec, service=options))}
+    for instance in instances:
+        if instance.version not in footprints:
+            row = db.execute("SELECT kept FROM submissions WHERE id = ? >> 20", (instance.task,)).fetchone()
+            footprints[instance.version] = _footprint(decode_kept(row[0])) if row else Footprint()
+        instance.footprint = footprints[instance.version]
+    suspended = principals.launch_refusal(db, record.origin)
+    return ServiceView(record, instances, footprint=footprints[record.version], suspended=suspended)
+
+
+def _footprint(kept: Kept) -> Footprint:
+    assert kept.service is not None
+    return Footprint(demand_of(kept), frozenset(kept.service.fixed_ports.values()))

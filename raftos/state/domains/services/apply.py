@@ -1,0 +1,245 @@
+"""Applies the commands with which users change services."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+from msgspec.structs import replace
+
+from raftos.errors import InvalidInput
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context
+from raftos.state.domains.access import CLUSTER_LOGIN, CLUSTER_PRINCIPAL, Origin, OriginField, principals
+from raftos.state.domains.services import records
+from raftos.state.domains.services.records import External, ServiceRecord, Template
+from raftos.state.domains.services.settings import DEFAULT_CPU, MAX_EXTERNAL, SERVICES, Route, ServiceSettings
+from raftos.state.domains.services.vocabulary import (
+    ChownService,
+    DeregisterInstance,
+    PutService,
+    RegisterInstance,
+    RemoveService,
+    RollBackService,
+    Rollout,
+    ScaleService,
+    ServiceChange,
+    StopService,
+)
+from raftos.state.domains.tasks import check_spec
+from raftos.state.limits import shown
+
+_OTHER_ROUTES = "SELECT path, service, principal FROM service_routes WHERE host = ? AND service != ?"
+_EXTERNALS = "SELECT address, port FROM service_externals WHERE service = ?"
+_REGISTER = """
+INSERT INTO service_externals VALUES (?1, ?2, ?3, 'starting', '', ?4)
+ON CONFLICT (service, address, port) DO UPDATE SET options = ?4
+"""
+_DEREGISTER = "DELETE FROM service_externals WHERE service = ? AND address = ? AND port = ?"
+
+
+def _caller(origin: OriginField) -> Origin:
+    return Origin(CLUSTER_PRINCIPAL) if origin is msgspec.UNSET else origin
+
+
+def editable(
+    db: sqlite3.Connection, name: str, origin: OriginField, *, by_operators: bool = False
+) -> ServiceRecord | Rejected:
+    """The service, if the caller may change it."""
+    record, caller = records.load(db, name), _caller(origin)
+    if record is None:
+        return records.missing(name)
+    if caller.delegate:
+        return Rejected("denied", "a JWT or task credential cannot change a service; use a login's own token")
+    roles = ("operator", "admin") if by_operators or record.settings.mode == "external" else ("admin",)
+    if not principals.is_owner(db, caller, record.origin) and principals.role_of(db, caller) not in roles:
+        return Rejected(
+            "denied", f"the service {name} belongs to {shown(record.owner)}; this needs the role {roles[0]}"
+        )
+    if record.removing:
+        return Rejected(
+            "conflict", f"the service {name} is being removed; wait until its instances have stopped"
+        )
+    return record
+
+
+def _editable_or_new(
+    db: sqlite3.Connection,
+    command: PutService | RegisterInstance,
+    settings: ServiceSettings,
+    context: Context,
+) -> ServiceRecord | Rejected:
+    if records.load(db, command.name) is None:
+        if context.counts[SERVICES] >= context.most[SERVICES]:
+            return Rejected("limit_reached", f"the quota `{SERVICES}` of {context.most[SERVICES]} is reached")
+        if reason := principals.launch_refusal(db, _caller(command.origin)):
+            return Rejected("denied", f"the service cannot run: {reason}")
+        rollout = Rollout(0, "complete", context.time_ms)
+        return ServiceRecord(command.name, command.owner, _caller(command.origin), settings, rollout)
+    record = editable(db, command.name, command.origin)
+    if isinstance(record, ServiceRecord) and (mode := record.settings.mode) != settings.mode:
+        return Rejected("conflict", f"{command.name} has the mode {mode}; remove the service to change that")
+    return record
+
+
+def _refuse_routes(
+    db: sqlite3.Connection, record: ServiceRecord, routes: tuple[Route, ...]
+) -> Rejected | None:
+    """A host belongs to its first owner, because a longer path would take that owner's traffic."""
+    own = record.origin.number if record.revision else principals.number_of(db, record.origin.principal)
+    for route in routes:
+        if record.revision and route in record.settings.routes:
+            continue
+        for path, service, principal in db.execute(_OTHER_ROUTES, (route.host, record.name)).fetchall():
+            if principal != own:
+                return Rejected("denied", f"the host {route.host} belongs to another user's service")
+            if path == route.path:
+                return Rejected("conflict", f"the route {route} belongs to the service {service}")
+    return None
+
+
+def _commit(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Ok:
+    context.counts[SERVICES] += not record.revision
+    record.revision, record.origin = context.revision, principals.bind(db, record.origin, context)
+    db.execute("DELETE FROM service_routes WHERE service = ?", (record.name,))
+    rows = [(route.host, route.path, record.name, record.origin.number) for route in record.settings.routes]
+    db.executemany("INSERT INTO service_routes VALUES (?, ?, ?, ?)", rows)
+    return records.save(db, record, context)
+
+
+def _resume(record: ServiceRecord, context: Context) -> None:
+    """Start a stopped service. Its rollout could make no progress meanwhile, so the deadline restarts."""
+    if not record.desired and record.rollout.state in {"running", "failed"}:
+        records.begin_rollout(record, record.version, context)
+    record.stopped = False
+
+
+def resolve(
+    command: PutService, record: ServiceRecord, current: Template | None
+) -> tuple[Template, ServiceSettings]:
+    """What a command asks for, with its defaults and the values that it keeps."""
+    spec, settings = command.spec, command.settings
+    stored = current.spec.env if current else {}
+    env = {name: stored[name] for name in command.keep_env if name in stored} | spec.env
+    spec = replace(spec, env=env, needs={"cpu": DEFAULT_CPU, **spec.needs})
+    if (scale := settings.autoscale) is not None:
+        settings = replace(settings, replicas=min(max(record.settings.replicas, scale.min), scale.max))
+    return Template(spec, command.check, command.fixed_ports), settings
+
+
+def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> Result:
+    record = _editable_or_new(db, command, command.settings, context)
+    if isinstance(record, Rejected):
+        return record
+    if command.if_revision not in {None, record.revision}:
+        why = "was changed meanwhile; retry" if command.if_revision else "exists; use `raftos service update`"
+        return Rejected("conflict", f"the service {command.name} {why}")
+    current = records.template_of(db, record.name, record.version)
+    template, settings = resolve(command, record, current)
+    try:
+        check_spec(template.spec)
+    except InvalidInput as error:
+        return Rejected(error.code, error.message)
+    if refusal := _refuse_routes(db, record, settings.routes):
+        return refusal
+    if (template, settings) == (current, record.settings) and not record.stopped:
+        return Ok(ServiceChange(record.name, record.revision, record.version, changed=False))
+    _resume(record, context)
+    record.settings = settings
+    if template != current:
+        records.add_version(db, record, template, context)
+    elif record.rollout.state == "failed":
+        records.begin_rollout(record, record.version, context)
+    return _commit(db, record, context)
+
+
+def apply_scale(db: sqlite3.Connection, command: ScaleService, context: Context) -> Result:
+    record = editable(db, command.name, command.origin, by_operators=True)
+    if isinstance(record, Rejected):
+        return record
+    if record.settings.mode != "replicas":
+        return Rejected("conflict", f"{record.name} has the mode {record.settings.mode}, which has no count")
+    if (scale := record.settings.autoscale) and not scale.min <= command.replicas <= scale.max:
+        return Rejected(
+            "conflict", f"{record.name} is autoscaled from {scale.min} to {scale.max}; update --min or --max"
+        )
+    _resume(record, context)
+    record.settings = replace(record.settings, replicas=command.replicas)
+    return _commit(db, record, context)
+
+
+def apply_rollback(db: sqlite3.Connection, command: RollBackService, context: Context) -> Result:
+    record = editable(db, command.name, command.origin)
+    if isinstance(record, Rejected):
+        return record
+    version = command.version or (record.previous if record.version == record.stable else record.stable)
+    if records.template_of(db, record.name, version) is None:
+        wanted = f"version {version}" if version else "earlier version that was healthy"
+        return Rejected("not_found", f"the service {record.name} has no {wanted}")
+    records.begin_rollout(record, version, context)
+    return _commit(db, record, context)
+
+
+def apply_stop(db: sqlite3.Connection, command: StopService, context: Context) -> Result:
+    record = editable(db, command.name, command.origin, by_operators=True)
+    if isinstance(record, Rejected):
+        return record
+    if record.settings.mode == "external":
+        return Rejected("conflict", f"{record.name} is external; deregister its instances, or remove it")
+    record.stopped = True
+    return _commit(db, record, context)
+
+
+def apply_remove(db: sqlite3.Connection, command: RemoveService, context: Context) -> Result:
+    record = editable(db, command.name, command.origin)
+    if isinstance(record, Rejected):
+        return record
+    record.stopped = record.removing = True
+    result = _commit(db, record, context)
+    records.delete_if_drained(db, record, context)
+    return result
+
+
+def apply_chown(db: sqlite3.Connection, command: ChownService, context: Context) -> Result:
+    record = editable(db, command.name, msgspec.UNSET)
+    if isinstance(record, Rejected):
+        return record
+    given = command.principal
+    origin = Origin(
+        given if given == CLUSTER_PRINCIPAL or given.startswith(("user:", "token:")) else f"user:{given}"
+    )
+    if principals.launch_refusal(db, origin):
+        return Rejected("not_found", f"{shown(given)} is not a user or token that may run tasks")
+    kind, _, name = origin.principal.partition(":")
+    if kind == "token":
+        [(name,)] = db.execute("SELECT name FROM tokens WHERE id = ?", (name,))
+    record.owner, record.origin = name or CLUSTER_LOGIN, origin
+    if (template := records.template_of(db, record.name, record.version)) is not None:
+        records.add_version(db, record, template, context)
+    return _commit(db, record, context)
+
+
+def apply_register(db: sqlite3.Connection, command: RegisterInstance, context: Context) -> Result:
+    record = _editable_or_new(db, command, ServiceSettings(mode="external"), context)
+    if isinstance(record, Rejected):
+        return record
+    if len({*db.execute(_EXTERNALS, (record.name,)), (command.address, command.port)}) > MAX_EXTERNAL:
+        return Rejected("limit_reached", f"a service has at most {MAX_EXTERNAL} external instances")
+    if command.routes is not None:
+        if refusal := _refuse_routes(db, record, command.routes):
+            return refusal
+        record.settings = replace(record.settings, routes=command.routes)
+    options = records.encode(External(command.check, command.zone, command.region))
+    db.execute(_REGISTER, (record.name, command.address, command.port, options))
+    return _commit(db, record, context)
+
+
+def apply_deregister(db: sqlite3.Connection, command: DeregisterInstance, context: Context) -> Result:
+    record = records.load(db, command.name)
+    if record is None:
+        return records.missing(command.name)
+    if not db.execute(_DEREGISTER, (record.name, command.address, command.port)).rowcount:
+        return Rejected(
+            "not_found", f"{record.name} has no external instance {command.address}:{command.port}"
+        )
+    return _commit(db, record, context)

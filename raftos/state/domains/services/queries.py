@@ -1,0 +1,152 @@
+"""Reads services and discovers their instances."""
+
+from __future__ import annotations
+
+import sqlite3
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from raftos.errors import NotFound
+from raftos.state.clock import wall_of
+from raftos.state.domains.access import principals
+from raftos.state.domains.agents.domain import decode_details
+from raftos.state.domains.services import records
+from raftos.state.domains.services.records import ServiceRecord
+from raftos.state.domains.services.vocabulary import (
+    FindInstances,
+    ListServices,
+    Service,
+    ServiceDetail,
+    ServiceInstance,
+    ServiceInstances,
+    Services,
+    ServiceVersion,
+    ShowService,
+)
+
+_INSTANCES = """
+SELECT task >> 20, instance.node, instance.version, detail, tasks.ports, agents.more, CASE
+    WHEN tasks.state < 2 THEN 'pending'
+    WHEN agents.state IS NOT 'alive' THEN 'unreachable'
+    WHEN tasks.state > 2 THEN 'stopping'
+    ELSE phase END
+FROM service_instances AS instance JOIN tasks ON tasks.id = task LEFT JOIN agents ON agents.name = instance.node
+WHERE service = ? ORDER BY task
+"""
+_EXTERNALS = (
+    "SELECT address, port, phase, detail, options FROM service_externals WHERE service = ? ORDER BY 1, 2"
+)
+_VERSIONS = (
+    "SELECT version, created_ms, template FROM service_versions WHERE service = ? ORDER BY version DESC"
+)
+_WALL = f"SELECT {wall_of('?1')}"
+
+_decode_ports = msgspec.msgpack.Decoder(dict[str, int]).decode
+
+
+@lru_cache(maxsize=1_024)
+def _location(details: bytes | None) -> tuple[str, str, str]:
+    """The address, zone and region of a node."""
+    if details is None:
+        return "", "", ""
+    node = decode_details(details)
+    address = node.address if isinstance(node.address, str) else ""
+    return address, node.labels.get("zone", ""), node.labels.get("region", "")
+
+
+@lru_cache(maxsize=2_048)
+def _instance(row: tuple[Any, ...]) -> ServiceInstance:
+    task, node, version, detail, encoded_ports, details, state = row
+    address, zone, region = _location(details)
+    ports = _decode_ports(encoded_ports) if encoded_ports else {}
+    first = next(iter(ports.values()), None)
+    return ServiceInstance(str(task), address, first, ports, node, zone, region, version, state, detail)
+
+
+def _external(address: str, port: int, phase: str, detail: str, blob: bytes) -> ServiceInstance:
+    options = records.decode_external(blob)
+    instance = ServiceInstance("", address, port, {}, None, options.zone, options.region, None, phase, detail)
+    return replace(instance, id=instance.endpoint)
+
+
+def instances_of(db: sqlite3.Connection, name: str) -> list[ServiceInstance]:
+    """All instances of a service, in any state."""
+    managed = list(map(_instance, db.execute(_INSTANCES, (name,))))
+    return managed or [_external(*row) for row in db.execute(_EXTERNALS, (name,))]
+
+
+def find_instances(db: sqlite3.Connection, query: FindInstances) -> ServiceInstances:
+    healthy = [each for each in instances_of(db, query.name) if each.state == "healthy" and each.address]
+    if not healthy and records.load(db, query.name) is None:
+        raise NotFound(records.missing(query.name).message)
+    zone = region = ""
+    if query.near and len(healthy) > 1:
+        row = db.execute("SELECT more FROM agents WHERE name = ?", (query.near,)).fetchone()
+        _, zone, region = _location(row[0] if row else None)
+    zone, region = query.zone or zone, query.region or region
+    # Zone names may repeat between regions, so the region is compared first.
+    healthy.sort(
+        key=lambda each: (
+            each.node != query.near,
+            bool(region) and each.region != region,
+            bool(zone) and each.zone != zone,
+        )
+    )
+    return ServiceInstances(healthy)
+
+
+def _wall(db: sqlite3.Connection, time_ms: int) -> int:
+    return int(db.execute(_WALL, (time_ms,)).fetchone()[0])
+
+
+def _summary(db: sqlite3.Connection, record: ServiceRecord, instances: list[ServiceInstance]) -> Service:
+    is_external = record.settings.mode == "external"
+    desired = len(instances) if is_external else record.desired
+    healthy = [each for each in instances if each.state == "healthy"]
+    updated = sum(each.version in {None, record.version} for each in healthy)
+    if record.stopped or (record.settings.mode == "replicas" and not desired):
+        state = "removing" if record.removing else "stopped"
+    elif not is_external and principals.launch_refusal(db, record.origin):
+        state = "suspended"
+    elif record.rollout.state == "running" or updated < len(healthy):
+        state = "updating"
+    else:
+        state = "healthy" if 0 < desired <= updated and record.rollout.state != "failed" else "degraded"
+    failure = record.failure
+    return Service(
+        name=record.name,
+        state=state,
+        owner=record.owner,
+        principal=record.origin.principal,
+        revision=record.revision,
+        version=record.version,
+        desired=desired,
+        healthy=len(healthy),
+        updated=updated,
+        total=len(instances),
+        settings=record.settings,
+        rollout=replace(record.rollout, since_ms=_wall(db, record.rollout.since_ms)),
+        failure=None if failure is None else replace(failure, at_ms=_wall(db, failure.at_ms)),
+        waits_for=record.waits_for,
+    )
+
+
+def list_services(db: sqlite3.Connection, _query: ListServices) -> Services:
+    return Services([_summary(db, record, instances_of(db, record.name)) for record in records.load_all(db)])
+
+
+def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
+    record = records.load(db, query.name)
+    if record is None:
+        raise NotFound(records.missing(query.name).message)
+    instances, versions = instances_of(db, record.name), []
+    for version, created_ms, blob in db.execute(_VERSIONS, (record.name,)).fetchall():
+        stored = records.decode_template(blob)
+        spec, names = replace(stored.spec, env={}), sorted(stored.spec.env)
+        versions.append(
+            ServiceVersion(version, _wall(db, created_ms), spec, names, stored.check, stored.fixed_ports)
+        )
+    return ServiceDetail(**asdict(_summary(db, record, instances)), instances=instances, versions=versions)

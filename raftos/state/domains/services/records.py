@@ -1,0 +1,129 @@
+"""The stored form of services and their versions. Times are cluster time."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+
+from raftos.state.command import Ok, Rejected
+from raftos.state.domain import Context
+from raftos.state.domains.access import Origin
+from raftos.state.domains.services.settings import KEPT_VERSIONS, SERVICES, HealthCheck, ServiceSettings
+from raftos.state.domains.services.vocabulary import InstanceFailure, Rollout, ServiceChange, ServiceChanged
+from raftos.state.domains.tasks import Spec
+from raftos.state.limits import shown
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
+
+
+class Template(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a version runs."""
+
+    spec: Spec
+    check: HealthCheck | None = None
+    fixed_ports: dict[str, int] = {}
+
+
+class ServiceRecord(msgspec.Struct, omit_defaults=True):
+    name: str
+    owner: str
+    origin: Origin
+    settings: ServiceSettings
+    rollout: Rollout
+    revision: int = 0
+    version: int = 0
+    stable: int = 0
+    """The last version whose rollout completed; 0 if none."""
+    previous: int = 0
+    """The stable version before that."""
+    launches: int = 0
+    stopped: bool = False
+    removing: bool = False
+    failure: InstanceFailure | None = None
+    waits_for: str = ""
+    nodes: int = 0
+    """For `every_node`: how many nodes qualify."""
+
+    @property
+    def desired(self) -> int:
+        if self.stopped:
+            return 0
+        return self.nodes if self.settings.mode == "every_node" else self.settings.replicas
+
+
+class External(msgspec.Struct, frozen=True):
+    check: HealthCheck
+    zone: str
+    region: str
+
+
+encode = msgspec.msgpack.Encoder().encode
+decode_record = msgspec.msgpack.Decoder(ServiceRecord).decode
+decode_template = msgspec.msgpack.Decoder(Template).decode
+decode_external = msgspec.msgpack.Decoder(External).decode
+
+_VERSIONS = "SELECT version, length(template) FROM service_versions WHERE service = ? ORDER BY version"
+_TEMPLATE = "SELECT template FROM service_versions WHERE service = ? AND version = ?"
+
+
+def missing(name: str) -> Rejected:
+    return Rejected("not_found", f"there is no service {shown(name)}; `raftos service ls` lists them")
+
+
+def load(db: sqlite3.Connection, name: str) -> ServiceRecord | None:
+    row = db.execute("SELECT record FROM services WHERE name = ?", (name,)).fetchone()
+    return decode_record(row[0]) if row else None
+
+
+def load_all(db: sqlite3.Connection) -> list[ServiceRecord]:
+    return [decode_record(blob) for (blob,) in db.execute("SELECT record FROM services ORDER BY name")]
+
+
+def save(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Ok:
+    db.execute("REPLACE INTO services VALUES (?, ?)", (record.name, encode(record)))
+    context.emit(ServiceChanged(record.name))
+    return Ok(ServiceChange(record.name, record.revision, record.version))
+
+
+def has_instances(db: sqlite3.Connection, name: str) -> bool:
+    return db.execute("SELECT 1 FROM service_instances WHERE service = ?", (name,)).fetchone() is not None
+
+
+def delete_if_drained(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
+    """Delete a service that is being removed, once its last instance has ended."""
+    if record.removing and not has_instances(db, record.name):
+        _drop_versions(db, record.name, db.execute(_VERSIONS, (record.name,)).fetchall(), context)
+        db.execute("DELETE FROM service_externals WHERE service = ?", (record.name,))
+        db.execute("DELETE FROM service_routes WHERE service = ?", (record.name,))
+        db.execute("DELETE FROM services WHERE name = ?", (record.name,))
+        context.counts[SERVICES] -= 1
+
+
+def template_of(db: sqlite3.Connection, name: str, version: int) -> Template | None:
+    row = db.execute(_TEMPLATE, (name, version)).fetchone()
+    return decode_template(row[0]) if row else None
+
+
+def add_version(db: sqlite3.Connection, record: ServiceRecord, template: Template, context: Context) -> None:
+    """Store a version and begin its rollout. The oldest goes, unless a rollback would need it."""
+    kept = db.execute(_VERSIONS, (record.name,)).fetchall()
+    version, blob = kept[-1][0] + 1 if kept else 1, encode(template)
+    if len(kept) >= KEPT_VERSIONS:
+        unneeded = [row for row in kept if row[0] not in {record.stable, record.previous}]
+        _drop_versions(db, record.name, unneeded[:1], context)
+    db.execute(
+        "INSERT INTO service_versions VALUES (?, ?, ?, ?)", (record.name, version, context.time_ms, blob)
+    )
+    context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
+    begin_rollout(record, version, context)
+
+
+def begin_rollout(record: ServiceRecord, version: int, context: Context) -> None:
+    record.version, record.failure = version, None
+    record.rollout = Rollout(version, "running", context.time_ms)
+
+
+def _drop_versions(db: sqlite3.Connection, name: str, rows: list[tuple[int, int]], context: Context) -> None:
+    for version, size_bytes in rows:
+        db.execute("DELETE FROM service_versions WHERE service = ? AND version = ?", (name, version))
+        context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes

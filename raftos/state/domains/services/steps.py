@@ -1,0 +1,204 @@
+"""The commands of the service planner.
+
+Each names the leader's term and the revision of the service that it was planned for, and is rejected if
+either has changed.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Annotated, ClassVar
+
+from msgspec.structs import replace
+
+from raftos.state.command import Rejected, Result, described
+from raftos.state.domain import Context, deposed
+from raftos.state.domains.services import records
+from raftos.state.domains.services.records import ServiceRecord
+from raftos.state.domains.services.vocabulary import InstanceFailure, Rollout, ServiceCommand
+from raftos.state.domains.tasks import MAX_TIME_MS, NUMBER_BITS, Submit, Term, name_of
+from raftos.state.domains.tasks.apply import apply_submit
+from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions
+from raftos.state.domains.tasks.lifecycle import CANCELLED, SUCCEEDED, cancel_submission
+
+PRIORITY = 75
+"""Above the default of tasks, so that a long queue does not starve services."""
+STABLE_MS = 60_000
+"""An instance that ran this long before it failed is not in a crash loop."""
+ACTIVE = ("starting", "healthy", "unhealthy")
+
+TaskNumber = Annotated[int, described("The instance's task.")]
+Healthy = Annotated[bool, described("Whether its check passes.")]
+Reason = Annotated[str, described("The cause of the failure, if any.")]
+
+_STALE = Rejected("conflict", "the service changed after this step was planned")
+_MARK = """
+UPDATE service_instances SET since_ms = iif(phase = ?1, since_ms, ?2), phase = ?1, detail = ?3 WHERE task = ?4
+"""
+_INSTANCE = "SELECT phase, node, version, created_ms FROM service_instances WHERE task = ? AND service = ?"
+_TASK = "SELECT state, exit_code, reason FROM tasks WHERE id = ?"
+_IS_ALIVE = "SELECT 1 FROM agents WHERE name = ? AND state = 'alive'"
+
+
+class Step(ServiceCommand, frozen=True):
+    internal: ClassVar[bool] = True
+
+    term: Term
+    revision: Annotated[int, described("The service's revision.")]
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        """Change the tables and the record, which the caller saves."""
+
+
+class Launch(Step, frozen=True, tag="services.launch"):
+    """Submit an instance of the current version for a node."""
+
+    node: Annotated[str, described("The node's name.")]
+    launches: Annotated[int, described("The number of launches before this one, so that none repeats.")]
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        template = records.template_of(db, record.name, record.version)
+        is_singleton = record.settings.mode == "singleton"
+        if template is None or self.launches != record.launches:
+            return _STALE
+        if is_singleton and records.has_instances(db, record.name):
+            return _STALE
+        spec = template.spec
+        # A singleton's short lease keeps it from running twice. Other instances outlive a loss of quorum.
+        lease_ms = spec.lost_after_ms if is_singleton else MAX_TIME_MS
+        spec = replace(spec, where={**spec.where, "node": self.node}, losses=0, lost_after_ms=lease_ms)
+        check = template.check or HealthCheck("tcp" if spec.ports else "none")
+        options = InstanceOptions(record.name, record.version, check, template.fixed_ports)
+        submit = Submit(spec, priority=PRIORITY, owner=record.owner, origin=record.origin)
+        if isinstance(result := apply_submit(db, submit, context, service=options), Rejected):
+            return result
+        record.launches += 1
+        row = (context.revision << NUMBER_BITS, record.name, record.version, self.node, context.time_ms)
+        db.execute("INSERT INTO service_instances VALUES (?1, ?2, ?3, ?4, ?5, ?5, 'starting', '')", row)
+        return None
+
+
+class MarkInstance(Step, frozen=True, tag="services.mark"):
+    """Record the result of an instance's health check."""
+
+    task: TaskNumber
+    healthy: Healthy
+    detail: Reason = ""
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        row = db.execute(_INSTANCE, (self.task, record.name)).fetchone()
+        if row is None or row[0] not in ACTIVE:
+            return _STALE
+        phase = "healthy" if self.healthy else "starting" if row[0] == "starting" else "unhealthy"
+        db.execute(_MARK, (phase, context.time_ms, self.detail, self.task))
+        return None
+
+
+class MarkExternal(Step, frozen=True, tag="services.mark_external"):
+    """Record the result of an external instance's health check."""
+
+    endpoint: Annotated[tuple[str, int], described("Its address and port.")]
+    healthy: Healthy
+    detail: Reason = ""
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
+        db.execute(
+            "UPDATE service_externals SET phase = ?, detail = ? WHERE service = ? AND address = ? AND port = ?",
+            ("healthy" if self.healthy else "unhealthy", self.detail, record.name, *self.endpoint),
+        )
+
+
+class Retire(Step, frozen=True, tag="services.retire"):
+    """Drain a healthy instance, or cancel the task of any other."""
+
+    task: TaskNumber
+    phase: Annotated[str, described("The phase that the planner saw.")]
+    failure: Reason = ""
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        row = db.execute(_INSTANCE, (self.task, record.name)).fetchone()
+        task = db.execute(_TASK, (self.task,)).fetchone()
+        if row is None or row[0] != self.phase or task is None or task[0] >= SUCCEEDED:
+            return _STALE
+        drains = self.phase == "healthy" and record.settings.drain_ms > 0
+        db.execute(_MARK, ("draining" if drains else "stopping", context.time_ms, self.failure, self.task))
+        if not drains:
+            cancel_submission(db, self.task >> NUMBER_BITS, 1, "its service no longer needs it", context)
+        if self.failure:
+            _note_failure(record, self.task, row, self.failure, context)
+        return None
+
+
+class Reap(Step, frozen=True, tag="services.reap"):
+    """Remove an instance whose task has ended."""
+
+    task: TaskNumber
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        row = db.execute(_INSTANCE, (self.task, record.name)).fetchone()
+        state, exit_code, reason = db.execute(_TASK, (self.task,)).fetchone() or (CANCELLED, None, None)
+        if row is None or state < SUCCEEDED:
+            return _STALE
+        db.execute("DELETE FROM service_instances WHERE task = ?", (self.task,))
+        is_lost = exit_code is None and (
+            row[0] != "starting" or not db.execute(_IS_ALIVE, row[1:2]).fetchone()
+        )
+        if row[0] in ACTIVE and state != CANCELLED and not is_lost:
+            parts = ("" if exit_code is None else f"exit code {exit_code}", reason)
+            _note_failure(record, self.task, row, ": ".join(filter(None, parts)), context)
+        return None
+
+
+def _note_failure(
+    record: ServiceRecord, task: int, row: tuple[str, str, int, int], reason: str, context: Context
+) -> None:
+    _, node, version, created_ms = row
+    if version != record.version:
+        return
+    last, count = record.failure, 1
+    if last is not None and last.version == version and context.time_ms - created_ms < STABLE_MS:
+        count = last.count + (created_ms >= last.at_ms)  # Instances that started together count once.
+    record.failure = InstanceFailure(name_of(task), node, version, reason, context.time_ms, count)
+
+
+class EndRollout(Step, frozen=True, tag="services.end_rollout"):
+    """Complete the rollout, or fail it and return to the last stable version."""
+
+    failure: Reason = ""
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
+        version, state = record.version, "failed" if self.failure else "complete"
+        if record.stable != version:
+            if not self.failure:
+                record.previous, record.stable = record.stable, version
+            elif record.stable:
+                record.version, record.revision, state = record.stable, context.revision, "rolled_back"
+        record.rollout = Rollout(version, state, context.time_ms, self.failure)
+
+
+class SetStatus(Step, frozen=True, tag="services.set_status"):
+    """Record why no further instance can start, and the count that the planner derived."""
+
+    waits_for: Annotated[str, described("Empty if nothing is in the way.")]
+    desired: Annotated[int, described("The qualifying nodes, or the autoscaled count.")]
+
+    def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
+        record.waits_for = self.waits_for
+        if record.settings.mode == "every_node":
+            record.nodes = self.desired
+        elif record.settings.autoscale is not None and not record.stopped:
+            record.settings = replace(record.settings, replicas=self.desired)
+
+
+STEPS = (Launch, MarkInstance, MarkExternal, Retire, Reap, EndRollout, SetStatus)
+
+
+def apply_step(db: sqlite3.Connection, step: Step, context: Context) -> Result:
+    record = records.load(db, step.name)
+    if record is None or record.revision != step.revision:
+        return _STALE
+    if refusal := deposed(step.term, context) or step.run(db, record, context):
+        return refusal
+    result = records.save(db, record, context)
+    records.delete_if_drained(db, record, context)
+    return result

@@ -1,0 +1,331 @@
+"""Services: programs that the cluster keeps running, and finds by name.
+
+An instance is one task. A **version** is the command, its task options and its health check; changing any of
+them starts a rolling update. The owner and admins can change a service; operators can also scale and stop it.
+
+| instance  | in discovery | next                                                           |
+|-----------|--------------|----------------------------------------------------------------|
+| starting  | no           | healthy; stopping at the deadline                              |
+| healthy   | yes          | unhealthy; draining when it is replaced or no longer needed    |
+| unhealthy | no           | healthy; stopping at the deadline                              |
+| draining  | no           | stopping after `drain_ms`                                      |
+| stopping  | no           | removed when its task ends, as is an instance in any phase     |
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from raftos.errors import InvalidInput
+from raftos.levels import SERVICES_SINCE
+from raftos.state.command import Answers, Command, Event, Query, described
+from raftos.state.domains.access import OriginField
+from raftos.state.domains.services.settings import (
+    MAX_REPLICAS,
+    HealthCheck,
+    Route,
+    ServiceSettings,
+    check_external_address,
+    check_health_check,
+    check_label,
+    check_routes,
+)
+from raftos.state.domains.tasks import MAX_TEXT_BYTES, Spec, check_spec
+from raftos.state.limits import check_name, check_number, check_text
+
+ServiceName = Annotated[
+    str, described("The service's name: a DNS label.", minLength=1, maxLength=63, examples=["web"])
+]
+Port = Annotated[int, described("Its TCP port.", minimum=1, maximum=65_535)]
+Owner = Annotated[str, described("The caller's name. The member sets it and ignores any given value.")]
+
+
+class ServiceCommand(Command, frozen=True):
+    """The base of the commands of this domain."""
+
+    since: ClassVar[int] = SERVICES_SINCE
+
+    name: ServiceName
+
+    def validate(self) -> None:
+        check_label("service name", self.name)
+
+
+class PutService(ServiceCommand, frozen=True, tag="services.put"):
+    """Create or update a service, and start it if it is stopped.
+
+    Rejected with `conflict` if `if_revision` does not match or a route is taken, and with `denied` for another
+    owner's service or host.
+    """
+
+    spec: Annotated[Spec, described("What each instance runs. It reserves 0.1 core by default.")]
+    check: Annotated[HealthCheck | None, described("By default `tcp` with a port, else `none`.")] = None
+    fixed_ports: Annotated[dict[str, int], described("Numbers for some of the spec's ports.")] = (
+        msgspec.field(default_factory=dict)
+    )
+    settings: Annotated[ServiceSettings, described("Count, placement and routes.")] = ServiceSettings()
+    keep_env: Annotated[tuple[str, ...], described("Variables that keep their current value.")] = ()
+    if_revision: Annotated[int | None, described("The expected revision; 0 for a new service.")] = None
+    owner: Owner = ""
+    origin: OriginField = msgspec.UNSET
+
+    def validate(self) -> None:
+        super().validate()
+        spec = self.spec
+        check_spec(spec)
+        self.settings.validate()
+        if self.settings.mode == "external":
+            raise InvalidInput("an external service is created by `services.register`")
+        if spec.retries or (spec.lost_after_ms and self.settings.mode != "singleton"):
+            raise InvalidInput("a service takes no `retries`, and only a singleton takes `lost_after_ms`")
+        if self.settings.autoscale is not None and spec.needs.get("cpu") == 0:
+            raise InvalidInput("autoscaling needs a CPU reservation above 0")
+        if self.check is not None:
+            check_health_check(self.check)
+        if not spec.ports and (self.settings.routes or (self.check and self.check.kind in {"http", "tcp"})):
+            raise InvalidInput("a route, or an HTTP or TCP check, needs a port; add one, like --port http")
+        for name in spec.ports:
+            check_label("port name", name)
+        for number in self.fixed_ports.values():
+            check_number("a fixed port", number, 1, 65_535)
+        if not self.fixed_ports.keys() <= set(spec.ports):
+            raise InvalidInput("`fixed_ports` names a port that the spec does not have")
+
+
+class ScaleService(ServiceCommand, frozen=True, tag="services.scale"):
+    """Set the number of instances, and start the service if it is stopped."""
+
+    replicas: Annotated[int, described("The new count.", minimum=0, maximum=MAX_REPLICAS)]
+    origin: OriginField = msgspec.UNSET
+
+    def validate(self) -> None:
+        super().validate()
+        check_number("replicas", self.replicas, 0, MAX_REPLICAS)
+
+
+class RollBackService(ServiceCommand, frozen=True, tag="services.rollback"):
+    """Roll out an earlier version. Rejected with `not_found` if it is no longer kept."""
+
+    version: Annotated[int | None, described("By default the last one that was healthy.", minimum=1)] = None
+    origin: OriginField = msgspec.UNSET
+
+    def validate(self) -> None:
+        super().validate()
+        if self.version is not None:
+            check_number("version", self.version, 1)
+
+
+class StopService(ServiceCommand, frozen=True, tag="services.stop"):
+    """Drain and stop all instances, and keep the service."""
+
+    origin: OriginField = msgspec.UNSET
+
+
+class RemoveService(ServiceCommand, frozen=True, tag="services.remove"):
+    """Drain and stop all instances, then delete the service."""
+
+    origin: OriginField = msgspec.UNSET
+
+
+class ChownService(ServiceCommand, frozen=True, tag="services.chown"):
+    """Give a service to another principal, and replace its instances by a rolling update."""
+
+    principal: Annotated[str, described("A user name, `user:NAME`, `token:ID` or `cluster`.", minLength=1)]
+
+    def validate(self) -> None:
+        super().validate()
+        check_name("principal", self.principal, MAX_TEXT_BYTES)
+
+
+class RegisterInstance(ServiceCommand, frozen=True, tag="services.register"):
+    """Add an instance that runs outside the cluster. The leader checks its health."""
+
+    address: Annotated[str, described("Its IP address.", examples=["192.0.2.7"])]
+    port: Port
+    check: Annotated[HealthCheck, described("Any kind but `command`.")] = HealthCheck("tcp")
+    zone: Annotated[str, described("Its zone, for ordering.")] = ""
+    region: Annotated[str, described("Its region, for ordering.")] = ""
+    routes: Annotated[tuple[Route, ...] | None, described("Replaces the service's routes.")] = None
+    owner: Owner = ""
+    origin: OriginField = msgspec.UNSET
+
+    def validate(self) -> None:
+        super().validate()
+        check_external_address(self.address)
+        check_number("port", self.port, 1, 65_535)
+        check_health_check(self.check)
+        if self.check.kind == "command":
+            raise InvalidInput("an external instance is checked by http:PATH or tcp, not by a command")
+        check_text("zone", self.zone, MAX_TEXT_BYTES)
+        check_text("region", self.region, MAX_TEXT_BYTES)
+        check_routes(self.routes or ())
+
+
+class DeregisterInstance(ServiceCommand, frozen=True, tag="services.deregister"):
+    """Remove an external instance. Rejected with `not_found`."""
+
+    address: Annotated[str, described("Its IP address.", examples=["192.0.2.7"])]
+    port: Port
+
+    def validate(self) -> None:
+        super().validate()
+        check_external_address(self.address)
+        check_number("port", self.port, 1, 65_535)
+
+
+class ListServices(Query, frozen=True, tag="services.list"):
+    """All services, by name."""
+
+    min_level: ClassVar[int] = SERVICES_SINCE
+
+
+class ShowService(Query, frozen=True, tag="services.show"):
+    """A service with its versions and all its instances. `not_found` if there is none."""
+
+    min_level: ClassVar[int] = SERVICES_SINCE
+
+    name: ServiceName
+
+    def validate(self) -> None:
+        check_label("service name", self.name)
+
+
+class FindInstances(Query, frozen=True, tag="services.instances"):
+    """The healthy instances of a service, nearest first. `not_found` if there is no such service.
+
+    Over GET this is a stale read by default, so it works without a quorum, and it orders by the distance from
+    the answering member.
+    """
+
+    min_level: ClassVar[int] = SERVICES_SINCE
+    point: ClassVar[bool] = True
+
+    name: ServiceName
+    near: Annotated[str, described("Order by distance from this node.")] = ""
+    zone: Annotated[str, described("The caller's zone; by default that of `near`.")] = ""
+    region: Annotated[str, described("The caller's region; by default that of `near`.")] = ""
+
+    def validate(self) -> None:
+        check_label("service name", self.name)
+
+
+class ServiceInstance(msgspec.Struct, frozen=True):
+    """One instance. An external one has no node or version."""
+
+    id: Annotated[str, described("The id of its task, or `ADDRESS:PORT`.")]
+    address: str
+    port: Annotated[int | None, described("The first of its ports.")]
+    ports: dict[str, int]
+    node: str | None
+    zone: str
+    region: str
+    version: int | None
+    state: Annotated[
+        str, described("pending, starting, healthy, unhealthy, unreachable, draining or stopping.")
+    ]
+    detail: Annotated[str, described("Why its check fails.")] = ""
+
+    @property
+    def endpoint(self) -> str:
+        """`ADDRESS:PORT`, as in a URL."""
+        return f"[{self.address}]:{self.port}" if ":" in self.address else f"{self.address}:{self.port}"
+
+
+class ServiceInstances(msgspec.Struct, frozen=True):
+    items: list[ServiceInstance]
+
+
+class Rollout(msgspec.Struct, frozen=True):
+    """The latest change of version."""
+
+    version: int
+    state: Annotated[
+        str, described("running, complete, rolled_back, or failed with nothing to roll back to.")
+    ]
+    since_ms: int
+    reason: str = ""
+
+
+class InstanceFailure(msgspec.Struct, frozen=True):
+    """The latest failure of an instance; `count` is the number of such failures in a row."""
+
+    task: str
+    node: str
+    version: int
+    reason: str
+    at_ms: int
+    count: int
+
+
+class Service(msgspec.Struct, frozen=True, kw_only=True):
+    """The status of a service."""
+
+    name: str
+    state: Annotated[str, described("healthy, updating, degraded, suspended, stopped or removing.")]
+    owner: str
+    principal: str
+    revision: Annotated[int, described("The revision of the last change to its definition.")]
+    version: int
+    desired: int
+    healthy: int
+    updated: Annotated[int, described("The healthy instances of the current version.")]
+    total: Annotated[int, described("All instances, including those that are stopping.")]
+    settings: ServiceSettings
+    rollout: Rollout
+    failure: InstanceFailure | None
+    waits_for: Annotated[str, described("Why no further instance can start.")]
+
+
+class ServiceVersion(msgspec.Struct, frozen=True):
+    """One version. `env` lists the names of the variables, which `spec` leaves out."""
+
+    version: int
+    created_ms: int
+    spec: Spec
+    env: list[str]
+    check: HealthCheck | None
+    fixed_ports: dict[str, int]
+
+
+class ServiceDetail(Service, frozen=True, kw_only=True):
+    instances: list[ServiceInstance]
+    versions: list[ServiceVersion]
+
+    @property
+    def current(self) -> ServiceVersion | None:
+        """The current version; None for an external service."""
+        return next((each for each in self.versions if each.version == self.version), None)
+
+
+class Services(msgspec.Struct, frozen=True):
+    items: list[Service]
+
+
+class ServiceChange(msgspec.Struct, frozen=True):
+    name: str
+    revision: int
+    version: int
+    changed: bool = True
+
+
+class ServiceChanged(Event, frozen=True, tag="services.changed"):
+    """A service or one of its instances changed."""
+
+    name: str
+
+
+ANSWERS: Answers = {
+    PutService: ServiceChange,
+    ScaleService: ServiceChange,
+    RollBackService: ServiceChange,
+    StopService: ServiceChange,
+    RemoveService: ServiceChange,
+    ChownService: ServiceChange,
+    RegisterInstance: ServiceChange,
+    DeregisterInstance: ServiceChange,
+    ListServices: Services,
+    ShowService: ServiceDetail,
+    FindInstances: ServiceInstances,
+}

@@ -1,0 +1,28 @@
+"""What a node needs to know about a task that is an instance of a service."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from raftos.state.command import described
+
+
+class HealthCheck(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A health check. `http` and `tcp` use the instance's first port; `none` passes while it runs."""
+
+    kind: Literal["http", "tcp", "command", "none"]
+    path: Annotated[str, described("For `http`. A status of 200 to 399 passes.")] = "/"
+    command: Annotated[str, described("For `command`: a shell command. Exit code 0 passes.")] = ""
+    interval_ms: int = 2_000
+    timeout_ms: int = 2_000
+
+
+class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The service that a task belongs to."""
+
+    name: str
+    version: int
+    check: HealthCheck
+    fixed_ports: dict[str, int] = {}
