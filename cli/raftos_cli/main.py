@@ -51,6 +51,7 @@ SECTIONS = {
         "run": "raftos_cli.job.run",
         "flow": "raftos_cli.job.flow",
         "task": "raftos_cli.task.commands",
+        "service": "raftos_cli.service.commands",
         "exec": "raftos_cli.exec",
     },
     "Monitoring Commands": {

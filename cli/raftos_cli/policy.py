@@ -42,7 +42,8 @@ def set_policy(
 ) -> None:
     """Create the policy NAME, or replace all its grants.
 
-    A GRANT is `kv:PREFIX`, `etcd:PREFIX`, `files:/PATH`, `chat:ROOM`, `chat:PREFIX*`, `secret:PREFIX` or
+    A GRANT is `kv:PREFIX`, `etcd:PREFIX`, `files:/PATH`, `chat:ROOM`, `chat:PREFIX*`, `secret:PREFIX`,
+    `service:PREFIX` or
     `tasks`. `{user}` stands for the caller's name. The lock NAME is the key `lock/NAME`.
     """
     with run.client() as client:

@@ -57,6 +57,14 @@ groups:
         annotations:
           summary: "A node cannot start tasks"
           runbook: docs/operations/alarms.md#no_starts
+      - alert: RaftosSuspended
+        expr: max by (job) (raftos_alarm{alarm="SUSPENDED"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A service's owner may no longer run tasks"
+          runbook: docs/operations/alarms.md#suspended
       - alert: RaftosNoSpare
         expr: max by (job) (raftos_alarm{alarm="NO_SPARE"}) == 1
         for: 1m

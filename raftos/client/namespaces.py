@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from raftos.client.members import AsyncMembers, BlockingMembers
     from raftos.client.quota import AsyncQuota, BlockingQuota
     from raftos.client.secrets import AsyncSecrets, BlockingSecrets
+    from raftos.client.services import AsyncServices, BlockingServices
     from raftos.client.snapshot import AsyncSnapshot, BlockingSnapshot
     from raftos.client.tasks import AsyncTasks, BlockingTasks
 
@@ -126,6 +127,13 @@ class AsyncNouns:
         from raftos.client.flows import AsyncFlows
 
         return AsyncFlows(self._core, self.kv, self.files, self.tasks)
+
+    @cached_property
+    def services(self) -> AsyncServices:
+        """Programs that the cluster keeps running."""
+        from raftos.client.services import AsyncServices
+
+        return AsyncServices(self._core)
 
     @cached_property
     def machines(self) -> AsyncMachines:
@@ -244,6 +252,13 @@ class BlockingNouns(Blocking):
         from raftos.client.flows import BlockingFlows
 
         return BlockingFlows(self._background, self._verbs.flows)
+
+    @cached_property
+    def services(self) -> BlockingServices:
+        """Programs that the cluster keeps running."""
+        from raftos.client.services import BlockingServices
+
+        return BlockingServices(self._background, self._verbs.services)
 
     @cached_property
     def machines(self) -> BlockingMachines:

@@ -236,7 +236,7 @@ class HeartbeatTracker:
 
     def instance_reports(self) -> dict[int, InstanceReport]:
         """The latest report on each service instance, by task. A node reports only on its own."""
-        reports = {}
+        reports: dict[int, InstanceReport] = {}
         for node in self.cache.nodes.values():
             if node.agent and (heard := self._heard.get(node.agent.id)) and heard.sync.instances:
                 own = {name_of(task): task for task in node.tasks}

@@ -172,8 +172,20 @@ _OPTIONS = (
 )
 
 
-def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
-    """The arguments of `client.tasks.submit` for the options of the command line. Raises InvalidInput."""
+def task_options(*names: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """A decorator that adds some of the options of `submit_options`, by parameter name."""
+
+    def add(command: Callable[..., Any]) -> Callable[..., Any]:
+        for option in reversed(_OPTIONS):
+            if option(click.Command(None)).params[0].name in names:
+                command = option(command)
+        return command
+
+    return add
+
+
+def demands(options: dict[str, Any]) -> tuple[dict[str, int], dict[str, str]]:
+    """The resources and the node labels that the options ask for. Raises InvalidInput."""
     needs = {name: _whole(name, text) for name, text in options["resource"]}
     if options["cpu"] is not None:
         needs["cpu"] = options["cpu"]
@@ -184,6 +196,12 @@ def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
     where = dict(options["label"])
     if options["node"] is not None:
         where["node"] = options["node"]
+    return needs, where
+
+
+def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
+    """The arguments of `client.tasks.submit` for the options of the command line. Raises InvalidInput."""
+    needs, where = demands(options)
     return {
         "count": options["count"],
         "items": _items(options),

@@ -93,6 +93,7 @@ _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
     "chat.posted chat.edited chat.redacted chat.marked": Readable("chat", "room"),
     "files.written files.removed files.made": Readable("files", "path"),
     "secrets.written secrets.removed": Readable("secret", "name"),
+    "services.changed": Readable("service", "name"),
     "files.moved": _moved,
     "files.stored files.released files.placed": hidden,
     "tasks.submitted tasks.released tasks.returned tasks.ended": _own_submission,

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from raftos.member.policy import services
 from raftos.errors import Denied
 from raftos.member.policy import chat, etcd, files, kv, secrets, tasks
 from raftos.rpc.base import Identity
@@ -92,6 +93,11 @@ _TABLE: dict[str, Rule] = {
     "secrets.get": needs("read", "secret", "name"),
     "secrets.set secrets.remove": needs("write", "secret", "name"),
     "secrets.list": Rule(answer=secrets.list_readable, everyone=True),
+    # Services
+    "services.put services.scale services.rollback": Rule(services.check_launch),
+    "services.stop services.remove": needs("write", "service", "name"),
+    "services.show services.instances": needs("read", "service", "name"),
+    "services.list": Rule(answer=services.list_services),
     # Tasks
     "tasks.submit": Rule(tasks.check_submitter, tasks.check_references),
     "tasks.extend tasks.retry": Rule(tasks.check_submitter, tasks.check_owner),

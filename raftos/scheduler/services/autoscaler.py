@@ -1,8 +1,8 @@
 """Chooses the replica count of an autoscaled service from its CPU use.
 
-Three instances at 90 % of their reservation, with a target of 60 %, give ceil(3 x 90 / 60) = 5. A higher count
-applies at once. A lower one applies only after every sample of `down_after_ms` supported it, so a new leader
-holds the count for that long.
+Three instances at 90 % of their reservation, with a target of 60 %, give ceil(3 x 90 / 60) = 5. A higher
+count applies at once. A lower one applies only after every sample of `down_after_ms` supported it, so a new
+leader holds the count for that long.
 """
 
 from __future__ import annotations

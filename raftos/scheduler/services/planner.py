@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from raftos.rpc.agents import InstanceReport
-from raftos.scheduler.cache import PENDING, RUNNING, STOPPING, Node
+from raftos.scheduler.cache import NUMBER_BITS, PENDING, RUNNING, STOPPING, Node
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.services.autoscaler import Autoscaler
 from raftos.scheduler.services.capacity import Capacity
@@ -164,6 +164,9 @@ class _Round:
         others = [node for node in self._eligible if node.name != instance.node]
         if len(others) == len(self._eligible):
             return True
+        if (queue := self._tracker.cache.queues.get(instance.task >> NUMBER_BITS)) and queue.explained:
+            self._waits_for = queue.explained  # A missing secret, for example: no other node would help.
+            return False
         if age_ms < MOVE_PENDING_AFTER_MS or self._settings.mode == "every_node":
             return False
         footprint, capacity = self._service.footprint, self._capacity

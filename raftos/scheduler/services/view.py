@@ -16,8 +16,8 @@ from raftos.state.domains.tasks.instance import InstanceOptions
 from raftos.state.domains.tasks.lifecycle import Kept, decode_kept, demand_of
 
 _INSTANCES = """
-SELECT service, task, version, instance.node, phase, detail, max(instance.since_ms, ifnull(tasks.since_ms, 0)),
-    ifnull(state, 6), ifnull(attempt, 0)
+SELECT service, task, version, instance.node, phase, detail,
+    max(instance.since_ms, ifnull(tasks.since_ms, 0)), ifnull(state, 6), ifnull(attempt, 0)
 FROM service_instances AS instance LEFT JOIN tasks ON tasks.id = task ORDER BY task
 """
 _EXTERNALS = "SELECT address, port, phase, options FROM service_externals WHERE service = ?"

@@ -33,7 +33,8 @@ SELECT task >> 20, instance.node, instance.version, detail, tasks.ports, agents.
     WHEN agents.state IS NOT 'alive' THEN 'unreachable'
     WHEN tasks.state > 2 THEN 'stopping'
     ELSE phase END
-FROM service_instances AS instance JOIN tasks ON tasks.id = task LEFT JOIN agents ON agents.name = instance.node
+FROM service_instances AS instance JOIN tasks ON tasks.id = task
+    LEFT JOIN agents ON agents.name = instance.node
 WHERE service = ? ORDER BY task
 """
 _EXTERNALS = (

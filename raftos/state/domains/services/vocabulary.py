@@ -56,8 +56,8 @@ class ServiceCommand(Command, frozen=True):
 class PutService(ServiceCommand, frozen=True, tag="services.put"):
     """Create or update a service, and start it if it is stopped.
 
-    Rejected with `conflict` if `if_revision` does not match or a route is taken, and with `denied` for another
-    owner's service or host.
+    Rejected with `conflict` if `if_revision` does not match or a route is taken, and with `denied` for
+    another owner's service or host.
     """
 
     spec: Annotated[Spec, described("What each instance runs. It reserves 0.1 core by default.")]

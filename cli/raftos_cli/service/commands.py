@@ -1,0 +1,242 @@
+"""`raftos service`: run, inspect and change services."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from raftos.errors import InvalidInput, RaftosError, StartupError
+from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.names import from_cluster, nodes
+from raftos_cli.common.passthrough import Wrapping, words_of
+from raftos_cli.service import display
+from raftos_cli.service.options import route_option, service_arguments, service_options
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+    from raftos.client.services import BlockingServices
+    from raftos.state.domains.services import ServiceChange
+
+service = Group(
+    "service",
+    help="Keep programs running, and find them by name.",
+    examples="""
+        raftos service run web --replicas 3 --port http -- /opt/web
+        raftos service ls
+        raftos service update web --wait -- /opt/web-2
+    """,
+)
+
+
+@from_cluster
+def service_names(client: Client, _typed: str) -> list[str]:
+    return [each.name for each in client.services.list(stale=True)]
+
+
+name_argument = click.argument("name", type=Text(), shell_complete=service_names)
+wait_option = click.option("--wait", is_flag=True, help="Wait until the change is complete; exit 1 if it fails.")
+
+
+def _change(run: Invocation, text: str, wait: bool, action: Callable[[BlockingServices], ServiceChange]) -> None:
+    with run.client() as client:
+        change = action(client.services)
+        if wait:
+            run.output.remark(f"Waiting for {change.name}; `raftos service show {change.name}` has details.")
+            try:
+                client.services.wait(change.name, version=change.version)
+            except RaftosError:
+                with suppress(RaftosError):
+                    for line in display.last_lines(client, client.services.show(change.name)):
+                        run.output.say(f"  | {line}")
+                raise
+    outcome = text.format(version=change.version) if change.changed else "unchanged"
+    run.output.data(change, lambda: f"{change.name}: {outcome}")
+
+
+@service.command(
+    "run",
+    cls=Wrapping,
+    examples="""
+        raftos service run web --replicas 3 --port http --check http:/health -- /opt/web
+        raftos service run api --script api.py --input static --port http --max 10
+        raftos service run exporter --every-node --port http=9100 -- node_exporter
+    """,
+)
+@click.argument("name", type=Text())
+@service_options
+@wait_option
+@pass_invocation
+@click.pass_context
+def create(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **options: Any) -> None:
+    """Create the service NAME, which keeps CMD running. Exits 4 if it exists."""
+    if not (words_of(ctx) or options["script"]):
+        raise click.UsageError("Write the command after --, or give --script.", ctx)
+    arguments = service_arguments(options)
+    _change(run, "created", wait, lambda services: services.run(name, words_of(ctx), **arguments))
+
+
+@service.command(
+    "update",
+    cls=Wrapping,
+    examples="""
+        raftos service update web --wait -- /opt/web-2
+        raftos service update web --env LOG=debug --memory 1GiB
+    """,
+)
+@name_argument
+@service_options
+@click.option("--unset-env", multiple=True, metavar="NAME", help="Remove a variable or a secret's variable.")
+@click.option("--unset-label", "unset_labels", multiple=True, metavar="K", help="Remove a label constraint.")
+@wait_option
+@pass_invocation
+@click.pass_context
+def update(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **options: Any) -> None:
+    """Change a service by a rolling update, or start a stopped one.
+
+    Options that are not given keep their values. --port and --route replace the whole list, and --route ""
+    removes all routes. A failed update is rolled back.
+    """
+    arguments = service_arguments(options)
+    _change(run, "version {version}", wait, lambda services: services.update(name, words_of(ctx), **arguments))
+
+
+@service.command("ls", examples="raftos service ls")
+@pass_invocation
+def ls(run: Invocation) -> None:
+    """List services."""
+    with run.client() as client:
+        items = client.services.list()
+    run.output.data({"items": items}, lambda: display.print_services(items))
+
+
+@service.command("show", examples="raftos service show web")
+@name_argument
+@pass_invocation
+def show(run: Invocation, name: str) -> None:
+    """Show a service's instances, versions and last failure."""
+    with run.client() as client:
+        found = client.services.show(name)
+        lines = display.last_lines(client, found)
+    value = {**msgspec.structs.asdict(found), "last_lines": lines}
+    run.output.record(value, name, lambda: display.print_service(found, lines))
+
+
+@service.command("instances", examples="raftos service instances web --near n2")
+@name_argument
+@click.option("--near", type=Text(), shell_complete=nodes, metavar="NODE", help="Order by distance from NODE.")
+@pass_invocation
+def instances(run: Invocation, name: str, near: str | None) -> None:
+    """List the healthy instances, nearest first. Works without a quorum."""
+    with run.client() as client:
+        items = client.services.instances(name, near=near)
+    run.output.data({"items": items}, lambda: display.print_instances(items))
+
+
+@service.command("logs", examples="raftos service logs -f --tail 20 web")
+@name_argument
+@click.option("-f", "--follow", is_flag=True, help="Follow the output, including that of new instances.")
+@click.option("--tail", type=WholeNumber(0), metavar="N", help="Start with the last N lines of each instance.")
+@pass_invocation
+def logs(run: Invocation, name: str, follow: bool, tail: int | None) -> int:
+    """Print the output of all instances. Exits 1 if part of it is missing."""
+    import asyncio
+
+    from raftos_cli.service.logs import print_logs
+    from raftos_cli.task.printer import Printer
+
+    printer = Printer(run)
+
+    async def read() -> None:
+        async with run.async_client() as client:
+            await print_logs(client, printer, name, tail=tail, follow=follow)
+
+    asyncio.run(read())
+    return 0 if printer.is_complete else 1
+
+
+@service.command("scale", examples="raftos service scale web 5 --wait")
+@name_argument
+@click.argument("count", type=WholeNumber(0))
+@wait_option
+@pass_invocation
+def scale(run: Invocation, name: str, count: int, wait: bool) -> None:
+    """Set the number of instances."""
+    _change(run, f"scaled to {count}", wait, lambda services: services.scale(name, count))
+
+
+@service.command("rollback", examples="raftos service rollback web --to 3")
+@name_argument
+@click.option("--to", type=WholeNumber(1), metavar="VERSION", help="Version.  [default: the last healthy one]")
+@wait_option
+@pass_invocation
+def rollback(run: Invocation, name: str, to: int | None, wait: bool) -> None:
+    """Return to an earlier version by a rolling update."""
+    _change(run, "version {version}", wait, lambda services: services.rollback(name, to))
+
+
+@service.command("stop", examples="raftos service stop web")
+@name_argument
+@wait_option
+@pass_invocation
+def stop(run: Invocation, name: str, wait: bool) -> None:
+    """Drain and stop all instances. `service update NAME` starts them again."""
+    _change(run, "stopped" if wait else "stopping", wait, lambda services: services.stop(name))
+
+
+@service.command("rm", examples="raftos service rm web")
+@name_argument
+@click.option("--wait/--no-wait", default=True, help="Wait until its instances have stopped.  [default: wait]")
+@pass_invocation
+def rm(run: Invocation, name: str, wait: bool) -> None:
+    """Drain and stop all instances, then delete the service."""
+    _change(run, "removed" if wait else "removing", wait, lambda services: services.remove(name))
+
+
+@service.command("chown", examples="raftos service chown web deploy")
+@name_argument
+@click.argument("owner", type=Text())
+@wait_option
+@pass_invocation
+def chown(run: Invocation, name: str, owner: str, wait: bool) -> None:
+    """Give a service to another owner: a user, `token:ID` or `cluster`.
+
+    Its command then runs with that owner's rights, so read it first.
+    """
+    _change(run, "version {version}, with the new owner", wait, lambda services: services.chown(name, owner))
+
+
+def _endpoint(text: str) -> tuple[str, int]:
+    from raftos.config import split_address
+
+    try:
+        return split_address(text)
+    except StartupError:
+        raise InvalidInput(f"write {text!r} as IP:PORT, like 192.0.2.7:5432") from None
+
+
+@service.command("register", examples="raftos service register db 192.0.2.7:5432")
+@name_argument
+@click.argument("address", metavar="IP:PORT")
+@click.option("--check", default="tcp", metavar="CHECK", help="http:/PATH, tcp or none.  [default: tcp]")
+@click.option("--zone", default="", metavar="ZONE", help="Its zone.")
+@click.option("--region", default="", metavar="REGION", help="Its region.")
+@route_option
+@pass_invocation
+def register(run: Invocation, /, name: str, address: str, routes: tuple[str, ...], **options: str) -> None:
+    """Add an instance that runs outside the cluster."""
+    endpoint, wanted = _endpoint(address), list(filter(None, routes)) if routes else None
+    _change(run, "registered", False, lambda services: services.register(name, *endpoint, routes=wanted, **options))
+
+
+@service.command("deregister", examples="raftos service deregister db 192.0.2.7:5432")
+@name_argument
+@click.argument("address", metavar="IP:PORT")
+@pass_invocation
+def deregister(run: Invocation, name: str, address: str) -> None:
+    """Remove an external instance."""
+    endpoint = _endpoint(address)
+    _change(run, "deregistered", False, lambda services: services.deregister(name, *endpoint))

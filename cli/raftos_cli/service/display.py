@@ -1,0 +1,90 @@
+"""Services and their instances as text."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from raftos.errors import RaftosError
+from raftos_cli.common.output import Column, echo, print_table
+from raftos_cli.common.sanitizer import one_line
+from raftos_cli.task.display import age_text
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+    from raftos.state.domains.services import Service, ServiceDetail, ServiceInstance
+
+LAST_LINES = 10
+
+
+def _columns(titles: str) -> list[Column]:
+    return [Column(title) for title in titles.split()]
+
+
+def _age(time_ms: int) -> str:
+    return age_text(time.time() * 1000 - time_ms)
+
+
+def _routes(service: Service) -> str | None:
+    return ", ".join(map(str, service.settings.routes)) or None
+
+
+def print_services(services: Sequence[Service]) -> None:
+    rows = [
+        [each.name, each.state, f"{each.healthy}/{each.desired}", each.version or None, each.owner, _routes(each)]
+        for each in services
+    ]
+    print_table(_columns("NAME STATE HEALTHY VERSION OWNER ROUTES"), rows)
+
+
+def print_instances(instances: Sequence[ServiceInstance]) -> None:
+    rows = [
+        [each.id, each.node, each.endpoint if each.port else each.address, each.version, each.state, each.detail or None]
+        for each in instances
+    ]
+    print_table(_columns("INSTANCE NODE ADDRESS VERSION STATE DETAIL"), rows)
+
+
+def last_lines(client: Client, service: Service) -> list[str]:
+    """The end of the output of the instance that failed last, while that failure matters."""
+    if service.failure is None or (service.state == "healthy" and not service.rollout.reason):
+        return []
+    try:
+        output = b"".join(piece.data for piece in client.tasks.logs(service.failure.task, tail=LAST_LINES))
+    except RaftosError as error:
+        return [f"(its output is unavailable: {error.message})"]
+    return output.decode(errors="replace").splitlines()[-LAST_LINES:]
+
+
+def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
+    rollout, failure, scale = service.rollout, service.failure, service.settings.autoscale
+    facts = {
+        "name": service.name,
+        "state": service.state,
+        "owner": service.owner,
+        "mode": service.settings.mode.replace("_", " "),
+        "instances": f"{service.healthy} of {service.desired} healthy, {service.updated} up to date",
+        "routes": _routes(service),
+        "waits for": service.waits_for,
+    }
+    if scale is not None:
+        facts["autoscaling"] = f"{scale.min} to {scale.max}, at {scale.cpu_percent}% of the reserved CPU"
+    if rollout.version:
+        state = rollout.state.replace("_", " ")
+        facts["rollout"] = f"version {rollout.version} {state}" + (rollout.reason and f": {rollout.reason}")
+    if failure is not None:
+        facts["last failure"] = (
+            f"{failure.task} on {failure.node}, {_age(failure.at_ms)} ago, {failure.count} in a row: {failure.reason}"
+        )
+    echo("\n".join(f"{name + ':':<14}{one_line(value)}" for name, value in facts.items() if value))
+    echo("".join(f"  | {line}\n" for line in lines))
+    print_instances(service.instances)
+    if service.versions:
+        echo("")
+        rows = [
+            [f"{each.version}{'*' if each.version == service.version else ''}", _age(each.created_ms), shlex.join(each.spec.argv)]
+            for each in service.versions
+        ]
+        print_table(_columns("VERSION AGE COMMAND"), rows)

@@ -1,0 +1,87 @@
+"""The options that define a service, and their translation into arguments of `client.services`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from raftos.errors import InvalidInput
+from raftos_cli.common.base import Duration, Pair, Text, WholeNumber
+from raftos_cli.job.options import job_options
+from raftos_cli.task.options import Cores, demands, task_options
+
+Callback = Callable[..., Any]
+
+
+def _duration(flag: str, text: str, *, or_none: bool = False) -> Callable[[Callback], Callback]:
+    name = f"{flag[2:].replace('-', '_')}_s"
+    return click.option(flag, name, type=Duration(or_none=or_none), metavar="DURATION", help=text)
+
+
+route_option = click.option(
+    "--route", "routes", type=Text(), multiple=True, metavar="HOST/PATH", help="Gateway route; repeatable."
+)
+_OPTIONS = (
+    click.option("--replicas", type=WholeNumber(0), metavar="N", help="Number of instances.  [default: 1]"),
+    click.option("--every-node", is_flag=True, help="Run one instance on each matching node."),
+    click.option("--singleton", is_flag=True, help="Never run two instances; stops without a quorum."),
+    click.option("--min", "min_replicas", type=WholeNumber(1), metavar="N", help="Autoscale down to N."),
+    click.option("--max", "max_replicas", type=WholeNumber(1), metavar="N", help="Autoscale up to N."),
+    click.option("--target", type=Pair(), metavar="cpu=N", help="Percent of --cpu to aim for.  [default: 60]"),
+    _duration("--scale-down-after", "Low load needed to scale down.  [default: 5m]", or_none=True),
+    click.option(
+        "--port", "ports", type=Text(), multiple=True, metavar="NAME[=N]", help="A port; the first is passed as PORT."
+    ),
+    click.option("--check", metavar="CHECK", help="http:/PATH, tcp, none or a command.  [default: tcp]"),
+    _duration("--check-interval", "Time between checks.  [default: 2s]"),
+    _duration("--check-timeout", "Time limit of a check.  [default: 2s]"),
+    click.option("--spread", type=Text(), metavar="LABEL", help="Label to spread over.  [default: node]"),
+    route_option,
+    click.option("--rate-limit", type=WholeNumber(0), metavar="N", help="Gateway requests per second and client."),
+    _duration("--replace-after", "Replace instances of a silent node.  [default: 30s]", or_none=True),
+    _duration("--drain", "From leaving discovery to SIGTERM.  [default: 5s]", or_none=True),
+    _duration("--min-healthy", "Healthy time before an update goes on.  [default: 3s]", or_none=True),
+    _duration("--healthy-deadline", "Time allowed to become healthy.  [default: 1m]"),
+    click.option(
+        "--max-unavailable", type=WholeNumber(0), metavar="N", help="Without room, stop up to N old instances first."
+    ),
+    click.option("--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."),
+    job_options,
+    click.option("--cpu", type=Cores(), metavar="N", help="CPU cores to reserve.  [default: 0.1]"),
+    task_options(
+        "memory", "gpu", "resource", "label", "node", "env", "secret", "access", "cwd", "output_limit", "time_limit",
+        "lost_after",
+    ),
+)
+_RENAMED = {
+    "secret": "secrets",
+    "output_limit": "output_limit_bytes",
+    "time_limit": "time_limit_s",
+    "lost_after": "lost_after_s",
+}
+
+
+def service_options(command: Callback) -> Callback:
+    """Adds the options that `service_arguments` reads."""
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
+    """The keyword arguments for the options that were given. Raises InvalidInput."""
+    from raftos.client.service.definition import ServiceOptions
+
+    given = {_RENAMED.get(name, name): value for name, value in options.items() if value not in (None, ())}
+    given["needs"], given["where"] = demands(options)
+    given["env"] = dict(options["env"])
+    if "routes" in given:
+        given["routes"] = list(filter(None, given["routes"]))
+    if "target" in given:
+        metric, percent = given["target"][0], given["target"][1].removesuffix("%")
+        if metric != "cpu" or not (percent.isascii() and percent.isdigit() and len(percent) < 6):
+            raise InvalidInput("write --target as cpu=PERCENT, like cpu=60")
+        given["target_cpu_percent"] = int(percent)
+    return {name: value for name, value in given.items() if name in ServiceOptions.__annotations__}

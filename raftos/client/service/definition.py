@@ -1,0 +1,168 @@
+"""Turns the keyword arguments of `services.run` and `services.update` into a command."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, TypedDict
+
+import msgspec
+from msgspec.structs import replace
+
+from raftos.client.machines import absolute_cwd
+from raftos.client.secrets import secret_variables
+from raftos.errors import InvalidInput
+from raftos.launcher import layout
+from raftos.state.domains.services import Autoscale, HealthCheck, PutService, Route, ServiceDetail, ServiceSettings
+from raftos.state.domains.tasks import Access, Spec
+
+
+class ServiceOptions(TypedDict, total=False):
+    """The options of a service; docs/howto/services.md gives their meanings and defaults."""
+
+    script: str | Path
+    inputs: Sequence[str | Path]
+    keep_logs: bool
+    replicas: int
+    every_node: bool
+    singleton: bool
+    min_replicas: int
+    max_replicas: int
+    target_cpu_percent: int
+    scale_down_after_s: float
+    ports: Sequence[str]
+    check: str
+    check_interval_s: float
+    check_timeout_s: float
+    spread: str
+    routes: Sequence[str]
+    rate_limit: int
+    max_unavailable: int
+    replace_after_s: float
+    drain_s: float
+    min_healthy_s: float
+    healthy_deadline_s: float
+    env: Mapping[str, str]
+    secrets: Sequence[str]
+    unset_env: Sequence[str]
+    needs: Mapping[str, int]
+    where: Mapping[str, str]
+    unset_labels: Sequence[str]
+    cwd: str
+    access: Access
+    time_limit_s: float
+    lost_after_s: float
+    output_limit_bytes: int
+
+
+_AUTOSCALE = {
+    "min_replicas": "min",
+    "max_replicas": "max",
+    "target_cpu_percent": "cpu_percent",
+    "scale_down_after_ms": "down_after_ms",
+}
+
+
+def parse_check(text: str) -> HealthCheck:
+    """Read `http:/PATH`, `http`, `tcp`, `none` or a shell command. Raises InvalidInput."""
+    if text.lower().startswith(("http://", "https:", "tcp:")):
+        raise InvalidInput(f"a check uses the instance's first port; write {text!r} as http:/PATH or tcp")
+    if text.startswith("http:"):
+        return HealthCheck("http", text.removeprefix("http:"))
+    if text in {"http", "tcp", "none"}:
+        return msgspec.convert({"kind": text}, HealthCheck)
+    return HealthCheck("command", command=text)
+
+
+def definition_of(service: ServiceDetail) -> PutService:
+    """The command that leaves a service as it is. Raises InvalidInput for an external one."""
+    if (version := service.current) is None:
+        raise InvalidInput(f"{service.name} is external; change it with `raftos service register`")
+    return PutService(
+        service.name, version.spec, version.check, version.fixed_ports, service.settings, tuple(version.env), service.revision
+    )
+
+
+def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions) -> PutService:
+    """`base`, changed by the given options. Mappings are merged, lists replaced. Raises InvalidInput."""
+    if unknown := options.keys() - ServiceOptions.__annotations__.keys():
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    if isinstance(argv, str):
+        raise InvalidInput("pass the command as a list of arguments, not as one string")
+    given: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
+    given |= {f"{name[:-2]}_ms": round(value * 1000) for name, value in given.items() if name.endswith("_s")}
+    spec, fixed_ports = base.spec, base.fixed_ports
+    if "ports" in given:
+        names, fixed_ports = _parse_ports(given["ports"])
+        spec = replace(spec, ports=names)
+    if argv or "script" in given:
+        spec = replace(_without_launcher(spec), argv=tuple(argv))
+    env, secrets = dict(given.get("env", {})), secret_variables(given.get("secrets", ()))
+    replaced = {*given.get("unset_env", ()), *env, *secrets}
+    where = {label: value for label, value in spec.where.items() if label not in given.get("unset_labels", ())}
+    spec = replace(
+        spec,
+        env=env,
+        secrets={name: secret for name, secret in spec.secrets.items() if name not in replaced} | secrets,
+        needs={**spec.needs, **given.get("needs", {})},
+        where={**where, **given.get("where", {})},
+        cwd=absolute_cwd(given.get("cwd")) or spec.cwd,
+        **_among(given, "access", "time_limit_ms", "lost_after_ms", "output_limit_bytes"),
+    )
+    return replace(
+        base,
+        spec=spec,
+        check=_check(base.check, spec, given),
+        fixed_ports=fixed_ports,
+        settings=_settings(base.settings, given),
+        keep_env=tuple(name for name in base.keep_env if name not in replaced),
+    )
+
+
+def _among(given: Mapping[str, Any], *names: str) -> dict[str, Any]:
+    return {name: given[name] for name in names if name in given}
+
+
+def _without_launcher(spec: Spec) -> Spec:
+    """The spec without what staging a script added to it."""
+    if spec.argv[:1] != (layout.PROGRAM,):
+        return spec
+    added = {layout.LAUNCHER_LABEL, layout.UV_LABEL}
+    return replace(spec, access=None, where={k: v for k, v in spec.where.items() if k not in added})
+
+
+def _parse_ports(texts: Sequence[str]) -> tuple[tuple[str, ...], dict[str, int]]:
+    parts = [text.partition("=") for text in texts]
+    for name, equals, number in parts:
+        if name.isdigit() or (equals and not (number.isascii() and number.isdigit() and len(number) <= 5)):
+            raise InvalidInput(f"write the port {name + equals + number!r} as NAME or NAME=NUMBER, like http=8080")
+    return tuple(name for name, _, _ in parts), {name: int(number) for name, _, number in parts if number}
+
+
+def _check(current: HealthCheck | None, spec: Spec, given: Mapping[str, Any]) -> HealthCheck | None:
+    if not _among(given, "check", "check_interval_ms", "check_timeout_ms"):
+        return current
+    current = current or HealthCheck("tcp" if spec.ports else "none")
+    return replace(
+        parse_check(given["check"]) if "check" in given else current,
+        interval_ms=given.get("check_interval_ms", current.interval_ms),
+        timeout_ms=given.get("check_timeout_ms", current.timeout_ms),
+    )
+
+
+def _settings(current: ServiceSettings, given: Mapping[str, Any]) -> ServiceSettings:
+    changes = _among(given, *ServiceSettings.__struct_fields__)
+    modes = [mode for mode in ("every_node", "singleton") if given.get(mode)]
+    if len(modes) + ("replicas" in given) > 1:
+        raise InvalidInput("give only one of --replicas, --every-node and --singleton")
+    if modes:
+        changes.update(mode=modes[0], replicas=1)
+    if "routes" in given:
+        changes["routes"] = tuple(map(Route.parse, given["routes"]))
+    if scale := {field: given[name] for name, field in _AUTOSCALE.items() if name in given}:
+        if current.autoscale is None and "max" not in scale:
+            raise InvalidInput("autoscaling needs --max")
+        changes["autoscale"] = replace(current.autoscale or Autoscale(1, 1), **scale)
+    elif "replicas" in given:
+        changes["autoscale"] = None
+    return replace(current, **changes)

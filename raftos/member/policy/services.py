@@ -1,0 +1,19 @@
+"""Policy checks for services."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.rpc.base import Identity
+from raftos.state.domains.services import ListServices, ServiceCommand, Services, queries
+
+
+def check_launch(who: Identity, command: ServiceCommand) -> None:
+    """For commands that can start instances."""
+    who.grants.require("write", "service", command.name)
+    who.grants.require("write", "tasks")
+
+
+def list_services(db: sqlite3.Connection, who: Identity, query: ListServices) -> Services:
+    found = queries.list_services(db, query).items
+    return Services([each for each in found if who.grants.allows("read", "service", each.name)])
