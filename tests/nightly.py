@@ -83,6 +83,7 @@ PARTS = {
             "tests/cluster/test_pause.py",
         ),
     ),
+    "services": Part("services through updates, outages and load", ("tests/cluster/test_services.py",)),
     "freezes": Part("task leases through 30 freezes of the leader", ("tests/cluster/test_freezes.py",)),
     "endurance": Part(
         "resource leaks under a long mixed load: `tox -e endurance` at half scale",

@@ -200,10 +200,8 @@ class SupervisorClient:
         if self._writer is None or self.here is None or self.level == LEVEL or self._in_use or self._sessions:
             return False
         try:
-            connection = self._writer.get_extra_info("socket")
-            peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-            if not _UCRED.unpack(peer)[0]:
-                return False  # It is in another pid namespace, so its pid names a different process here.
+            if not _is_visible(self._writer.get_extra_info("socket")):
+                return False
             os.kill(self.here.pid, signal.SIGTERM)
         except OSError as error:
             _log.warning("cannot replace the keeper of an older version", reason=str(error))
@@ -320,6 +318,23 @@ def connect(folder: Path) -> socket.socket:
     finally:
         os.close(descriptor)
     return connection
+
+
+def stop_supervisor(folder: Path) -> None:
+    """End the supervisor of a folder and all its commands, if it runs in this pid namespace."""
+    with suppress(OSError), connect(folder) as connection, connection.makefile("rb") as lines:
+        connection.settimeout(RETRY_S)
+        if (
+            _is_visible(connection)
+            and (line := lines.readline())
+            and isinstance(here := decode_event(line), Here)
+        ):
+            os.kill(here.pid, signal.SIGTERM)
+
+
+def _is_visible(connection: socket.socket) -> bool:
+    """Whether the peer is in this pid namespace. If not, its pid names a different process here."""
+    return bool(_UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))[0])
 
 
 def _is_used(record: Path) -> bool:

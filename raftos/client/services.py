@@ -23,7 +23,14 @@ from raftos.client.core import Core
 from raftos.client.service.definition import ServiceOptions, definition_of, parse_check, with_options
 from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable
 from raftos.state.domains import services
-from raftos.state.domains.services import PutService, Route, Service, ServiceChange, ServiceDetail, ServiceInstance
+from raftos.state.domains.services import (
+    PutService,
+    Route,
+    Service,
+    ServiceChange,
+    ServiceDetail,
+    ServiceInstance,
+)
 from raftos.state.domains.tasks import Spec
 
 POLL_S = 0.2
@@ -41,7 +48,9 @@ class AsyncServices:
     def __init__(self, core: Core) -> None:
         self._core = core
 
-    async def run(self, /, name: str, argv: Sequence[str] = (), **options: Unpack[ServiceOptions]) -> ServiceChange:
+    async def run(
+        self, /, name: str, argv: Sequence[str] = (), **options: Unpack[ServiceOptions]
+    ) -> ServiceChange:
         """Create a service that runs `argv`, or a local `script` with `argv` as its arguments.
 
         The options are those of `raftos service run`, named as in `ServiceOptions`. It does not wait for the
@@ -49,7 +58,9 @@ class AsyncServices:
         """
         return await self._put(PutService(name, Spec(()), if_revision=0), argv, options)
 
-    async def update(self, /, name: str, argv: Sequence[str] = (), **options: Unpack[ServiceOptions]) -> ServiceChange:
+    async def update(
+        self, /, name: str, argv: Sequence[str] = (), **options: Unpack[ServiceOptions]
+    ) -> ServiceChange:
         """Change the given options and keep the others; start the service if it is stopped.
 
         `env`, `secrets`, `needs` and `where` are merged; `ports` and `routes` are replaced. Raises NotFound,
@@ -67,7 +78,9 @@ class AsyncServices:
 
             if not (script or argv):
                 raise InvalidInput("give the script or command together with its inputs")
-            replace(command, spec=replace(command.spec, argv=("script", *argv))).validate()  # Before uploading.
+            replace(
+                command, spec=replace(command.spec, argv=("script", *argv))
+            ).validate()  # Before uploading.
             jobs = AsyncJobs(self._core, AsyncFiles(self._core), AsyncTasks(self._core))
             spec = await jobs.stage(
                 script, argv, inputs=inputs or (), keep_logs=bool(keep_logs), expires=False, base=command.spec
@@ -106,7 +119,7 @@ class AsyncServices:
         region: str = "",
         routes: Sequence[str] | None = None,
     ) -> ServiceChange:
-        """Add an external instance by its IP address; for operators. Raises InvalidInput, Denied, Conflict."""
+        """Add an external instance by IP address; for operators. Raises InvalidInput, Denied, Conflict."""
         parsed = None if routes is None else tuple(map(Route.parse, routes))
         command = services.RegisterInstance(name, address, port, parse_check(check), zone, region, parsed)
         return await self._core.command(command, _decode_change)
@@ -134,7 +147,9 @@ class AsyncServices:
         query = services.FindInstances(name, near, zone, region)
         return (await self._core.query(query, _decode_instances, stale=stale)).items
 
-    async def wait(self, name: str, *, version: int | None = None, timeout_s: float = WAIT_S) -> ServiceDetail | None:
+    async def wait(
+        self, name: str, *, version: int | None = None, timeout_s: float = WAIT_S
+    ) -> ServiceDetail | None:
         """Wait until exactly the desired instances run and are healthy. Returns None once it is removed.
 
         Pass the `version` that a change returned, so that a rollback is noticed however early it happens.

@@ -33,6 +33,7 @@ import structlog
 import uvloop
 
 from raftos.agent.load_sampler import LoadSampler
+from raftos.agent.supervisor_client import stop_supervisor
 from raftos.api.app import App
 from raftos.api.auth import Gate
 from raftos.api.server import Port, Server
@@ -173,6 +174,7 @@ async def run(
             try:
                 await _until(stop, driver.failed)
             except Expelled as removed:
+                stop_supervisor(directory.path / "agent")  # Service instances would run forever.
                 directory.retire(removed.message)
                 raise
             finally:

@@ -4,13 +4,15 @@ import os
 import shutil
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import psutil
 import pytest
 
 from raftos.client import Client
 from raftos.config import load_agent
+from raftos_cli.common.member_dir import Home
 from tests.cluster.daemons import wait_until
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can run tasks as other users")
@@ -42,6 +44,9 @@ def isolated_agent(cluster, folder, name="agent", **variables):
     finally:
         process.terminate()
         process.wait(30)
+        if (supervisor := Home(folder).keeper()) is not None:
+            with suppress(psutil.NoSuchProcess):
+                supervisor.terminate()
         for left in Path("/var/tmp").glob(f"raftos-{load_agent(config).member_id}*"):  # noqa: S108
             shutil.rmtree(left, ignore_errors=True)
 

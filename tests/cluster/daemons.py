@@ -15,12 +15,13 @@ import json
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import psutil
 import pytest
 from click.testing import CliRunner, Result
 
@@ -136,6 +137,10 @@ class Cluster:
 
     def close(self) -> None:
         self.kill(*self.dev.members)
+        for member in self.dev.members:  # Service instances outlive their daemon.
+            if (supervisor := self.dev.home(member).keeper()) is not None:
+                with suppress(psutil.NoSuchProcess):
+                    supervisor.terminate()
 
     def pause(self, member: Member) -> None:
         self.dev.pause(member)

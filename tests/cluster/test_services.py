@@ -23,6 +23,19 @@ WEB = [sys.executable, "-S", web_app.__file__]
 QUICK = {"ports": ["http"], "check": "http:/health", "drain_s": 1, "min_healthy_s": 0.5}
 
 
+@pytest.fixture
+def cluster(cluster):
+    """A cluster whose nodes can all take instances."""
+
+    def registered():
+        return sum(
+            "address" in each for each in cluster.ask(cluster.members[0], "/v1/agents/list").json["items"]
+        )
+
+    wait_until("all nodes have registered", lambda: registered() == len(cluster.members))
+    return cluster
+
+
 def get(instance, path="/"):
     with urlopen(f"http://{instance.endpoint}{path}", timeout=10) as response:
         version, pid = response.read().decode().split()
@@ -67,7 +80,12 @@ def test_command_line_runs_updates_and_removes_a_service(cluster):
         assert done.exit_code == code, done.output
         return done.output
 
-    for bad in ("run Web", "run web --min 3 --max 2", "run web --port http --route a/b;c", "run web --port 80"):
+    for bad in (
+        "run Web",
+        "run web --min 3 --max 2",
+        "run web --port http --route a/b;c",
+        "run web --port 80",
+    ):
         cli(bad, "true", code=2)
     cli("run web --port http --env VERSION=one --drain 0 --min-healthy 0 --wait", *WEB)
     cli("run web", "true", code=4)
@@ -112,7 +130,9 @@ def test_updates_rollbacks_and_drains_fail_no_request(cluster):
 def test_instances_keep_their_pids_without_quorum_and_through_restarts(cluster):
     with cluster.client(timeout_s=30) as client:
         settle(client, client.services.run("web", WEB, replicas=3, **QUICK))
-        _, singleton = get(settle(client, client.services.run("one", WEB, singleton=True, **QUICK)).instances[0])
+        _, singleton = get(
+            settle(client, client.services.run("one", WEB, singleton=True, **QUICK)).instances[0]
+        )
         before = answers(client)
         with traffic(cluster, 1):
             cluster.kill(*cluster.members[1:])
@@ -121,9 +141,8 @@ def test_instances_keep_their_pids_without_quorum_and_through_restarts(cluster):
             assert not is_alive(singleton)
             cluster.start(*cluster.members[1:])
             for member in cluster.members:
-                member_is_back = client.services.wait("web")
-                assert member_is_back.healthy == 3
-                cluster.stop(member)
+                assert client.services.wait("web").healthy == 3
+                cluster.dev.stop([member], keep_tasks=True)
                 cluster.start(member)
         assert client.services.wait("one").healthy == 1
         client.services.wait("web")
@@ -137,7 +156,9 @@ def test_lost_instance_is_replaced_and_stopped_when_its_node_returns(cluster):
         away = cluster.followers()[0]
         [(_, pid)] = [get(each) for each in service.instances if each.node == away.name]
         cluster.pause(away)
-        wait_until("it is replaced", lambda: away.name not in {e.node for e in client.services.show("web").instances})
+        wait_until(
+            "it is replaced", lambda: away.name not in {e.node for e in client.services.show("web").instances}
+        )
         assert client.services.wait("web").healthy == 3
         assert is_alive(pid)
         cluster.resume(away)
@@ -148,7 +169,9 @@ def test_lost_instance_is_replaced_and_stopped_when_its_node_returns(cluster):
 @one_member
 def test_cpu_load_scales_a_script_up_and_down(cluster):
     with cluster.client() as client:
-        change = client.services.run("web", script=web_app.__file__, max_replicas=3, scale_down_after_s=3, **QUICK)
+        change = client.services.run(
+            "web", script=web_app.__file__, max_replicas=3, scale_down_after_s=3, **QUICK
+        )
         assert settle(client, change).healthy == 1
         with traffic(cluster, 1, "/busy"):
             wait_until("it scales up", lambda: client.services.show("web").healthy == 3)
@@ -182,8 +205,22 @@ def test_service_of_a_revoked_owner_keeps_running_until_chown(cluster, tmp_path)
         with pytest.raises(Denied):
             other.services.stop("web")
         assert cluster.cli("token", "revoke", token.split("_")[2]).exit_code == 0
-        wait_until("the alarm is raised", lambda: "SUSPENDED" in [each.alarm for each in admin.status().alarms])
+        wait_until(
+            "the alarm is raised", lambda: "SUSPENDED" in [each.alarm for each in admin.status().alarms]
+        )
         assert admin.services.show("web").instances == before.instances
         assert settle(admin, admin.services.chown("web", "cluster")).instances[0].version == 2
         for name in ("web", "hangs"):
             assert settle(admin, admin.services.remove(name)) is None
+
+
+@pytest.mark.nightly
+def test_removed_member_stops_its_instances(cluster):
+    removed = cluster.followers()[0]
+    with cluster.client(cluster.leader()) as client:
+        settle(client, client.services.run("web", WEB, where={"node": removed.name}, **QUICK))
+        [(_, pid)] = answers(client)
+        client.members.remove(removed.name, force=True)
+    cluster.wait_expelled(removed)
+    cluster.forgive("was removed from the cluster")
+    wait_until("the instance is stopped", lambda: not is_alive(pid))

@@ -38,10 +38,14 @@ def service_names(client: Client, _typed: str) -> list[str]:
 
 
 name_argument = click.argument("name", type=Text(), shell_complete=service_names)
-wait_option = click.option("--wait", is_flag=True, help="Wait until the change is complete; exit 1 if it fails.")
+wait_option = click.option(
+    "--wait", is_flag=True, help="Wait until the change is complete; exit 1 if it fails."
+)
 
 
-def _change(run: Invocation, text: str, wait: bool, action: Callable[[BlockingServices], ServiceChange]) -> None:
+def _change(
+    run: Invocation, text: str, wait: bool, action: Callable[[BlockingServices], ServiceChange]
+) -> None:
     with run.client() as client:
         change = action(client.services)
         if wait:
@@ -101,7 +105,9 @@ def update(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **opti
     removes all routes. A failed update is rolled back.
     """
     arguments = service_arguments(options)
-    _change(run, "version {version}", wait, lambda services: services.update(name, words_of(ctx), **arguments))
+    _change(
+        run, "version {version}", wait, lambda services: services.update(name, words_of(ctx), **arguments)
+    )
 
 
 @service.command("ls", examples="raftos service ls")
@@ -127,7 +133,9 @@ def show(run: Invocation, name: str) -> None:
 
 @service.command("instances", examples="raftos service instances web --near n2")
 @name_argument
-@click.option("--near", type=Text(), shell_complete=nodes, metavar="NODE", help="Order by distance from NODE.")
+@click.option(
+    "--near", type=Text(), shell_complete=nodes, metavar="NODE", help="Order by distance from NODE."
+)
 @pass_invocation
 def instances(run: Invocation, name: str, near: str | None) -> None:
     """List the healthy instances, nearest first. Works without a quorum."""
@@ -139,19 +147,24 @@ def instances(run: Invocation, name: str, near: str | None) -> None:
 @service.command("logs", examples="raftos service logs -f --tail 20 web")
 @name_argument
 @click.option("-f", "--follow", is_flag=True, help="Follow the output, including that of new instances.")
-@click.option("--tail", type=WholeNumber(0), metavar="N", help="Start with the last N lines of each instance.")
+@click.option(
+    "--tail", type=WholeNumber(0), metavar="N", help="Start with the last N lines of each instance."
+)
 @pass_invocation
 def logs(run: Invocation, name: str, follow: bool, tail: int | None) -> int:
     """Print the output of all instances. Exits 1 if part of it is missing."""
     import asyncio
 
+    from raftos.client import AsyncClient
     from raftos_cli.service.logs import print_logs
     from raftos_cli.task.printer import Printer
 
     printer = Printer(run)
 
     async def read() -> None:
-        async with run.async_client() as client:
+        async with AsyncClient(
+            list(run.endpoints) or None, context=run.context, timeout_s=run.timeout_s
+        ) as client:
             await print_logs(client, printer, name, tail=tail, follow=follow)
 
     asyncio.run(read())
@@ -170,7 +183,9 @@ def scale(run: Invocation, name: str, count: int, wait: bool) -> None:
 
 @service.command("rollback", examples="raftos service rollback web --to 3")
 @name_argument
-@click.option("--to", type=WholeNumber(1), metavar="VERSION", help="Version.  [default: the last healthy one]")
+@click.option(
+    "--to", type=WholeNumber(1), metavar="VERSION", help="Version.  [default: the last healthy one]"
+)
 @wait_option
 @pass_invocation
 def rollback(run: Invocation, name: str, to: int | None, wait: bool) -> None:
@@ -189,7 +204,9 @@ def stop(run: Invocation, name: str, wait: bool) -> None:
 
 @service.command("rm", examples="raftos service rm web")
 @name_argument
-@click.option("--wait/--no-wait", default=True, help="Wait until its instances have stopped.  [default: wait]")
+@click.option(
+    "--wait/--no-wait", default=True, help="Wait until its instances have stopped.  [default: wait]"
+)
 @pass_invocation
 def rm(run: Invocation, name: str, wait: bool) -> None:
     """Drain and stop all instances, then delete the service."""
@@ -226,10 +243,15 @@ def _endpoint(text: str) -> tuple[str, int]:
 @click.option("--region", default="", metavar="REGION", help="Its region.")
 @route_option
 @pass_invocation
-def register(run: Invocation, /, name: str, address: str, routes: tuple[str, ...], **options: str) -> None:
+def register(run: Invocation, /, name: str, address: str, routes: tuple[str, ...], **options: Any) -> None:
     """Add an instance that runs outside the cluster."""
     endpoint, wanted = _endpoint(address), list(filter(None, routes)) if routes else None
-    _change(run, "registered", False, lambda services: services.register(name, *endpoint, routes=wanted, **options))
+    _change(
+        run,
+        "registered",
+        False,
+        lambda services: services.register(name, *endpoint, routes=wanted, **options),
+    )
 
 
 @service.command("deregister", examples="raftos service deregister db 192.0.2.7:5432")

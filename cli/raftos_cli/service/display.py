@@ -33,7 +33,14 @@ def _routes(service: Service) -> str | None:
 
 def print_services(services: Sequence[Service]) -> None:
     rows = [
-        [each.name, each.state, f"{each.healthy}/{each.desired}", each.version or None, each.owner, _routes(each)]
+        [
+            each.name,
+            each.state,
+            f"{each.healthy}/{each.desired}",
+            each.version or None,
+            each.owner,
+            _routes(each),
+        ]
         for each in services
     ]
     print_table(_columns("NAME STATE HEALTHY VERSION OWNER ROUTES"), rows)
@@ -41,7 +48,14 @@ def print_services(services: Sequence[Service]) -> None:
 
 def print_instances(instances: Sequence[ServiceInstance]) -> None:
     rows = [
-        [each.id, each.node, each.endpoint if each.port else each.address, each.version, each.state, each.detail or None]
+        [
+            each.id,
+            each.node,
+            each.endpoint if each.port else each.address,
+            each.version,
+            each.state,
+            each.detail or None,
+        ]
         for each in instances
     ]
     print_table(_columns("INSTANCE NODE ADDRESS VERSION STATE DETAIL"), rows)
@@ -76,7 +90,8 @@ def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
         facts["rollout"] = f"version {rollout.version} {state}" + (rollout.reason and f": {rollout.reason}")
     if failure is not None:
         facts["last failure"] = (
-            f"{failure.task} on {failure.node}, {_age(failure.at_ms)} ago, {failure.count} in a row: {failure.reason}"
+            f"{failure.task} on {failure.node}, {_age(failure.at_ms)} ago, "
+            f"{failure.count} in a row: {failure.reason}"
         )
     echo("\n".join(f"{name + ':':<14}{one_line(value)}" for name, value in facts.items() if value))
     echo("".join(f"  | {line}\n" for line in lines))
@@ -84,7 +99,11 @@ def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
     if service.versions:
         echo("")
         rows = [
-            [f"{each.version}{'*' if each.version == service.version else ''}", _age(each.created_ms), shlex.join(each.spec.argv)]
+            [
+                f"{each.version}{'*' if each.version == service.version else ''}",
+                _age(each.created_ms),
+                shlex.join(each.spec.argv),
+            ]
             for each in service.versions
         ]
         print_table(_columns("VERSION AGE COMMAND"), rows)

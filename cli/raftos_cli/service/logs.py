@@ -22,7 +22,9 @@ def _tasks_of(service: ServiceDetail) -> list[str]:
     return list(dict.fromkeys(failed + started))
 
 
-async def print_logs(client: AsyncClient, printer: Printer, name: str, *, tail: int | None, follow: bool) -> None:
+async def print_logs(
+    client: AsyncClient, printer: Printer, name: str, *, tail: int | None, follow: bool
+) -> None:
     """With `follow`, also print new instances, until the service is removed."""
     service = await client.services.show(name)
     if not follow:
@@ -61,7 +63,9 @@ async def _print(client: AsyncClient, printer: Printer, task: str, tail: int | N
                 lines.append(rest)
             elif rest:
                 unfinished[piece.stream] = Piece(piece.time_ms, piece.stream, rest)
-            printer.write(task, Piece(piece.time_ms, piece.stream, b"".join(prefix + line + b"\n" for line in lines)))
+            printer.write(
+                task, Piece(piece.time_ms, piece.stream, b"".join(prefix + line + b"\n" for line in lines))
+            )
     except RaftosError as error:
         printer.fail(f"the output of {task} is incomplete: {error.message}")
     for piece in unfinished.values():

@@ -29,29 +29,53 @@ _OPTIONS = (
     click.option("--singleton", is_flag=True, help="Never run two instances; stops without a quorum."),
     click.option("--min", "min_replicas", type=WholeNumber(1), metavar="N", help="Autoscale down to N."),
     click.option("--max", "max_replicas", type=WholeNumber(1), metavar="N", help="Autoscale up to N."),
-    click.option("--target", type=Pair(), metavar="cpu=N", help="Percent of --cpu to aim for.  [default: 60]"),
+    click.option(
+        "--target", type=Pair(), metavar="cpu=N", help="Percent of --cpu to aim for.  [default: 60]"
+    ),
     _duration("--scale-down-after", "Low load needed to scale down.  [default: 5m]", or_none=True),
     click.option(
-        "--port", "ports", type=Text(), multiple=True, metavar="NAME[=N]", help="A port; the first is passed as PORT."
+        "--port",
+        "ports",
+        type=Text(),
+        multiple=True,
+        metavar="NAME[=N]",
+        help="A port; the first is passed as PORT.",
     ),
     click.option("--check", metavar="CHECK", help="http:/PATH, tcp, none or a command.  [default: tcp]"),
     _duration("--check-interval", "Time between checks.  [default: 2s]"),
     _duration("--check-timeout", "Time limit of a check.  [default: 2s]"),
     click.option("--spread", type=Text(), metavar="LABEL", help="Label to spread over.  [default: node]"),
     route_option,
-    click.option("--rate-limit", type=WholeNumber(0), metavar="N", help="Gateway requests per second and client."),
+    click.option(
+        "--rate-limit", type=WholeNumber(0), metavar="N", help="Gateway requests per second and client."
+    ),
     _duration("--replace-after", "Replace instances of a silent node.  [default: 30s]", or_none=True),
     _duration("--drain", "From leaving discovery to SIGTERM.  [default: 5s]", or_none=True),
     _duration("--min-healthy", "Healthy time before an update goes on.  [default: 3s]", or_none=True),
     _duration("--healthy-deadline", "Time allowed to become healthy.  [default: 1m]"),
     click.option(
-        "--max-unavailable", type=WholeNumber(0), metavar="N", help="Without room, stop up to N old instances first."
+        "--max-unavailable",
+        type=WholeNumber(0),
+        metavar="N",
+        help="Without room, stop up to N old instances first.",
     ),
-    click.option("--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."),
+    click.option(
+        "--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."
+    ),
     job_options,
     click.option("--cpu", type=Cores(), metavar="N", help="CPU cores to reserve.  [default: 0.1]"),
     task_options(
-        "memory", "gpu", "resource", "label", "node", "env", "secret", "access", "cwd", "output_limit", "time_limit",
+        "memory",
+        "gpu",
+        "resource",
+        "label",
+        "node",
+        "env",
+        "secret",
+        "access",
+        "cwd",
+        "output_limit",
+        "time_limit",
         "lost_after",
     ),
 )

@@ -13,7 +13,14 @@ from raftos.client.machines import absolute_cwd
 from raftos.client.secrets import secret_variables
 from raftos.errors import InvalidInput
 from raftos.launcher import layout
-from raftos.state.domains.services import Autoscale, HealthCheck, PutService, Route, ServiceDetail, ServiceSettings
+from raftos.state.domains.services import (
+    Autoscale,
+    HealthCheck,
+    PutService,
+    Route,
+    ServiceDetail,
+    ServiceSettings,
+)
 from raftos.state.domains.tasks import Access, Spec
 
 
@@ -79,7 +86,13 @@ def definition_of(service: ServiceDetail) -> PutService:
     if (version := service.current) is None:
         raise InvalidInput(f"{service.name} is external; change it with `raftos service register`")
     return PutService(
-        service.name, version.spec, version.check, version.fixed_ports, service.settings, tuple(version.env), service.revision
+        service.name,
+        version.spec,
+        version.check,
+        version.fixed_ports,
+        service.settings,
+        tuple(version.env),
+        service.revision,
     )
 
 
@@ -99,7 +112,9 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         spec = replace(_without_launcher(spec), argv=tuple(argv))
     env, secrets = dict(given.get("env", {})), secret_variables(given.get("secrets", ()))
     replaced = {*given.get("unset_env", ()), *env, *secrets}
-    where = {label: value for label, value in spec.where.items() if label not in given.get("unset_labels", ())}
+    where = {
+        label: value for label, value in spec.where.items() if label not in given.get("unset_labels", ())
+    }
     spec = replace(
         spec,
         env=env,
@@ -135,7 +150,9 @@ def _parse_ports(texts: Sequence[str]) -> tuple[tuple[str, ...], dict[str, int]]
     parts = [text.partition("=") for text in texts]
     for name, equals, number in parts:
         if name.isdigit() or (equals and not (number.isascii() and number.isdigit() and len(number) <= 5)):
-            raise InvalidInput(f"write the port {name + equals + number!r} as NAME or NAME=NUMBER, like http=8080")
+            raise InvalidInput(
+                f"write the port {name + equals + number!r} as NAME or NAME=NUMBER, like http=8080"
+            )
     return tuple(name for name, _, _ in parts), {name: int(number) for name, _, number in parts if number}
 
 

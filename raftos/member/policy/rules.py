@@ -11,9 +11,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from raftos.member.policy import services
 from raftos.errors import Denied
-from raftos.member.policy import chat, etcd, files, kv, secrets, tasks
+from raftos.member.policy import chat, etcd, files, kv, secrets, services, tasks
 from raftos.rpc.base import Identity
 from raftos.state.domains.access.grants import Kind, Mode
 

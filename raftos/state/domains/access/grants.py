@@ -39,7 +39,7 @@ def parse_resource(text: str) -> tuple[Kind, str]:
     if not colon or kind not in KINDS or kind == "tasks":
         raise InvalidInput(
             f"{shown(text)} must be kv:PREFIX, etcd:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, "
-"service:PREFIX or tasks"
+            "service:PREFIX or tasks"
         )
     if kind == "files":
         parts = name.removesuffix("/").split("/")[1:]

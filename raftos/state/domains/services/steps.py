@@ -104,7 +104,7 @@ class MarkExternal(Step, frozen=True, tag="services.mark_external"):
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
         db.execute(
             "UPDATE service_externals SET phase = ?, detail = ? "
-"WHERE service = ? AND address = ? AND port = ?",
+            "WHERE service = ? AND address = ? AND port = ?",
             ("healthy" if self.healthy else "unhealthy", self.detail, record.name, *self.endpoint),
         )
 
