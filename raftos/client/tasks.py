@@ -116,34 +116,13 @@ class AsyncTasks:
         if items is not None:
             argv = compile_command(argv, items, quote=quote, placeholders=placeholders, replace=replace)
         spec = Spec(
-            argv=tuple(argv),
-            env=dict(env or {}),
-            cwd=absolute_cwd(cwd),
-            needs=dict(needs or {}),
-            where=dict(where or {}),
-            ports=tuple(ports),
-            time_limit_ms=_ms(time_limit_s),
-            retries=retries,
-            losses=losses,
-            lost_after_ms=_ms(lost_after_s),
-            output_limit_bytes=output_limit_bytes,
-            large_output=large_output,
-            access=access,
-            secrets=secret_variables(secrets),
-        )
+            tuple(argv), env=dict(env or {}), secrets=secret_variables(secrets), access=access,
+            cwd=absolute_cwd(cwd), needs=dict(needs or {}), where=dict(where or {}), ports=tuple(ports),
+            time_limit_ms=_ms(time_limit_s), retries=retries, losses=losses, lost_after_ms=_ms(lost_after_s),
+            output_limit_bytes=output_limit_bytes, large_output=large_output,
+        )  # fmt: skip
         parts = _parts(count, items, together or 1)
-        first = parts[0]
-        command = Submit(
-            spec,
-            count=first[0],
-            items=first[1],
-            more=len(parts) > 1,
-            key=key,
-            priority=priority,
-            parallel=parallel,
-            together=together,
-            after=tuple(after),
-        )
+        command = Submit(spec, *parts[0], len(parts) > 1, key, priority, parallel, together, tuple(after))
         return await self._send(command, parts)
 
     async def _create(self, command: Submit) -> Submitted:

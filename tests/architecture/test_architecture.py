@@ -32,7 +32,7 @@ FOUNDATION = {"config", "config_env", "durable", "body_reader", "levels", "error
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
     "cli": {
-        "bundled.catalog",
+        "agent.accounts", "bundled.catalog",
         "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
     },
     "node": {
@@ -121,18 +121,25 @@ MAY_IMPORT = {
 # tasks, for which four are not enough.
 DOMAIN_FILES = (
     "spec",
+    "instance",
+    "settings",
     "chunk_types",
     "bundle_types",
     "multipart_types",
     "grants",
     "policy_types",
     "vocabulary",
+    "principals",
+    "records",
     "policies",
     "tree",
     "contents",
     "history",
     "retention",
     "lifecycle",
+    "owners",
+    "groups",
+    "steps",
     "losses",
     "replication",
     "apply",
@@ -145,6 +152,13 @@ DOMAIN_FILES = (
     "summaries",
     "domain",
 )
+
+# The domains that each domain may use, where one command has to check or change both atomically.
+DOMAIN_USES = {
+    "tasks": {"access", "agents"},
+    "services": {"access", "agents", "tasks"},
+    "triggers": {"access", "tasks"},
+}
 
 # Whoever is no member loads the words of the domains, and nothing that acts on them.
 LOADED_BY_CLIENTS = {"command", "domains", "features", "limits", "search_query", "tally"}
@@ -221,8 +235,8 @@ def part_of(module: str) -> str | None:
         return None
     if names[1:2] == ["__main__"]:
         return "node"
-    inner = ".".join(names[1:3])
-    return inner if inner in MAY_IMPORT else names[1] if names[1:2] and names[1] in MAY_IMPORT else "package"
+    candidates = (".".join(names[1:end]) for end in (4, 3, 2))
+    return next((each for each in candidates if each in MAY_IMPORT), "package")
 
 
 def part_of_file(file: Path) -> str:
@@ -284,15 +298,14 @@ def test_no_import_cycles() -> None:
     assert len(list(TopologicalSorter(graph).static_order())) == len(modules)
 
 
-def test_domains_do_not_know_each_other() -> None:
-    """What concerns several of them is a planner's."""
+def test_domains_use_only_the_listed_domains() -> None:
     wrong = [
         f"{short(file)}:{line} imports {module}"
         for file in sorted(DOMAINS.rglob("*.py"))
         if file != DOMAINS / "table.py"
         for line, module in imports(file)
         if module.split(".")[:3] == ["raftos", "state", "domains"]
-        and module.split(".")[3:4] != [file.parent.name]
+        and "".join(module.split(".")[3:4]) not in {file.parent.name, *DOMAIN_USES.get(file.parent.name, ())}
     ]
     assert not wrong, "\n".join(wrong)
 
@@ -309,7 +322,7 @@ def test_the_files_of_a_domain_stand_in_one_order() -> None:
         wrong += [
             f"{short(file)}:{line} imports {module}"
             for line, module in imports(file)
-            if f"{module}.".startswith(f"{folder}.")
+            if module.startswith(f"{folder}.")
             and not module.startswith(tuple(f"{folder}.{name}" for name in above))
         ]
     assert not wrong, "\n".join(wrong)
@@ -335,6 +348,8 @@ def test_clients_load_vocabularies_only() -> None:
     assert not wrong, "\n".join(wrong)
     assert {names[0] for names in state} <= LOADED_BY_CLIENTS
     assert {names[2] for names in state if len(names) > 2} <= {
+        "instance",
+        "settings",
         "grants",
         "policy_types",
         "vocabulary",

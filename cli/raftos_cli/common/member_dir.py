@@ -287,6 +287,7 @@ class Home:
     ) -> AgentConfig:
         """Make this the folder of an agent, or tell the one it is how to reach the cluster now; durably."""
         from raftos.agent.accounts import DEFAULT_UID_BASE, UID_RANGE, can_switch_to
+        from raftos.config_env import read_overrides
 
         make_private_folder(self.folder)
         known = self.agent()
@@ -312,7 +313,7 @@ class Home:
                 "task_user",
             )
             config = msgspec.structs.replace(known, **{field: getattr(config, field) for field in fields})
-        elif not (task_user or os.environ.get("RAFTOS_TASK_USER")) and can_switch_to(
+        elif not (task_user or "task_user" in read_overrides()) and can_switch_to(
             DEFAULT_UID_BASE, UID_RANGE
         ):
             config = msgspec.structs.replace(config, task_uid_base=DEFAULT_UID_BASE)

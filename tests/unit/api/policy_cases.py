@@ -48,6 +48,8 @@ SEED = [
     ("etcd.grant", {"id": LEASE, "ttl_s": 3600}),
     ("etcd.txn", {"branches": [{"success": [etcd_put(KEY, value=MARKER), etcd_put(MARKER, lease=LEASE)]}]}),
     ("secrets.set", {"name": "hidden", "value": MARKER}),
+    ("services.put", {"name": "own-hidden", "spec": {"argv": [MARKER]}}),
+    ("services.put", {"name": MARKER, "spec": SPEC}),
     ("tasks.submit", {"spec": {"argv": ["echo", MARKER]}, "key": "hidden"}),
 ]
 """Sent by an admin whose name is MARKER."""
@@ -158,6 +160,14 @@ CASES = [
     denied("secrets.set", name="hidden", value="x"),
     denied("secrets.remove", name="hidden"),
     filtered("secrets.list"),
+    # Services
+    *(
+        denied(f"services.{verb}", name="own-hidden")
+        for verb in ("show", "instances", "rollback", "stop", "remove")
+    ),
+    denied("services.put", name="own-hidden", spec=SPEC),
+    denied("services.scale", name="own-hidden", replicas=2),
+    filtered("services.list"),
     # Tasks
     *(absent(f"tasks.{verb}", id=TASK) for verb in ("show", "definition", "logs", "cancel", "retry")),
     absent("tasks.logs", id=TASK, node="n1", attempt=1, relayed=True),

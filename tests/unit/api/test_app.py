@@ -383,7 +383,9 @@ def test_what_members_alone_propose_is_no_route(tmp_path: Path) -> None:
         "tasks.settle", "tasks.trim", "access.use", "access.expire", "access.derive_token",
         "audit.note", "audit.trim", "access.revoke_agent",
         "files.enroll", "files.withdraw", "files.place", "files.expire", "files.replicate",
-        "etcd.expire", "etcd.trim",
+        "etcd.expire", "etcd.trim", "tasks.cancel_revoked", "tasks.restart_group",
+        "services.launch", "services.mark", "services.mark_external", "services.retire", "services.reap",
+        "services.end_rollout", "services.set_status",
     }  # fmt: skip
 
     async def scenario(api: Api) -> None:

@@ -76,6 +76,7 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
         spec = self.spec
         check_spec(spec)
         self.settings.validate()
+        check_number("if_revision", self.if_revision or 0, 0)
         if self.settings.mode == "external":
             raise InvalidInput("an external service is created by `services.register`")
         if spec.retries or (spec.lost_after_ms and self.settings.mode != "singleton"):
