@@ -55,7 +55,7 @@ class AsyncFlows:
 
     def __init__(self, core: Core, kv: AsyncKv, files: AsyncFiles, tasks: AsyncTasks) -> None:
         self._kv, self._files, self._tasks = kv, files, tasks
-        self._store = JobStore(core, files, tasks)
+        self._store = JobStore(core, files)
 
     async def submit(self, file: str | Path, *, progress: Progress | None = None) -> FlowRun:
         """Upload a flow's scripts and inputs, and submit its steps. Raises InvalidInput before any is."""

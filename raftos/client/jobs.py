@@ -21,7 +21,7 @@ from raftos.client.fanout import FanOut, Merge, Need, Reply, Tally
 from raftos.client.files import AsyncFiles
 from raftos.client.job.outputs import check_directory, download_outputs
 from raftos.client.job.package import Package
-from raftos.client.job.store import KEEP_S, JobStore
+from raftos.client.job.store import JobStore
 from raftos.client.job.submission import task_arguments, with_group_secret
 from raftos.client.tasks import AsyncTasks
 from raftos.client.transfer.upload import Progress
@@ -45,7 +45,7 @@ class AsyncJobs:
 
     def __init__(self, core: Core, files: AsyncFiles, tasks: AsyncTasks) -> None:
         self._files, self._tasks = files, tasks
-        self._store = JobStore(core, files, tasks)
+        self._store = JobStore(core, files)
 
     async def stage(
         self,
@@ -165,13 +165,6 @@ class AsyncJobs:
         accepted = sorted(reply.index for reply in tally.accepted)
         return Gathered(job, tally.answer(), [ids[index] for index in accepted], tally.failures)
 
-    async def prune(self, *, older_than_s: float = KEEP_S) -> int:
-        """Delete the caller's expired staged files, outputs and logs, and return their number.
-
-        Files that an unfinished job may need are kept. Staging a job does this once a day.
-        """
-        return await self._store.prune(older_than_s)
-
 
 class BlockingJobs(Blocking):
     """`client.jobs`: local scripts that run on the cluster."""
@@ -182,7 +175,6 @@ class BlockingJobs(Blocking):
     fetch = blocking(AsyncJobs.fetch)
     folder = blocking(AsyncJobs.folder)
     gather = blocking(AsyncJobs.gather)
-    prune = blocking(AsyncJobs.prune)
 
 
 def _index(task: str) -> int:

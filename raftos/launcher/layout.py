@@ -14,6 +14,7 @@ import zlib
 from typing import TypedDict
 
 PROGRAM = "raftos-job"
+JOBS_FOLDER = "/.jobs"
 LAUNCHER_LABEL = "launcher"
 UV_LABEL = "uv"
 UV_VARIABLE = "RAFTOS_JOB_UV"

@@ -11,6 +11,7 @@
     renew         the certificate, with TLS: browsers take none that is older than a year
     wrap          with two cluster secrets: wrap the store key of the secrets under both
     scan          look through the state for damage, table by table, on threads that give way to all else
+    jobs          on the leader: delete the expired files of jobs
     control       on the leader: the planners (raftos/control)
     scheduler     on the leader: tasks and agents (`scheduler/loop.py`)
 
@@ -33,9 +34,11 @@ import structlog
 
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.consensus.base import Role
+from raftos.control import job_expiry
 from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, Places, View, gather
 from raftos.errors import Conflict, Expired, RaftosError, Unavailable
+from raftos.levels import PRINCIPALS_SINCE
 from raftos.member import beacons
 from raftos.member.audit import Audit
 from raftos.member.member import Member
@@ -100,6 +103,7 @@ class Background:
             asyncio.create_task(_every(hear_interval_s, self._hear), name="hear"),
             asyncio.create_task(_every(STEP_MS / 1000, self._member.load_history.note), name="history"),
             asyncio.create_task(_every(VERDICT_RETRY_S, self._keep_verdict), name="verdict"),
+            asyncio.create_task(_every(job_expiry.INTERVAL_S, self.expire_job_files), name="jobs"),
         ]
         self._tasks.append(asyncio.create_task(self._audit.run(), name="audit"))
         self._tasks.append(asyncio.create_task(_every(SUM_UP_S, self._audit.sum_up), name="refusals"))
@@ -174,6 +178,15 @@ class Background:
                 self._member.distrust(damage)
                 return
             await asyncio.sleep(SCAN_REST_S)
+
+    async def expire_job_files(self) -> None:
+        consensus, machine = self._member.consensus, self._member.machine
+        if consensus.status().role == Role.LEADER and machine.level >= PRINCIPALS_SINCE:
+            with suppress(Unavailable):  # The next round tries again.
+                async for batch in job_expiry.plan(
+                    self._query, consensus.cluster_time_ms() + machine.ahead_ms
+                ):
+                    await self._submit(batch)
 
     async def _hear(self) -> None:
         if self._member.consensus.status().role == Role.LEADER:

@@ -69,7 +69,7 @@ MAY_IMPORT = {
     "scheduler.services.controller": {"scheduler", "health", "member", "rpc", "state", "errors"},
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
     "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
-    "control": {"rpc", "state", "levels", "config", "errors"},
+    "control": {"launcher.layout", "rpc", "state", "levels", "config", "errors"},
     "member.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
     "member": {
         "member.monitor", "member.alarms", "member.reports",

@@ -135,22 +135,15 @@ def test_changed_staged_script_is_not_run_and_is_replaced(node):
 
 
 @nightly
-def test_staged_files_are_reused_and_expire_unless_needed_or_pinned(node, monkeypatch):
-    write({"job.sh": "", "data": "expiring"})
+def test_unchanged_files_are_refreshed_without_an_upload(node, monkeypatch):
+    write({"job.sh": "", "data": "unchanged"})
     with node.client() as client:
-        pinned = client.jobs.stage("job.sh", expires=False).argv[1]
-        waiting = client.jobs.submit("job.sh", inputs=["data"], where={"absent": "yes"})
+        client.jobs.stage("job.sh", inputs=["data"])
         sent = []
         monkeypatch.setattr(store, "DAY_MS", 0)
         staged = client.jobs.stage("job.sh", inputs=["data"], progress=lambda *n: sent.append(n)).argv[1]
         assert (sent, client.files.version(staged)) == ([], 2)
-        client.files.put("/.jobs/admin/runs/999999/999999/1/stdout", b"")
-        assert client.jobs.prune(older_than_s=0) == 0
-        client.tasks.cancel(waiting.id)
-        assert client.jobs.prune() == 0
-        assert client.jobs.prune(older_than_s=0) >= 4
-        assert (client.files.version(staged), client.files.version(pinned)) == (0, 1)
-        assert client.files.version("/.jobs/admin/runs/999999/999999/1/stdout") == 0
+        assert "/pinned/" in client.jobs.stage("job.sh", expires=False).argv[1]
 
 
 @nightly

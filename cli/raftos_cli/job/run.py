@@ -44,7 +44,6 @@ class ScriptCommand(Wrapping):
 @click.option("-d", "--detach", is_flag=True, help="Print the job's id and return at once.")
 @click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
 @click.option("--list", is_flag=True, help="List the bundled jobs.")
-@click.option("--prune", is_flag=True, help="Delete your expired inputs, outputs and logs now.")
 @fan_out_options
 @submit_options
 @pass_invocation
@@ -58,12 +57,10 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
     """
     from raftos.client.job.outputs import check_directory
 
-    if sum(map(bool, (script, options["attach"], options["list"], options["prune"]))) != 1:
-        raise click.UsageError("Give exactly one of SCRIPT, --attach, --list and --prune.", ctx)
+    if sum(map(bool, (script, options["attach"], options["list"]))) != 1:
+        raise click.UsageError("Give exactly one of SCRIPT, --attach and --list.", ctx)
     if options["list"]:
         return _list_bundled(invocation)
-    if options["prune"]:
-        return _prune(invocation)
     rule, output_dir = fan_out_of(options), options["output_dir"]
     if options["detach"] and (rule or output_dir or options["attach"]):
         raise InvalidInput("--detach does not wait; get outputs and results with `raftos run --attach ID`")
@@ -136,11 +133,4 @@ def _list_bundled(invocation: Invocation) -> int:
     invocation.output.data(
         {"items": items}, lambda: print_table(columns, [[*each.values()] for each in items])
     )
-    return 0
-
-
-def _prune(invocation: Invocation) -> int:
-    with invocation.client() as client:
-        deleted = client.jobs.prune()
-    invocation.output.data({"deleted": deleted}, lambda: f"Deleted {deleted} expired files.")
     return 0

@@ -16,6 +16,8 @@ import json
 import logging
 import os
 import ssl
+import sys
+from contextlib import redirect_stdout
 from datetime import UTC, datetime
 from typing import Any
 
@@ -116,7 +118,9 @@ def main() -> dict[str, Any] | None:
         "--threads", type=between(1, 1024), default=1, help="per task; reserve as many with --cpu"
     )
     logging.getLogger("distributed").setLevel(logging.ERROR)
-    return asyncio.run(run_rank(parser.parse_args()))
+    options = parser.parse_args()
+    with redirect_stdout(sys.stderr):  # LightGBM logs to stdout.
+        return asyncio.run(run_rank(options))
 
 
 if __name__ == "__main__":

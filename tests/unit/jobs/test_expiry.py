@@ -1,0 +1,40 @@
+"""The leader deletes old job files, except those that a stored job may need."""
+
+from raftos.agent.load_sampler import LoadSampler
+from raftos.control.job_expiry import KEEP_MS
+from raftos.node.background import Background
+from tests.unit.api.harness import Api
+
+HASH = "a" * 64
+
+
+async def test_only_old_unused_files_expire(tmp_path, monkeypatch):
+    async def submit(manifest):
+        return (await api.post("/v1/tasks/submit", {"spec": {"argv": ["raftos-job", manifest]}})).json["id"]
+
+    async def left_after(time_ms):
+        now_ms = api.consensus.cluster_time_ms()
+        monkeypatch.setattr(api.consensus, "cluster_time_ms", lambda: monkeypatch.undo() or now_ms + time_ms)
+        await Background(api.member, LoadSampler()).expire_job_files()
+        return {
+            path
+            for path in kept | unused
+            if (await api.get(f"/v1/files/stat?path=/.jobs/{path}")).status == 200
+        }
+
+    async with Api(tmp_path, keeps_files=True) as api:
+        await api.hold_files()
+        await submit(f"/.jobs/o'neil/staged/{HASH}")
+        job = await submit(f"/.jobs/ann/pinned/{HASH}")
+        unused = {f"ann/staged/{HASH}", "ann/runs/999/999/1/stdout"}
+        kept = {
+            f"o'neil/staged/{HASH}",
+            f"ann/pinned/{HASH}",
+            f"ann/runs/{job}/x",
+            "ann/staged/notes",
+            "file",
+        }
+        for path in kept | unused:
+            assert (await api.request("PUT", f"/v1/files/content/.jobs/{path}", b"x")).status == 200
+        assert await left_after(KEEP_MS // 2) == kept | unused
+        assert await left_after(2 * KEEP_MS) == kept
