@@ -119,7 +119,9 @@ def main() -> dict[str, Any] | None:
     )
     logging.getLogger("distributed").setLevel(logging.ERROR)
     options = parser.parse_args()
-    with redirect_stdout(sys.stderr):  # LightGBM logs to stdout.
+    sys.stdout = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)  # LightGBM logs to stdout, from C and from Python.
+    with redirect_stdout(sys.stderr):
         return asyncio.run(run_rank(options))
 
 

@@ -60,7 +60,9 @@ class StatusReader:
             result = b"null" if step.count else await self._files.cat(f"{saved[step.task]}/{RESULT_FILE}")
             return FlowStep(*identity, "succeeded", result=msgspec.json.decode(result))
         if task.state != "failed":
-            return FlowStep(*identity, task.state, task.waits_for, task.result)
+            return FlowStep(
+                *identity, task.state, task.waits_for and f"waits for {task.waits_for}", task.result
+            )
         if blockers := [each.name for each in dependencies if each.state in UNSUCCESSFUL]:
             return FlowStep(*identity, "skipped", f"{blockers[0]} did not succeed")
         listed = self._tasks.list(submission=task.id, state="failed", limit=SHOWN_FAILURES)
