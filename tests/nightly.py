@@ -84,6 +84,9 @@ PARTS = {
         ),
     ),
     "services": Part("services through updates, outages and load", ("tests/cluster/test_services.py",)),
+    "triggers": Part(
+        "triggers through leader kills, and `raftos apply`", ("tests/cluster/test_triggers.py",)
+    ),
     "freezes": Part("task leases through 30 freezes of the leader", ("tests/cluster/test_freezes.py",)),
     "endurance": Part(
         "resource leaks under a long mixed load: `tox -e endurance` at half scale",

@@ -52,6 +52,8 @@ SECTIONS = {
         "flow": "raftos_cli.job.flow",
         "task": "raftos_cli.task.commands",
         "service": "raftos_cli.service.commands",
+        "trigger": "raftos_cli.trigger.commands",
+        "apply": "raftos_cli.apply.command",
         "exec": "raftos_cli.exec",
     },
     "Monitoring Commands": {

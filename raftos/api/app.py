@@ -35,6 +35,7 @@ from raftos.api.routes.watch import Streams
 from raftos.errors import Denied, Fault, LimitReached, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
 from raftos.member.access import AccessService
+from raftos.member.definitions import DefinitionService
 from raftos.member.member import Member
 from raftos.member.membership import MembershipService
 from raftos.member.secrets import SecretService
@@ -90,6 +91,7 @@ def routes_of(
         *MembershipService(member).served,
         *SnapshotService(member).served,
         *BeaconService(member).served,
+        *DefinitionService(member).served,
         *SecretService(member).served,
         *more,
         HISTORY.by(member.load_history.show),

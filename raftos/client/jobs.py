@@ -55,20 +55,27 @@ class AsyncJobs:
         inputs: Sequence[str | Path] = (),
         keep_logs: bool = False,
         expires: bool = True,
+        upload: bool = True,
         base: Spec | None = None,
         progress: Progress | None = None,
     ) -> Spec:
         """Upload a script and its inputs, and return the spec that runs it. Nothing is submitted.
 
         `base` gives the other fields of the spec; its `argv` is ignored. With `expires=False` the files stay
-        until they are deleted. Without a script, `args` is a command on the nodes. Raises InvalidInput.
+        while a trigger or service uses them. With `upload=False` only the spec is computed.
+        Without a script, `args` is a command on the nodes. Raises InvalidInput.
         """
         package = await asyncio.to_thread(Package, script, args, inputs, keep_logs=keep_logs)
         if package.bundled and package.bundled.group_port:
             raise InvalidInput(f"{script} needs a group of tasks; start it with `raftos run` or in a flow")
-        folder = await self._store.folder(expires=expires)
+        folder = (
+            await self._store.folder()
+            if expires
+            else layout.pinned_folder(await self._store.root(), package.sha256)
+        )
         spec = package.spec(folder, base or Spec(()))
-        await self._store.upload(folder, package.contents, progress)
+        if upload:
+            await self._store.upload(folder, package.contents, progress)
         return spec
 
     async def submit(

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from raftos.client.services import AsyncServices, BlockingServices
     from raftos.client.snapshot import AsyncSnapshot, BlockingSnapshot
     from raftos.client.tasks import AsyncTasks, BlockingTasks
+    from raftos.client.triggers import AsyncTriggers, BlockingTriggers
 
 
 class AsyncNouns:
@@ -134,6 +135,13 @@ class AsyncNouns:
         from raftos.client.services import AsyncServices
 
         return AsyncServices(self._core)
+
+    @cached_property
+    def triggers(self) -> AsyncTriggers:
+        """Tasks that start on a schedule, an event or an alarm."""
+        from raftos.client.triggers import AsyncTriggers
+
+        return AsyncTriggers(self._core)
 
     @cached_property
     def machines(self) -> AsyncMachines:
@@ -259,6 +267,13 @@ class BlockingNouns(Blocking):
         from raftos.client.services import BlockingServices
 
         return BlockingServices(self._background, self._verbs.services)
+
+    @cached_property
+    def triggers(self) -> BlockingTriggers:
+        """Tasks that start on a schedule, an event or an alarm."""
+        from raftos.client.triggers import BlockingTriggers
+
+        return BlockingTriggers(self._background, self._verbs.triggers)
 
     @cached_property
     def machines(self) -> BlockingMachines:

@@ -16,12 +16,13 @@ from collections.abc import Sequence
 from typing import Unpack
 
 import msgspec
-from msgspec.structs import replace
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.definitions import apply_definition, staged
 from raftos.client.service.definition import ServiceOptions, definition_of, parse_check, with_options
-from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable
+from raftos.errors import NotFound, RaftosError, Unavailable
+from raftos.rpc.definitions import Difference
 from raftos.state.domains import services
 from raftos.state.domains.services import (
     PutService,
@@ -68,24 +69,25 @@ class AsyncServices:
         """
         return await self._put(definition_of(await self.show(name)), argv, options)
 
-    async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
-        command = with_options(base, argv, options)
-        script, inputs, keep_logs = options.get("script"), options.get("inputs"), options.get("keep_logs")
-        if script or inputs or keep_logs:
-            from raftos.client.files import AsyncFiles
-            from raftos.client.jobs import AsyncJobs
-            from raftos.client.tasks import AsyncTasks
+    async def apply(
+        self,
+        /,
+        name: str,
+        argv: Sequence[str] = (),
+        *,
+        dry_run: bool = False,
+        if_revision: int | None = None,
+        **options: Unpack[ServiceOptions],
+    ) -> Difference:
+        """Create a service or replace its whole definition, and return what differed.
 
-            if not (script or argv):
-                raise InvalidInput("give the script or command together with its inputs")
-            replace(
-                command, spec=replace(command.spec, argv=("script", *argv))
-            ).validate()  # Before uploading.
-            jobs = AsyncJobs(self._core, AsyncFiles(self._core), AsyncTasks(self._core))
-            spec = await jobs.stage(
-                script, argv, inputs=inputs or (), keep_logs=bool(keep_logs), expires=False, base=command.spec
-            )
-            command = replace(command, spec=replace(spec, lost_after_ms=command.spec.lost_after_ms))
+        Writes nothing if nothing differs. Raises InvalidInput, Denied, Conflict.
+        """
+        command = with_options(PutService(name, Spec(()), if_revision=if_revision), argv, options)
+        return await apply_definition(self._core, command, argv, options, dry_run=dry_run)
+
+    async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
+        command = await staged(self._core, with_options(base, argv, options), argv, options)
         return await self._core.command(command, _decode_change)
 
     async def scale(self, name: str, replicas: int) -> ServiceChange:
@@ -195,6 +197,7 @@ class BlockingServices(Blocking):
 
     run = blocking(AsyncServices.run)
     update = blocking(AsyncServices.update)
+    apply = blocking(AsyncServices.apply)
     scale = blocking(AsyncServices.scale)
     rollback = blocking(AsyncServices.rollback)
     stop = blocking(AsyncServices.stop)

@@ -8,28 +8,50 @@ times; what a wrong clock deletes early can be restored like any deleted file.
 from __future__ import annotations
 
 import re
+import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from itertools import chain
 from typing import Any
 
 from raftos.errors import Conflict, NotFound
 from raftos.launcher.layout import JOBS_FOLDER
 from raftos.state.command import MAX_ROWS, Query
 from raftos.state.domains import files, tasks
+from raftos.state.domains.services.records import decode_template
+from raftos.state.domains.tasks.lifecycle import decode_kept
 from raftos.state.domains.tasks.summaries import ListSubmissions
+from raftos.state.domains.triggers.records import decode_spec
 
 KEEP_MS = 7 * 86_400_000
 INTERVAL_S = 3_600.0
 _ROOT = re.compile(f"({re.escape(JOBS_FOLDER)}/[^/]+)/staged/")
+_PINNED = re.compile("pinned-[0-9a-f]{16}")
+_TRIGGERS = "SELECT spec FROM trigger_specs WHERE instr(spec, ?)"
+_VERSIONS = "SELECT template FROM service_versions WHERE instr(template, ?)"
+_SUBMISSIONS = "SELECT kept FROM submissions WHERE instr(kept, ?)"
 
 Read = Callable[[Query], Awaitable[Any]]
 
 
-async def plan(query: Read, wall_ms: int) -> AsyncIterator[list[files.Remove]]:
+def pinned_in_use(db: sqlite3.Connection) -> set[str]:
+    """The folders that a trigger, a kept service version or a stored task refers to."""
+    needle = (b"/pinned-",)
+    specs = chain(
+        (decode_spec(blob) for (blob,) in db.execute(_TRIGGERS, needle)),
+        (decode_template(blob).spec for (blob,) in db.execute(_VERSIONS, needle)),
+        (decode_kept(blob).spec for (blob,) in db.execute(_SUBMISSIONS, needle)),
+    )
+    return {path.rpartition("/")[0] for spec in specs for path in spec.argv[1:2]}
+
+
+async def plan(query: Read, wall_ms: int, in_use: set[str]) -> AsyncIterator[list[files.Remove]]:
     """Yield batches of deletions. A staged file is deleted only at the version that was seen."""
     roots = [f"{JOBS_FOLDER}/{each.name}" async for page in _pages(query, JOBS_FOLDER) for each in page]
     oldest = await _oldest_jobs(query) if roots else {}
     for root in roots:
+        async for batch in _unused_pinned(query, root, wall_ms - KEEP_MS, in_use):
+            yield batch
         since_ms = await _created_ms(query, oldest[root]) if root in oldest else wall_ms
         if since_ms is None:  # That job has just expired; the next round finds the oldest again.
             continue
@@ -42,6 +64,24 @@ async def plan(query: Read, wall_ms: int) -> AsyncIterator[list[files.Remove]]:
                     and await _is_disposable(query, folder, each.name)
                 ]:
                     yield batch
+
+
+async def _unused_pinned(
+    query: Read, root: str, before_ms: int, in_use: set[str]
+) -> AsyncIterator[list[files.Remove]]:
+    """Files go one by one, so those staged again survive. A later round deletes the empty folder."""
+    found = {
+        f"{root}/{each.name}"
+        async for page in _pages(query, root)
+        for each in page
+        if _PINNED.fullmatch(each.name)
+    }
+    for folder in sorted(found - in_use):
+        async for page in _pages(query, folder):
+            if not page:
+                yield [files.Remove(folder)]
+            elif old := [each for each in page if each.modified_ms < before_ms]:
+                yield [files.Remove(f"{folder}/{each.name}", False, each.version or None) for each in old]
 
 
 async def _is_disposable(query: Read, folder: str, name: str) -> bool:

@@ -4,7 +4,7 @@ A job's command is `raftos-job MANIFEST PROGRAM ARG...`. MANIFEST is a path that
 SHA-256, and the manifest names every other file by its SHA-256, so the command determines all contents.
 
     /.jobs/USER/staged/SHA256                     manifests, scripts, locks and inputs that expire
-    /.jobs/USER/pinned/SHA256                     the same, kept until they are deleted
+    /.jobs/USER/pinned-ID/SHA256                  the same, kept while a trigger or service uses them
     /.jobs/USER/runs/SUBMISSION/TASK/ATTEMPT/     output/, stdout, stderr and result.json
 """
 
@@ -44,6 +44,11 @@ def shard_of(item: str, shard_count: int) -> int:
 def root_of(manifest_path: str) -> str:
     """The user's folder that holds a manifest."""
     return manifest_path.rsplit("/", 2)[0]
+
+
+def pinned_folder(root: str, manifest_sha256: str) -> str:
+    """One folder per manifest, so that the leader can tell which files are in use without reading any."""
+    return f"{root}/pinned-{manifest_sha256[:16]}"
 
 
 def task_folder(root: str, task: str) -> str:

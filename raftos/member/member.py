@@ -56,13 +56,14 @@ from raftos.member.quarantine import Quarantine
 from raftos.member.queries import Admitted, Guarded, answer_all
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
 from raftos.member.secret_cipher import SecretCipher
+from raftos.member.trigger_sources import check_source
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Leader, StateHash, Status
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
-from raftos.state.domains import access, agents, chat, files, members, secrets, tasks
+from raftos.state.domains import access, agents, chat, files, members, secrets, tasks, triggers
 from raftos.state.domains.access.domain import find
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import owners
@@ -202,6 +203,13 @@ class Member:
                 self.done(who, tag, command, outcome if isinstance(outcome, RaftosError) else None)
         return outcomes
 
+    async def check_write(self, who: Identity, command: Command, deadline: float) -> None:
+        """Check a command's permission, fields and secrets without proposing it. Raises RaftosError."""
+        self.allow(who, tag_of(type(command)), command)
+        lookups = self._secret_lookups(who, {0: (None, self._admit(who, command))})
+        if refused := await self.authorizer.look_up(who, lookups, deadline):
+            raise refused[0]
+
     def _secret_lookups(self, who: Identity, writes: Mapping[int, Write]) -> dict[int, tuple[Rule, Command]]:
         """The check of each command whose `spec` names secrets. A planner's tasks wait for theirs instead."""
         return {
@@ -280,6 +288,8 @@ class Member:
         if isinstance(command, (chat.Post, chat.Edit)) and level >= POLICIES_SINCE:
             command = msgspec.structs.replace(command, login=who.name)
         command.validate()
+        if isinstance(command, triggers.PutTrigger):
+            check_source(command.source)
         return command
 
     def _note_access(self, _applied_index: int = 0) -> None:

@@ -183,8 +183,10 @@ class Background:
         consensus, machine = self._member.consensus, self._member.machine
         if consensus.status().role == Role.LEADER and machine.level >= PRINCIPALS_SINCE:
             with suppress(Unavailable):  # The next round tries again.
+                await consensus.read_barrier(time.monotonic() + self._member.config.request_timeout_ms / 1000)
+                _, in_use = await self._member.read_at_once(job_expiry.pinned_in_use)
                 async for batch in job_expiry.plan(
-                    self._query, consensus.cluster_time_ms() + machine.ahead_ms
+                    self._query, consensus.cluster_time_ms() + machine.ahead_ms, in_use
                 ):
                     await self._submit(batch)
 

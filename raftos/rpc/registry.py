@@ -7,7 +7,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftos.rpc import access, agents, beacons, chunks, cluster, history, machines, secrets, snapshot
+from raftos.rpc import (
+    access,
+    agents,
+    beacons,
+    chunks,
+    cluster,
+    definitions,
+    history,
+    machines,
+    secrets,
+    snapshot,
+)
 from raftos.rpc.base import Verb
 
 SERVICES: dict[str, tuple[Verb[Any, Any], ...]] = {
@@ -19,5 +30,6 @@ SERVICES: dict[str, tuple[Verb[Any, Any], ...]] = {
     "agents": agents.VERBS,
     "machines": machines.VERBS,
     "chunks": chunks.VERBS,
+    "definitions": definitions.VERBS,
     "secrets": secrets.VERBS,
 }

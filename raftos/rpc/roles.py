@@ -25,6 +25,7 @@ _ADDED: dict[Role, str] = {
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
         services.list services.show services.instances
+        triggers.list triggers.show
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk
@@ -36,6 +37,8 @@ _ADDED: dict[Role, str] = {
         etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact secrets.set secrets.remove
         tasks.submit tasks.extend tasks.cancel tasks.retry tasks.definition
         services.put services.scale services.rollback services.stop services.remove
+        triggers.put triggers.pause triggers.resume triggers.fire triggers.remove
+        definitions.compare
         chunks.group chunks.lacking chunks.store
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
@@ -95,6 +98,7 @@ AUDITED = frozenset(
 """The names of all that becomes an entry of the audit."""
 
 LASTING = {
+    "triggers.put",
     "services.put", "services.chown", "services.register", "services.deregister",
     "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
@@ -108,6 +112,7 @@ OWNED = {
     "tasks.submit": "owner",
     "services.put": "owner",
     "services.register": "owner",
+    "triggers.put": "owner",
     "files.commit": "author",
     "files.commit_many": "author",
     "files.join": "author",

@@ -40,6 +40,7 @@ from raftos.scheduler.environment import with_environment
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.secrets import SecretGate
 from raftos.scheduler.services.controller import ServiceController
+from raftos.scheduler.triggers.controller import TriggerController
 from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
@@ -80,6 +81,7 @@ class SchedulerTerm:
         self._cache = SchedulerCache()
         self._agents: HeartbeatTracker | None = None
         self._secrets = SecretGate(member)
+        self._triggers: TriggerController | None = None
         self._services: ServiceController | None = None
         self._stirred = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
@@ -105,6 +107,8 @@ class SchedulerTerm:
         finally:
             if self._services is not None:
                 self._services.close()
+            if self._triggers is not None:
+                self._triggers.close()
             for task in self._placing:
                 task.cancel()
 
@@ -141,6 +145,7 @@ class SchedulerTerm:
         for told in early:
             if told.last_revision > revision:
                 self._follow_one(told)
+        self._triggers = TriggerController(member, self._term, self._submit)
         self._services = ServiceController(member, self._agents, self._term, self._submit)
         _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.places))
 
@@ -282,6 +287,7 @@ class SchedulerTerm:
         yield from metrics.load_metrics(own_load | self._agents.reported_loads(with_members=False))
         yield from metrics.gpu_metrics(self._agents.reported_loads(with_members=True))
         yield from self._services.metrics() if self._services else ()
+        yield from self._triggers.metrics() if self._triggers else ()
         yield from metrics.node_metrics(self._cache)
         yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
 

@@ -43,7 +43,14 @@ SECRETS = (
 
 # Triggers
 
-TRIGGERS = ()
+TRIGGERS = (
+    "CREATE TABLE triggers (name TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT, WITHOUT ROWID",
+    "CREATE TABLE trigger_specs (name TEXT PRIMARY KEY, spec BLOB NOT NULL) STRICT, WITHOUT ROWID",
+    """CREATE TABLE trigger_queue (
+        name TEXT NOT NULL, number INTEGER NOT NULL, occurrence BLOB NOT NULL, PRIMARY KEY (name, number)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE TABLE trigger_checkpoint (id INTEGER PRIMARY KEY, revision INTEGER NOT NULL) STRICT",
+)
 
 # Services
 

@@ -28,7 +28,17 @@ LONGEST_FILE_LINES = 600
 
 # What each part may import, in the order data flows, from the user to the disk. A dotted name is a part
 # within a folder: it answers for itself, and others may import it if they may import the folder.
-FOUNDATION = {"config", "config_env", "durable", "body_reader", "levels", "errors", "home", "textinput"}
+FOUNDATION = {
+    "cron",
+    "config",
+    "config_env",
+    "durable",
+    "body_reader",
+    "levels",
+    "errors",
+    "home",
+    "textinput",
+}
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
     "cli": {
@@ -67,12 +77,14 @@ MAY_IMPORT = {
     "scheduler": {"histogram", "rpc", "state", "levels", "config", "errors"},
     "scheduler.environment": {"scheduler", "member", "state", "errors"},
     "scheduler.services.controller": {"scheduler", "health", "member", "rpc", "state", "errors"},
+    "scheduler.triggers": {"cron", "launcher.layout", "member", "rpc", "state", "errors"},
+    "member.trigger_sources": {"cron", "member", "state", "errors"},
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
     "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
     "control": {"launcher.layout", "rpc", "state", "levels", "config", "errors"},
     "member.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
     "member": {
-        "member.monitor", "member.alarms", "member.reports",
+        "member.monitor", "member.alarms", "member.reports", "member.trigger_sources",
         "member.proposer", "member.batcher", "member.quarantine", "member.beacons",
         "security.keys", "security.passwords", "security.jwt",
         "consensus", "state", "rpc", "levels", "config", "errors",
@@ -92,7 +104,7 @@ MAY_IMPORT = {
     "consensus.raft": {
         "consensus.base", "consensus.configuration", "consensus.journal", "state.command", "levels", "errors"
     },
-    "state": {"levels", "config", "durable", "errors"},
+    "state": {"cron", "levels", "config", "durable", "errors"},
     "security.certificates": {"config", "security.keys", "security.tls"},
     "security.acceptor": {"config", "security.tls"},
     "security.jwt": {"security.keys"},
@@ -105,6 +117,7 @@ MAY_IMPORT = {
     "chunks": {"durable", "errors"},
     "config_env": {"config", "errors"},
     "config": {"durable", "textinput", "errors"},
+    "cron": {"errors"},
     "textinput": {"errors"},
     "bundled": {"launcher.api"},
     "launcher": set(),
@@ -143,6 +156,7 @@ DOMAIN_FILES = (
     "losses",
     "replication",
     "apply",
+    "steps",
     "drop",
     "apply_multipart",
     "apply_bundles",
@@ -157,7 +171,7 @@ DOMAIN_FILES = (
 DOMAIN_USES = {
     "tasks": {"access", "agents"},
     "services": {"access", "agents", "tasks"},
-    "triggers": {"access", "tasks"},
+    "triggers": {"access", "services", "tasks"},
 }
 
 # Whoever is no member loads the words of the domains, and nothing that acts on them.

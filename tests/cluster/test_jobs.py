@@ -143,7 +143,7 @@ def test_unchanged_files_are_refreshed_without_an_upload(node, monkeypatch):
         monkeypatch.setattr(store, "DAY_MS", 0)
         staged = client.jobs.stage("job.sh", inputs=["data"], progress=lambda *n: sent.append(n)).argv[1]
         assert (sent, client.files.version(staged)) == ([], 2)
-        assert "/pinned/" in client.jobs.stage("job.sh", expires=False).argv[1]
+        assert "/pinned-" in client.jobs.stage("job.sh", expires=False).argv[1]
 
 
 @nightly

@@ -10,7 +10,7 @@ import click
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Duration, Pair, Text, WholeNumber
 from raftos_cli.job.options import job_options
-from raftos_cli.task.options import Cores, demands, task_options
+from raftos_cli.task.options import SDK_NAMES, Cores, demands, task_options
 
 Callback = Callable[..., Any]
 
@@ -79,12 +79,6 @@ _OPTIONS = (
         "lost_after",
     ),
 )
-_RENAMED = {
-    "secret": "secrets",
-    "output_limit": "output_limit_bytes",
-    "time_limit": "time_limit_s",
-    "lost_after": "lost_after_s",
-}
 
 
 def service_options(command: Callback) -> Callback:
@@ -98,7 +92,7 @@ def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
     """The keyword arguments for the options that were given. Raises InvalidInput."""
     from raftos.client.service.definition import ServiceOptions
 
-    given = {_RENAMED.get(name, name): value for name, value in options.items() if value not in (None, ())}
+    given = {SDK_NAMES.get(name, name): value for name, value in options.items() if value not in (None, ())}
     given["needs"], given["where"] = demands(options)
     given["env"] = dict(options["env"])
     if "routes" in given:

@@ -17,6 +17,12 @@ from raftos_cli.task.items import read_items
 MIN_BARE_MEMORY_BYTES = 1 << 20
 TEMPLATE_OPTIONS = ("quote", "placeholders", "replace")
 MAX_CORES = 1_000_000
+SDK_NAMES = {
+    "secret": "secrets",
+    "output_limit": "output_limit_bytes",
+    "time_limit": "time_limit_s",
+    "lost_after": "lost_after_s",
+}
 
 
 class Cores(click.ParamType[int]):

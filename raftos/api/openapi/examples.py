@@ -45,6 +45,8 @@ _PLAINEST = {"string": "text", "integer": 1, "number": 1.0, "boolean": True, "ar
 
 def example(schema: Schema, schemas: dict[str, Schema], name: str = "", *, whole: bool = False) -> Any:
     """A value this schema allows. `whole` shows the optional fields of an object too."""
+    if "examples" in schema and isinstance(schema["examples"][0], dict):
+        return schema["examples"][0]
     if "$ref" in schema:
         return example(schemas[schema["$ref"].removeprefix(FOLDER)], schemas, name, whole=whole)
     for choice in ("anyOf", "oneOf"):

@@ -36,8 +36,8 @@ class JobStore:
     async def root(self) -> str:
         return f"{JOBS_FOLDER}/{escape(await self.user())}"
 
-    async def folder(self, *, expires: bool = True) -> str:
-        return f"{await self.root()}/{'staged' if expires else 'pinned'}"
+    async def folder(self) -> str:
+        return f"{await self.root()}/staged"
 
     async def upload(
         self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None

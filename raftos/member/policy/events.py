@@ -94,6 +94,7 @@ _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
     "files.written files.removed files.made": Readable("files", "path"),
     "secrets.written secrets.removed": Readable("secret", "name"),
     "services.changed": Readable("service", "name"),
+    "triggers.changed": Readable("trigger", "name"),
     "files.moved": _moved,
     "files.stored files.released files.placed": hidden,
     "tasks.submitted tasks.released tasks.returned tasks.ended": _own_submission,

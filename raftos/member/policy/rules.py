@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from raftos.errors import Denied
-from raftos.member.policy import chat, etcd, files, kv, secrets, services, tasks
+from raftos.member.policy import chat, etcd, files, kv, secrets, services, tasks, triggers
 from raftos.rpc.base import Identity
 from raftos.state.domains.access.grants import Kind, Mode
 
@@ -97,6 +97,12 @@ _TABLE: dict[str, Rule] = {
     "services.stop services.remove": needs("write", "service", "name"),
     "services.show services.instances": needs("read", "service", "name"),
     "services.list": Rule(answer=services.list_services),
+    # Triggers
+    "triggers.put triggers.resume triggers.fire": Rule(triggers.check_launch),
+    "triggers.pause triggers.remove": needs("write", "trigger", "name"),
+    "triggers.show": needs("read", "trigger", "name"),
+    "triggers.list": Rule(answer=triggers.list_triggers),
+    "definitions.compare": PUBLIC,  # The rule of the compared command applies.
     # Tasks
     "tasks.submit": Rule(tasks.check_submitter, tasks.check_references),
     "tasks.extend tasks.retry": Rule(tasks.check_submitter, tasks.check_owner),

@@ -21,6 +21,7 @@ from raftos.state.domains.quota import domain as quota
 from raftos.state.domains.secrets import domain as secrets
 from raftos.state.domains.services import domain as services
 from raftos.state.domains.tasks import domain as tasks
+from raftos.state.domains.triggers import domain as triggers
 
 DOMAINS: tuple[Domain, ...] = (
     members.DOMAIN,
@@ -31,6 +32,7 @@ DOMAINS: tuple[Domain, ...] = (
     agents.DOMAIN,
     tasks.DOMAIN,
     services.DOMAIN,
+    triggers.DOMAIN,
     access.DOMAIN,
     audit.DOMAIN,
     files.DOMAIN,

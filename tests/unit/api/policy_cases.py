@@ -47,6 +47,7 @@ SEED = [
     ("files.begin", {"upload": UPLOAD, "path": f"{FOLDER}/{MARKER}"}),
     ("etcd.grant", {"id": LEASE, "ttl_s": 3600}),
     ("etcd.txn", {"branches": [{"success": [etcd_put(KEY, value=MARKER), etcd_put(MARKER, lease=LEASE)]}]}),
+    ("triggers.put", {"name": "hidden", "spec": {"argv": [MARKER]}, "source": {"alarm": "CORRUPT"}}),
     ("secrets.set", {"name": "hidden", "value": MARKER}),
     ("services.put", {"name": "own-hidden", "spec": {"argv": [MARKER]}}),
     ("services.put", {"name": MARKER, "spec": SPEC}),
@@ -156,6 +157,10 @@ CASES = [
     denied("etcd.compact", revision=1),
     filtered("etcd.leases"),
     # Secrets
+    denied("triggers.put", name="hidden", spec=SPEC, source={"cron": "@yearly"}),
+    *(denied(f"triggers.{verb}", name="hidden") for verb in ("pause", "resume", "fire", "remove", "show")),
+    filtered("triggers.list"),
+    denied("definitions.compare", command={"type": "services.put", "name": "hidden", "spec": SPEC}),
     denied("secrets.get", name="hidden"),
     denied("secrets.set", name="hidden", value="x"),
     denied("secrets.remove", name="hidden"),

@@ -12,12 +12,14 @@ import { More } from "./pages/more.js";
 import { Node } from "./pages/node.js";
 import { Overview, verdict } from "./pages/overview.js";
 import { Tasks } from "./pages/tasks.js";
+import { Triggers } from "./pages/triggers.js";
 
 // One line a page. `g` and its first letter go there; its domains have no page made from the API's description.
 const PAGES = {
   overview: { title: "Overview", view: Overview },
   nodes: { title: "Nodes", view: Node, hidden: true, domains: ["members", "agents"] },
   tasks: { title: "Tasks", view: Tasks, domains: ["tasks"] },
+  triggers: { title: "Triggers", view: Triggers, hidden: true, domains: ["triggers", "definitions"] },
   flows: { title: "Flows", view: Flows, hidden: true },
   files: { title: "Files", view: Files, domains: ["files"] },
   chat: { title: "Chat", view: Chat, domains: ["chat"] },

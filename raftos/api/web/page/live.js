@@ -226,11 +226,11 @@ async function moveOn() {
 
 const listeners = new Set();
 
-/** Call `heard(event)` for every event whose type begins so; returns how to stop. */
+/** Call `heard(event)` for every event whose type starts with `topic`, or with one of several; returns how to stop. */
 export function on(topic, heard) {
-  const each = [topic, heard];
-  listeners.add(each);
-  return () => listeners.delete(each);
+  const added = [topic].flat().map((each) => [each, heard]);
+  for (const each of added) listeners.add(each);
+  return () => added.forEach((each) => listeners.delete(each));
 }
 
 async function stream(aborted) {

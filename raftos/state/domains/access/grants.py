@@ -4,7 +4,7 @@ Every pattern compiles to a prefix, so that one binary search serves all kinds:
 
 | grant       | prefix  | compared with                  |
 |-------------|---------|--------------------------------|
-| `kv:a/`     | `a/`    | the key, secret or service     |
+| `kv:a/`     | `a/`    | the key or name                |
 | `etcd:/a/`  | `/a/`   | the key's bytes, as Latin-1    |
 | `files:/a`  | `/a/`   | the path with a trailing `/`   |
 | `chat:a`    | `a` NUL | the room with a trailing NUL   |
@@ -22,7 +22,7 @@ import msgspec
 from raftos.errors import Denied, InvalidInput
 from raftos.state.limits import check_name, shown
 
-Kind = Literal["kv", "etcd", "files", "chat", "secret", "service", "tasks"]
+Kind = Literal["kv", "etcd", "files", "chat", "secret", "service", "trigger", "tasks"]
 Mode = Literal["read", "write"]
 
 KINDS: tuple[Kind, ...] = get_args(Kind)
@@ -39,7 +39,7 @@ def parse_resource(text: str) -> tuple[Kind, str]:
     if not colon or kind not in KINDS or kind == "tasks":
         raise InvalidInput(
             f"{shown(text)} must be kv:PREFIX, etcd:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, "
-            "service:PREFIX or tasks"
+            "service:PREFIX, trigger:PREFIX or tasks"
         )
     if kind == "files":
         parts = name.removesuffix("/").split("/")[1:]

@@ -77,12 +77,16 @@ def _editable_or_new(
         rollout = Rollout(0, "complete", context.time_ms)
         return ServiceRecord(command.name, command.owner, _caller(command.origin), settings, rollout)
     record = editable(db, command.name, command.origin)
-    if isinstance(record, ServiceRecord) and (mode := record.settings.mode) != settings.mode:
-        return Rejected("conflict", f"{command.name} has the mode {mode}; remove the service to change that")
-    return record
+    return record if isinstance(record, Rejected) else refuse_mode(record, settings) or record
 
 
-def _refuse_routes(
+def refuse_mode(record: ServiceRecord, settings: ServiceSettings) -> Rejected | None:
+    if (mode := record.settings.mode) != settings.mode:
+        return Rejected("conflict", f"{record.name} has the mode {mode}; remove the service to change that")
+    return None
+
+
+def refuse_routes(
     db: sqlite3.Connection, record: ServiceRecord, routes: tuple[Route, ...]
 ) -> Rejected | None:
     """A host belongs to its first owner, because a longer path would take that owner's traffic."""
@@ -140,7 +144,7 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
         check_spec(template.spec)
     except InvalidInput as error:
         return Rejected(error.code, error.message)
-    if refusal := _refuse_routes(db, record, settings.routes):
+    if refusal := refuse_routes(db, record, settings.routes):
         return refusal
     if (template, settings) == (current, record.settings) and not record.stopped:
         return Ok(ServiceChange(record.name, record.revision, record.version, changed=False))
@@ -226,7 +230,7 @@ def apply_register(db: sqlite3.Connection, command: RegisterInstance, context: C
     if len({*db.execute(_EXTERNALS, (record.name,)), (command.address, command.port)}) > MAX_EXTERNAL:
         return Rejected("limit_reached", f"a service has at most {MAX_EXTERNAL} external instances")
     if command.routes is not None:
-        if refusal := _refuse_routes(db, record, command.routes):
+        if refusal := refuse_routes(db, record, command.routes):
             return refusal
         record.settings = replace(record.settings, routes=command.routes)
     options = records.encode(External(command.check, command.zone, command.region))

@@ -1,0 +1,106 @@
+"""`raftos apply`: make services and triggers match a file."""
+
+from __future__ import annotations
+
+from contextlib import chdir
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from raftos.errors import InvalidInput, RaftosError
+from raftos.textinput import name_of, read_text
+from raftos_cli.apply.document import MAX_FILE_BYTES, Definition, located, parse
+from raftos_cli.common.base import Command, Invocation, pass_invocation
+from raftos_cli.common.output import echo
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+    from raftos.rpc.definitions import Difference
+
+
+@click.command(
+    "apply",
+    cls=Command,
+    examples="""
+        raftos apply -f shop.toml --dry-run
+        raftos apply -f shop.toml --wait
+    """,
+)
+@click.option(
+    "-f",
+    "--file",
+    "files",
+    type=click.File("rb"),
+    required=True,
+    multiple=True,
+    metavar="FILE",
+    help="A TOML file (- is stdin); repeatable.",
+)
+@click.option("--dry-run", is_flag=True, help="Print the difference and change nothing.")
+@click.option("--wait", is_flag=True, help="Wait until the services are healthy; exit 1 if one fails.")
+@pass_invocation
+def apply(run: Invocation, files: tuple[IO[bytes], ...], dry_run: bool, wait: bool) -> int:
+    """Create or update the services and triggers in a file.
+
+    The tables are [service.NAME] and [trigger.NAME]. Their keys are `command` and the options of
+    `service run` and `trigger add`. All are checked before any is written, and nothing is removed.
+    """
+    definitions, items = _read(files), []
+    with run.client() as client:
+        plans = [_apply(client, each, directory, dry_run=True) for each, directory in definitions]
+        try:
+            for (each, directory), plan in zip(definitions, plans, strict=True):
+                done = (
+                    plan
+                    if dry_run or not plan.changes
+                    else _apply(client, each, directory, if_revision=plan.revision)
+                )
+                result = "created" if not done.revision else "updated" if done.changes else "unchanged"
+                items.append({"kind": each.kind, "result": result, **msgspec.structs.asdict(done)})
+        finally:  # After a failure, this shows what was written.
+            run.output.data({"items": items, "dry_run": dry_run}, lambda: _print(items, dry_run))
+        return _wait(run, client, items) if wait and not dry_run else 0
+
+
+def _read(files: tuple[IO[bytes], ...]) -> list[tuple[Definition, Path]]:
+    """Each definition, with the directory that its paths are relative to."""
+    found: dict[str, tuple[Definition, Path]] = {}
+    for file in files:
+        text, path = read_text(file, MAX_FILE_BYTES), Path(name_of(file))
+        with located(path):
+            for each in parse(text):
+                if str(each) in found:
+                    raise InvalidInput(f"{each} is also defined in an earlier file")
+                found[str(each)] = each, path.parent if path.is_file() else Path()
+    return list(found.values())
+
+
+def _apply(client: Client, definition: Definition, directory: Path, **how: Any) -> Difference:
+    target = client.services if definition.kind == "service" else client.triggers
+    with located(definition), chdir(directory):
+        return target.apply(definition.name, definition.argv, **how, **definition.arguments)
+
+
+def _print(items: list[dict[str, Any]], dry_run: bool) -> None:
+    for item in items:
+        echo(f"{item['kind']}.{item['name']}: {item['result']}{' (dry run)' if dry_run else ''}")
+        for change in item["changes"]:
+            for sign, value in (("-", change.old), ("+", change.new)):
+                if value is not None:
+                    echo(f"  {sign} {change.field} = {msgspec.json.encode(value).decode()}")
+
+
+def _wait(run: Invocation, client: Client, items: list[dict[str, Any]]) -> int:
+    exit_code = 0
+    for name, version in ((item["name"], item["version"]) for item in items if item["kind"] == "service"):
+        run.output.remark(f"Waiting for {name}; `raftos service show {name}` has details.")
+        try:
+            failure = "" if client.services.wait(name, version=version) else "it was removed"
+        except RaftosError as error:
+            failure = error.message
+        if failure:
+            run.output.say(f"service.{name}: {failure}")
+            exit_code = 1
+    return exit_code

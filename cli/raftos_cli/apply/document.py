@@ -1,0 +1,123 @@
+"""Reads a TOML file of services and triggers. Its keys are the CLI options, and use their parsers."""
+
+from __future__ import annotations
+
+import difflib
+import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+import click
+
+from raftos.errors import InvalidInput, RaftosError
+from raftos_cli.service.options import service_arguments, service_options
+from raftos_cli.trigger.options import trigger_arguments, trigger_options
+
+MAX_FILE_BYTES = 1 << 20
+_KINDS = {"service": (service_options, service_arguments), "trigger": (trigger_options, trigger_arguments)}
+
+
+class Definition(NamedTuple):
+    kind: str
+    name: str
+    argv: list[str]
+    arguments: dict[str, Any]
+
+    def __str__(self) -> str:
+        return f"{self.kind}.{self.name}"
+
+
+@contextmanager
+def located(place: object) -> Iterator[None]:
+    """Name the place in any error."""
+    try:
+        yield
+    except click.UsageError as error:
+        raise InvalidInput(f"{place}: {error.format_message()}") from error
+    except RaftosError as error:
+        raise type(error)(f"{place}: {error.message}") from error
+
+
+def parse(text: str) -> list[Definition]:
+    """Raises InvalidInput."""
+    try:
+        document = tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise InvalidInput(f"invalid TOML: {error}") from error
+    found = []
+    for kind, tables in document.items():
+        if kind not in _KINDS or not isinstance(tables, dict):
+            raise InvalidInput(f"unexpected {kind!r}; write [service.NAME] or [trigger.NAME]")
+        add_options, arguments_of = _KINDS[kind]
+        parser = click.Command(kind)
+        add_options(parser)
+        for name, table in tables.items():
+            with located(f"{kind}.{name}"):
+                if not isinstance(table, dict):
+                    raise InvalidInput(f"expected a table; write [{kind}.NAME]")
+                options = parser.make_context(kind, list(_words(parser, table))).params
+                found.append(Definition(kind, name, _argv(table), arguments_of(options)))
+    if not found:
+        raise InvalidInput("it has no [service.NAME] or [trigger.NAME]")
+    return found
+
+
+def _argv(table: dict[str, Any]) -> list[str]:
+    if "command" in table and table.keys() & {"script", "args"}:
+        raise InvalidInput("give either `command`, or `script` with `args`")
+    if isinstance(command := table.get("command"), str):
+        return ["sh", "-c", command] if command.strip() else []
+    words = table.get("command", table.get("args", []))
+    if not (isinstance(words, list) and all(isinstance(word, str) for word in words)):
+        raise InvalidInput(f"`{'args' if command is None else 'command'}` must be an array of strings")
+    return words
+
+
+def _words(parser: click.Command, table: dict[str, Any]) -> Iterator[str]:
+    """The command line that a table stands for."""
+    options = {
+        flag[2:]: each
+        for each in parser.params
+        if isinstance(each, click.Option)
+        for flag in each.opts
+        if flag.startswith("--")
+    }
+    options |= {f"{key}s": each for key, each in options.items() if each.multiple}
+    seen: dict[click.Option, str] = {}
+    for key, value in table.items():
+        if key in {"command", "args"}:
+            continue
+        if (option := options.get(key.replace("_", "-"))) is None:
+            close = difflib.get_close_matches(key.lower(), [*options, "command", "args"], 1)
+            raise InvalidInput(f"unknown key {key!r}" + (f"; did you mean {close[0]!r}?" if close else ""))
+        if seen.setdefault(option, key) != key:
+            raise InvalidInput(f"`{seen[option]}` and `{key}` are the same key; keep one")
+        flag = max(option.opts, key=len)
+        if not option.is_flag:
+            yield from (f"{flag}={each}" for each in _values(option, key, value))
+        elif isinstance(value, bool):
+            yield from [flag] if value else option.secondary_opts[:1]
+        else:
+            raise InvalidInput(f"`{key}` must be true or false")
+
+
+def _values(option: click.Option, key: str, value: Any) -> list[str]:
+    if isinstance(value, dict) and "=" in (option.metavar or ""):
+        if any(not name or "=" in name for name in value):
+            raise InvalidInput(f"a name in `{key}` is empty or contains `=`")
+        # A float would not keep its spelling: 1.10 would become 1.1.
+        values = [f"{name}={_text(f'{key}.{name}', each, (str, int))}" for name, each in value.items()]
+    else:
+        values = [
+            _text(key, each, (str, int, float)) for each in (value if isinstance(value, list) else [value])
+        ]
+    if len(values) != 1 and not option.multiple:
+        raise InvalidInput(f"`{key}` takes one value")
+    return values
+
+
+def _text(key: str, value: Any, types: tuple[type, ...]) -> str:
+    if type(value) not in types or "\0" in str(value):
+        raise InvalidInput(f"write `{key}` as a string in quotes, without NUL characters")
+    return str(value)

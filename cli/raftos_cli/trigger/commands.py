@@ -1,0 +1,139 @@
+"""`raftos trigger`: run tasks on a schedule, an event or an alarm."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftos.errors import InvalidInput
+from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.names import from_cluster
+from raftos_cli.common.passthrough import Wrapping, words_of
+from raftos_cli.trigger import display
+from raftos_cli.trigger.options import trigger_arguments, trigger_options, zone_option
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+
+trigger = Group(
+    "trigger",
+    help="Run tasks on a schedule, an event or an alarm.",
+    examples="""
+        raftos trigger add report --cron '30 2 * * *' -- /opt/report
+        raftos trigger ls
+    """,
+)
+
+
+@from_cluster
+def trigger_names(client: Client, _typed: str) -> list[str]:
+    return [each.name for each in client.triggers.list(stale=True)]
+
+
+name_argument = click.argument("name", type=Text(), shell_complete=trigger_names)
+
+
+@trigger.command(
+    "add",
+    cls=Wrapping,
+    examples="""
+        raftos trigger add report --cron @daily --zone Asia/Tokyo --script report.py
+        raftos trigger add load --event files.written --prefix /inbox/ -- /opt/load
+        raftos trigger add page --alarm DOWN -- /opt/notify
+    """,
+)
+@click.argument("name", type=Text())
+@trigger_options
+@click.option("--replace", is_flag=True, help="Replace the whole definition if the trigger exists.")
+@pass_invocation
+@click.pass_context
+def add(ctx: click.Context, run: Invocation, /, name: str, replace: bool, **options: Any) -> None:
+    """Create the trigger NAME, which submits CMD as a task. Exits 4 if it exists."""
+    if not (words_of(ctx) or options["script"]):
+        raise click.UsageError("Write the command after --, or give --script.", ctx)
+    arguments = trigger_arguments(options)
+    with run.client() as client:
+        (client.triggers.apply if replace else client.triggers.add)(name, words_of(ctx), **arguments)
+        found = client.triggers.show(name)
+    run.output.record(found, name, lambda: display.print_triggers([found]))
+
+
+@trigger.command("ls", examples="raftos trigger ls")
+@pass_invocation
+def ls(run: Invocation) -> None:
+    """List triggers with their next and last runs."""
+    with run.client() as client:
+        items = client.triggers.list()
+    run.output.data({"items": items}, lambda: display.print_triggers(items))
+
+
+@trigger.command("show", examples="raftos trigger show report")
+@name_argument
+@pass_invocation
+def show(run: Invocation, name: str) -> None:
+    """Show a trigger and its recent runs."""
+    with run.client() as client:
+        found = client.triggers.show(name)
+    run.output.record(found, name, lambda: display.print_trigger(found))
+
+
+@trigger.command("fire", examples="raftos trigger fire report")
+@name_argument
+@pass_invocation
+def fire(run: Invocation, name: str) -> None:
+    """Submit a run now and print its task id. Exits 4 if it would overlap and may not."""
+    with run.client() as client:
+        submitted = client.triggers.fire(name)
+    run.output.data(submitted, lambda: submitted.id)
+
+
+@trigger.command(
+    "preview", examples="raftos trigger preview '30 2 * * *' --zone Europe/Berlin --from 2027-03-27"
+)
+@click.argument("expression", type=Text(), metavar="EXPR")
+@zone_option
+@click.option("--from", "start", metavar="DATE", help="Start after this ISO date or time.  [default: now]")
+@click.option("--count", type=WholeNumber(1), default=5, metavar="N", help="Times to print.  [default: 5]")
+@pass_invocation
+def preview(run: Invocation, expression: str, zone: str, start: str | None, count: int) -> None:
+    """Print the next times of a cron expression. Needs no cluster."""
+    from raftos.client import triggers
+
+    try:
+        after = None if start is None else datetime.fromisoformat(start.strip())
+    except ValueError:
+        raise InvalidInput(f"write --from {start!r} like 2027-03-27 or 2027-03-27T14:00") from None
+    times = [each.isoformat() for each in triggers.preview(expression, zone=zone, after=after, count=count)]
+    run.output.data({"items": times}, lambda: "\n".join(times))
+
+
+@trigger.command("pause", examples="raftos trigger pause report")
+@name_argument
+@pass_invocation
+def pause(run: Invocation, name: str) -> None:
+    """Stop submitting runs. Those already submitted continue."""
+    with run.client() as client:
+        change = client.triggers.pause(name)
+    run.output.data(change, lambda: f"{name}: paused")
+
+
+@trigger.command("resume", examples="raftos trigger resume report")
+@name_argument
+@pass_invocation
+def resume(run: Invocation, name: str) -> None:
+    """Resume a trigger. Occurrences during the pause do not run."""
+    with run.client() as client:
+        change = client.triggers.resume(name)
+    run.output.data(change, lambda: f"{name}: resumed")
+
+
+@trigger.command("rm", examples="raftos trigger rm report")
+@name_argument
+@pass_invocation
+def rm(run: Invocation, name: str) -> None:
+    """Delete a trigger. Runs already submitted continue."""
+    with run.client() as client:
+        change = client.triggers.remove(name)
+    run.output.data(change, lambda: f"{name}: removed")

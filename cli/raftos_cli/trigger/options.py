@@ -1,0 +1,54 @@
+"""The options that define a trigger, and their translation into arguments of `client.triggers`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from raftos_cli.common.base import Text
+from raftos_cli.job.options import job_options
+from raftos_cli.task.options import SDK_NAMES, demands, task_options
+
+zone_option = click.option(
+    "--zone", type=Text(), default="UTC", metavar="ZONE", help="Time zone of the schedule.  [default: UTC]"
+)
+_OPTIONS = (
+    click.option("--cron", type=Text(), metavar="EXPR", help="Fire on this schedule, like '30 2 * * *'."),
+    zone_option,
+    click.option(
+        "--catch-up", type=click.Choice(["none", "last", "all"]), help="Missed times to run.  [default: last]"
+    ),
+    click.option("--event", type=Text(), metavar="TOPIC", help="Fire on events, like kv or files.written."),
+    click.option("--prefix", type=Text(), metavar="TEXT", help="Only events for this key or path prefix."),
+    click.option("--alarm", type=Text(), metavar="NAME", help="Fire when this alarm is raised."),
+    click.option(
+        "--overlap",
+        type=click.Choice(["skip", "queue", "allow"]),
+        help="While a run is unfinished.  [default: skip with --cron, else queue]",
+    ),
+    click.option(
+        "--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."
+    ),
+    job_options,
+    task_options("count", "priority", "cpu", "memory", "gpu", "resource", "label", "node", "env", "secret"),
+    task_options("access", "cwd", "output_limit", "time_limit", "retries", "losses", "lost_after"),
+)
+
+
+def trigger_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Adds the options that `trigger_arguments` reads."""
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+def trigger_arguments(options: dict[str, Any]) -> dict[str, Any]:
+    """The keyword arguments for the options. Raises InvalidInput."""
+    from raftos.client.triggers import TriggerOptions
+
+    given = {SDK_NAMES.get(name, name): value for name, value in options.items()}
+    given["needs"], given["where"] = demands(options)
+    given["env"] = dict(options["env"])
+    return {name: value for name, value in given.items() if name in TriggerOptions.__annotations__}

@@ -1,0 +1,61 @@
+"""What services and triggers share: staging their files, and writing only a definition that differs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from raftos.client.core import Core
+from raftos.errors import Conflict, InvalidInput
+from raftos.rpc.definitions import COMPARE, CompareDefinition, Difference
+from raftos.state.domains.services import PutService
+from raftos.state.domains.triggers import PutTrigger
+
+Put = TypeVar("Put", PutService, PutTrigger)
+
+
+async def staged(
+    core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], *, upload: bool = True
+) -> Put:
+    """The command, changed to run with the script and inputs that the options name. Raises InvalidInput."""
+    script, inputs, keep_logs = options.get("script"), options.get("inputs"), options.get("keep_logs")
+    if not (script or inputs or keep_logs):
+        return command
+    from raftos.client.files import AsyncFiles
+    from raftos.client.jobs import AsyncJobs
+    from raftos.client.tasks import AsyncTasks
+
+    if not (script or argv):
+        raise InvalidInput("give the script or command together with its inputs")
+    replace(command, spec=replace(command.spec, argv=("script", *argv))).validate()  # Before uploading.
+    spec = await AsyncJobs(core, AsyncFiles(core), AsyncTasks(core)).stage(
+        script,
+        argv,
+        inputs=inputs or (),
+        keep_logs=bool(keep_logs),
+        expires=False,
+        base=command.spec,
+        upload=upload,
+    )
+    if isinstance(command, PutService):
+        spec = replace(spec, lost_after_ms=command.spec.lost_after_ms)
+    return replace(command, spec=spec)
+
+
+async def apply_definition(
+    core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], *, dry_run: bool
+) -> Difference:
+    """Compare, then upload and write if anything differs. Raises InvalidInput, Denied, Conflict."""
+    planned = await staged(core, command, argv, options, upload=False)
+    planned.validate()
+    difference = await core.ask(COMPARE, CompareDefinition(planned))
+    if dry_run or not difference.changes:
+        return difference
+    if command.if_revision not in {None, difference.revision}:
+        raise Conflict(f"{command.name} was changed meanwhile; retry")
+    command = replace(await staged(core, command, argv, options), if_revision=difference.revision)
+    written = await core.command(command, msgspec.msgpack.Decoder(dict[str, Any]).decode)
+    return replace(difference, version=written.get("version", 0))

@@ -1,0 +1,186 @@
+"""Tasks that start on a schedule, an event or an alarm: `client.triggers`.
+
+client.triggers.add("report", script="report.py", cron="30 2 * * *", zone="Europe/Berlin")
+client.tasks.wait(client.triggers.fire("report").id)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from itertools import islice
+from pathlib import Path
+from typing import Any, TypedDict, Unpack
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking
+from raftos.client.core import Core
+from raftos.client.definitions import apply_definition, staged
+from raftos.client.machines import absolute_cwd
+from raftos.client.secrets import secret_variables
+from raftos.cron import Schedule
+from raftos.errors import InvalidInput
+from raftos.rpc.definitions import Difference
+from raftos.state.domains import triggers
+from raftos.state.domains.tasks import Access, Spec, Submitted
+from raftos.state.domains.triggers import (
+    CatchUp,
+    Overlap,
+    PutTrigger,
+    Trigger,
+    TriggerChange,
+    TriggerDetail,
+    TriggerSource,
+)
+from raftos.state.limits import check_number
+
+MAX_PREVIEW = 1_000
+
+_decode_change = msgspec.msgpack.Decoder(TriggerChange).decode
+_decode_detail = msgspec.msgpack.Decoder(TriggerDetail).decode
+_decode_triggers = msgspec.msgpack.Decoder(triggers.Triggers).decode
+_decode_submitted = msgspec.msgpack.Decoder(Submitted).decode
+
+
+class TriggerOptions(TypedDict, total=False):
+    """The options of a trigger; docs/howto/triggers.md gives their meanings and defaults."""
+
+    cron: str
+    zone: str
+    catch_up: CatchUp
+    event: str
+    prefix: str
+    alarm: str
+    overlap: Overlap
+    script: str | Path
+    inputs: Sequence[str | Path]
+    keep_logs: bool
+    count: int
+    priority: int
+    env: Mapping[str, str]
+    secrets: Sequence[str]
+    needs: Mapping[str, int]
+    where: Mapping[str, str]
+    cwd: str
+    access: Access
+    retries: int
+    losses: int
+    time_limit_s: float
+    lost_after_s: float
+    output_limit_bytes: int
+
+
+def _definition(
+    name: str, argv: Sequence[str], options: TriggerOptions, if_revision: int | None
+) -> PutTrigger:
+    if unknown := options.keys() - TriggerOptions.__annotations__.keys():
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    if isinstance(argv, str):
+        raise InvalidInput("pass the command as a list of arguments, not as one string")
+    given: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
+    given |= {f"{key[:-2]}_ms": round(value * 1000) for key, value in given.items() if key.endswith("_s")}
+    given.update(
+        name=name,
+        argv=tuple(argv),
+        if_revision=if_revision,
+        cron=" ".join(given.get("cron", "").split()),
+        alarm=given.get("alarm", "").upper(),
+        cwd=absolute_cwd(given.get("cwd")),
+        secrets=secret_variables(given.get("secrets", ())),
+    )
+
+    def fields(kind: type[msgspec.Struct]) -> dict[str, Any]:
+        return {key: given[key] for key in kind.__struct_fields__ if key in given}
+
+    if given["cron"]:
+        Schedule(given["cron"], given.get("zone", "UTC"))
+    given.update(spec=fields(Spec), source=fields(TriggerSource))
+    try:
+        return msgspec.convert(fields(PutTrigger), PutTrigger)
+    except msgspec.ValidationError as error:
+        raise InvalidInput(f"invalid trigger option: {error}") from error
+
+
+def preview(cron: str, *, zone: str = "UTC", after: datetime | None = None, count: int = 5) -> list[datetime]:
+    """The next times of a schedule. An `after` without an offset is in `zone`. Raises InvalidInput."""
+    check_number("count", count, 1, MAX_PREVIEW)
+    schedule = Schedule(cron, zone)
+    start = after.replace(tzinfo=after.tzinfo or schedule.zone) if after else datetime.now(schedule.zone)
+    try:
+        times_ms = islice(schedule.after(int(start.timestamp() * 1000)), count)
+        return [datetime.fromtimestamp(each // 1000, schedule.zone) for each in times_ms]
+    except (OverflowError, ValueError):
+        raise InvalidInput("the preview leaves the years 1 to 9999; choose another start") from None
+
+
+class AsyncTriggers:
+    """`client.triggers`: tasks that start on a schedule, an event or an alarm."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    async def add(
+        self, /, name: str, argv: Sequence[str] = (), **options: Unpack[TriggerOptions]
+    ) -> TriggerChange:
+        """Create a trigger that runs `argv`, or a local `script` with `argv` as its arguments.
+
+        The options are those of `raftos trigger add`, named as in `TriggerOptions`. Raises InvalidInput, and
+        Conflict if the trigger exists.
+        """
+        command = await staged(self._core, _definition(name, argv, options, 0), argv, options)
+        return await self._core.command(command, _decode_change)
+
+    async def apply(
+        self,
+        /,
+        name: str,
+        argv: Sequence[str] = (),
+        *,
+        dry_run: bool = False,
+        if_revision: int | None = None,
+        **options: Unpack[TriggerOptions],
+    ) -> Difference:
+        """Create a trigger or replace its whole definition, and return what differed.
+
+        Writes nothing if nothing differs. Raises InvalidInput, Denied, Conflict.
+        """
+        command = _definition(name, argv, options, if_revision)
+        return await apply_definition(self._core, command, argv, options, dry_run=dry_run)
+
+    async def pause(self, name: str) -> TriggerChange:
+        """Stop submitting runs. Raises NotFound, Denied."""
+        return await self._core.command(triggers.PauseTrigger(name), _decode_change)
+
+    async def resume(self, name: str) -> TriggerChange:
+        """Resume a trigger; occurrences during the pause do not run. Raises NotFound, Denied."""
+        return await self._core.command(triggers.ResumeTrigger(name), _decode_change)
+
+    async def fire(self, name: str) -> Submitted:
+        """Submit a run now. Raises NotFound, Denied, and Conflict if it would overlap and may not."""
+        return await self._core.command(triggers.FireTrigger(name), _decode_submitted)
+
+    async def remove(self, name: str) -> TriggerChange:
+        """Delete a trigger; runs already submitted continue. Raises NotFound, Denied."""
+        return await self._core.command(triggers.RemoveTrigger(name), _decode_change)
+
+    async def list(self, *, stale: bool = False) -> Sequence[Trigger]:
+        """List triggers by name, with their next and last runs."""
+        return (await self._core.query(triggers.ListTriggers(), _decode_triggers, stale=stale)).items
+
+    async def show(self, name: str, *, stale: bool = False) -> TriggerDetail:
+        """Show a trigger with its command and recent runs. Raises NotFound."""
+        return await self._core.query(triggers.ShowTrigger(name), _decode_detail, stale=stale)
+
+
+class BlockingTriggers(Blocking):
+    """`client.triggers`: tasks that start on a schedule, an event or an alarm."""
+
+    add = blocking(AsyncTriggers.add)
+    apply = blocking(AsyncTriggers.apply)
+    pause = blocking(AsyncTriggers.pause)
+    resume = blocking(AsyncTriggers.resume)
+    fire = blocking(AsyncTriggers.fire)
+    remove = blocking(AsyncTriggers.remove)
+    list = blocking(AsyncTriggers.list)
+    show = blocking(AsyncTriggers.show)

@@ -1,0 +1,19 @@
+"""Policy checks for triggers."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.rpc.base import Identity
+from raftos.state.domains.triggers import ListTriggers, TriggerCommand, Triggers, queries
+
+
+def check_launch(who: Identity, command: TriggerCommand) -> None:
+    """For commands that can start runs."""
+    who.grants.require("write", "trigger", command.name)
+    who.grants.require("write", "tasks")
+
+
+def list_triggers(db: sqlite3.Connection, who: Identity, query: ListTriggers) -> Triggers:
+    found = queries.list_triggers(db, query).items
+    return Triggers([each for each in found if who.grants.allows("read", "trigger", each.name)])

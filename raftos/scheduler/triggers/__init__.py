@@ -1,0 +1,1 @@
+"""Fires triggers, on the leader."""

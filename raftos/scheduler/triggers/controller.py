@@ -1,0 +1,84 @@
+"""Runs the trigger planner for as long as this member leads."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from traceback import format_exc
+
+import structlog
+from prometheus_client import Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+from raftos.errors import RaftosError
+from raftos.member.member import Member
+from raftos.member.monitor import wall_ms
+from raftos.scheduler.triggers.planner import TriggerPlanner
+from raftos.state.command import Command
+from raftos.state.domains.triggers import TRIGGERS
+from raftos.state.tally import SCHEDULING
+
+QUEUE_POLL_S = 0.1
+COMMANDS_AT_ONCE = 50
+
+Submit = Callable[[Sequence[Command]], Awaitable[list[RaftosError | None]]]
+_log = structlog.get_logger(__name__)
+
+
+class TriggerController:
+    def __init__(self, member: Member, term: int, submit: Submit) -> None:
+        self._member, self._submit = member, submit
+        self._planner = TriggerPlanner(term)
+        self._began_s = time.monotonic()
+        self._task = asyncio.create_task(self._run(), name="triggers")
+
+    def close(self) -> None:
+        self._task.cancel()
+
+    async def _run(self) -> None:
+        while True:
+            pause_s = 1.0
+            try:
+                pause_s = await self._round()
+            except RaftosError as error:
+                _log.warning("triggers: the next round tries again", code=error.code, reason=error.message)
+            except Exception:  # noqa: BLE001 - a bug in one round must not end the planning
+                _log.error("triggers: a round failed unexpectedly", traceback=format_exc())
+            await asyncio.sleep(min(pause_s, (1002 - wall_ms() % 1000) / 1000))
+
+    async def _round(self) -> float:
+        """Returns the longest pause before the next round, in seconds."""
+        member, planner = self._member, self._planner
+        if (
+            not (member.machine.tallies.get(TRIGGERS) or planner.triggers)
+            or member.machine.limits.get(SCHEDULING) == 0
+        ):
+            return 1
+        alarms, leading_ms = member.alarms(), int((time.monotonic() - self._began_s) * 1000)
+        reported = planner.unreadable
+        _, commands = await member.read_at_once(lambda db: planner.plan(db, wall_ms(), alarms, leading_ms))
+        for name in planner.unreadable - reported:
+            _log.error("triggers: unknown time zone; upgrade tzdata on this member", trigger=name)
+        refusals = []
+        for at in range(0, len(commands), COMMANDS_AT_ONCE):
+            refusals += await self._submit(commands[at : at + COMMANDS_AT_ONCE])
+        if any(refusals):
+            return 1
+        planner.confirm()
+        if commands:
+            return 0
+        return QUEUE_POLL_S if any(each.queued and not each.paused for each in planner.triggers) else 1
+
+    def metrics(self) -> Iterator[Metric]:
+        labels = ["trigger"]
+        runs = CounterMetricFamily("raftos_trigger_runs", "Runs submitted.", labels=labels)
+        skipped = CounterMetricFamily(
+            "raftos_trigger_skipped", "Occurrences skipped for overlap.", labels=labels
+        )
+        queued = GaugeMetricFamily("raftos_trigger_queued", "Occurrences waiting to run.", labels=labels)
+        for record in self._planner.triggers:
+            runs.add_metric([record.name], record.fired)
+            skipped.add_metric([record.name], record.skipped)
+            queued.add_metric([record.name], record.queued)
+        yield from (runs, skipped, queued)

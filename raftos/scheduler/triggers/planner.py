@@ -1,0 +1,129 @@
+"""Decides which triggers fire. It reads no clock, and a new leader needs nothing from its memory."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from raftos.cron import Schedule, next_occurrence, time_text
+from raftos.errors import InvalidInput
+from raftos.rpc.cluster import Alarm
+from raftos.scheduler.triggers.events import EventWindow
+from raftos.state.command import Command
+from raftos.state.domains.triggers import MAX_QUEUED, records
+from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
+from raftos.state.domains.triggers.steps import Advance, Checkpoint
+from raftos.state.tally import EVENTS_DROPPED
+
+GRACE_MS = 10_000
+"""An occurrence that is later than this is missed, and subject to `catch_up`."""
+ALARM_WARM_UP_MS = 30_000
+"""A new leader needs time to detect alarms again, so until then it considers none cleared."""
+CHECKPOINT_REVISIONS = 10_000
+CHECKPOINT_MS = 3_600_000
+MAX_ALARMS = 20
+
+_CHECKPOINT = "SELECT ifnull(max(revision), 0) FROM trigger_checkpoint"
+_TIME_AFTER = "SELECT time_ms FROM events WHERE last_revision > ? ORDER BY last_revision LIMIT 1"
+
+
+class TriggerPlanner:
+    """The planner of one term. `now_ms` is the wall clock."""
+
+    def __init__(self, term: int) -> None:
+        self._term = term
+        self._second = self._read_to = self._handled_to = 0
+        self._decoded: dict[bytes, TriggerRecord] = {}
+        self.unreadable: frozenset[str] = frozenset()
+        """The triggers whose time zone this member does not know."""
+
+    @property
+    def triggers(self) -> list[TriggerRecord]:
+        return list(self._decoded.values())
+
+    def confirm(self) -> None:
+        """All commands of the last plan succeeded, so its events need not be read again."""
+        self._handled_to = self._read_to
+
+    def plan(
+        self, db: sqlite3.Connection, now_ms: int, alarms: Sequence[Alarm], leading_ms: int
+    ) -> list[Command]:
+        """Sources are evaluated once per second. Further calls only start queued runs."""
+        rows = db.execute("SELECT record FROM triggers")
+        self._decoded = {blob: self._decoded.get(blob) or records.decode_record(blob) for (blob,) in rows}
+        is_tick, self._second = now_ms // 1000 != self._second, now_ms // 1000
+        active = [each for each in self.triggers if not each.paused and (is_tick or each.queued)]
+        self._read_to = self._handled_to
+        window, commands = self._read_events(db, active if is_tick else [])
+        for record in active:
+            source = record.settings.source
+            step = idle = Advance(record.name, self._term, record.modified, record.cursor, record.alarmed)
+            if is_tick and source.cron:
+                try:
+                    step = _on_schedule(idle, record, now_ms)
+                except InvalidInput:
+                    self.unreadable |= {record.name}
+            elif is_tick and source.alarm:
+                step = _on_alarm(idle, [a for a in alarms if a.alarm == source.alarm], now_ms, leading_ms)
+            elif window and (data := window.data_for(record)):
+                gap = f"events expired unread before {time_text(now_ms)}" if window.has_gap(record) else ""
+                step = replace(
+                    idle, cursor=window.end, occurrences=(Occurrence(now_ms, "event", data),), gap=gap
+                )
+            may_start = (
+                record.queued and (is_tick or not record.blocked) and not records.blocking_run(db, record)
+            )
+            if (step != idle or may_start) and not records.suspension(db, record):
+                commands.append(step)
+        return commands
+
+    def _read_events(
+        self, db: sqlite3.Connection, active: list[TriggerRecord]
+    ) -> tuple[EventWindow | None, list[Command]]:
+        if not (watching := [each for each in active if each.settings.source.event]):
+            return None, []
+        stored = max(db.execute(_CHECKPOINT).fetchone()[0], min(each.cursor for each in watching))
+        window = EventWindow(db, max(stored, self._handled_to), watching)
+        self._read_to = window.end
+        is_due = _needs_checkpoint(db, stored, self._handled_to)
+        return window, [Checkpoint(self._term, self._handled_to)] if is_due else []
+
+
+def _needs_checkpoint(db: sqlite3.Connection, stored: int, handled: int) -> bool:
+    """Handled events must not expire beyond the stored position, or the next leader would report a gap."""
+    if handled <= stored:
+        return False
+    oldest, newest = (db.execute(_TIME_AFTER, (each,)).fetchone() for each in (stored, handled - 1))
+    [(dropped,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (EVENTS_DROPPED,))
+    return bool(
+        dropped > stored or handled - stored > CHECKPOINT_REVISIONS or newest[0] - oldest[0] > CHECKPOINT_MS
+    )
+
+
+def _on_schedule(idle: Advance, record: TriggerRecord, now_ms: int) -> Advance:
+    source = record.settings.source
+    first_ms = next_occurrence(source.cron, source.zone, record.cursor)
+    if first_ms is None or first_ms > now_ms:
+        return idle
+    due = Schedule(source.cron, source.zone).latest(record.cursor, now_ms, MAX_QUEUED)
+    on_time = [each for each in due if now_ms - each <= GRACE_MS]
+    chosen = {"none": on_time, "last": on_time or due[-1:], "all": due}[source.catch_up]
+    period = f"{time_text(first_ms)} and {time_text(min([*chosen, now_ms]))}"
+    return replace(
+        idle,
+        cursor=due[-1],
+        occurrences=tuple(Occurrence(each, "cron") for each in chosen),
+        gap="" if first_ms in chosen else f"occurrences between {period} were missed",
+    )
+
+
+def _on_alarm(idle: Advance, raised: list[Alarm], now_ms: int, leading_ms: int) -> Advance:
+    new = [each for each in raised if (each.node or "") not in idle.alarmed][:MAX_ALARMS]
+    active = {each.node or "" for each in raised}
+    kept = {node for node in idle.alarmed if node in active or leading_ms < ALARM_WARM_UP_MS}
+    occurrence = Occurrence(now_ms, "alarm", msgspec.json.encode({"alarms": new}).decode())
+    alarmed = tuple(sorted(kept | {each.node or "" for each in new}))
+    return replace(idle, alarmed=alarmed, occurrences=(occurrence,) if new else ())

@@ -1,0 +1,152 @@
+"""Applies the commands with which users change and fire triggers."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+from msgspec.structs import replace
+
+from raftos.cron import time_text
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context
+from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, OriginField, principals
+from raftos.state.domains.tasks import Submit
+from raftos.state.domains.tasks.apply import apply_submit
+from raftos.state.domains.triggers import records
+from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
+from raftos.state.domains.triggers.vocabulary import (
+    KEPT_RUNS,
+    TRIGGERS,
+    VARIABLE_PREFIX,
+    FireTrigger,
+    PauseTrigger,
+    PutTrigger,
+    RemoveTrigger,
+    ResumeTrigger,
+    TriggerChange,
+    TriggerChanged,
+)
+from raftos.state.limits import shown
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
+
+_DROP_SPEC = "DELETE FROM trigger_specs WHERE name = ? RETURNING length(spec)"
+_DROP_QUEUE = "DELETE FROM trigger_queue WHERE name = ? RETURNING length(occurrence)"
+
+
+def _caller(origin: OriginField) -> Origin:
+    return Origin(CLUSTER_PRINCIPAL) if origin is msgspec.UNSET else origin
+
+
+def editable(
+    db: sqlite3.Connection, name: str, origin: OriginField, *, by_operators: bool = False
+) -> TriggerRecord | Rejected:
+    """The trigger, if the caller may change it."""
+    record, caller = records.load(db, name), _caller(origin)
+    if record is None:
+        return records.missing(name)
+    if caller.delegate:
+        return Rejected("denied", "a JWT or task credential cannot change a trigger; use a login's own token")
+    roles = ("operator", "admin") if by_operators else ("admin",)
+    if principals.is_owner(db, caller, record.origin) or principals.role_of(db, caller) in roles:
+        return record
+    return Rejected(
+        "denied", f"the trigger {name} belongs to {shown(record.owner)}; this needs the role {roles[0]}"
+    )
+
+
+def settings_of(command: PutTrigger) -> Settings:
+    overlap = command.overlap or ("skip" if command.source.cron else "queue")
+    return Settings(command.source, overlap, command.count, command.priority)
+
+
+def _start_from_now(record: TriggerRecord, context: Context) -> None:
+    record.cursor = context.wall_of(context.time_ms) if record.settings.source.cron else context.revision
+    record.alarmed, record.gap = (), ""
+
+
+def _drop(db: sqlite3.Connection, statement: str, name: str, context: Context) -> None:
+    context.counts[STATE_BYTES] -= sum(ROW_BYTES + size for (size,) in db.execute(statement, (name,)))
+
+
+def _new(db: sqlite3.Connection, command: PutTrigger, context: Context) -> TriggerRecord | Rejected:
+    if context.counts[TRIGGERS] >= context.most[TRIGGERS]:
+        return Rejected("limit_reached", f"the quota `{TRIGGERS}` of {context.most[TRIGGERS]} is reached")
+    if reason := principals.launch_refusal(db, _caller(command.origin)):
+        return Rejected("denied", f"the trigger cannot run: {reason}")
+    return TriggerRecord(command.name, command.owner, _caller(command.origin), settings_of(command))
+
+
+def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> Result:
+    is_new = records.load(db, command.name) is None
+    record = _new(db, command, context) if is_new else editable(db, command.name, command.origin)
+    if isinstance(record, Rejected):
+        return record
+    if command.if_revision not in {None, record.revision}:
+        why = "was changed meanwhile; retry" if command.if_revision else "exists; use `trigger add --replace`"
+        return Rejected("conflict", f"the trigger {command.name} {why}")
+    former, record.settings = record.settings.source, settings_of(command)
+    if is_new or former != command.source:
+        _start_from_now(record, context)
+    record.revision, record.origin = context.revision, principals.bind(db, record.origin, context)
+    _drop(db, _DROP_SPEC, record.name, context)
+    blob = records.encode(command.spec)
+    db.execute("INSERT INTO trigger_specs VALUES (?, ?)", (record.name, blob))
+    context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
+    context.counts[TRIGGERS] += is_new
+    return records.save(db, record, context)
+
+
+def apply_pause(db: sqlite3.Connection, command: PauseTrigger | ResumeTrigger, context: Context) -> Result:
+    record = editable(db, command.name, command.origin, by_operators=True)
+    if isinstance(record, Rejected):
+        return record
+    if record.paused:
+        _start_from_now(record, context)
+    record.paused = isinstance(command, PauseTrigger)
+    return records.save(db, record, context)
+
+
+def apply_remove(db: sqlite3.Connection, command: RemoveTrigger, context: Context) -> Result:
+    record = editable(db, command.name, command.origin)
+    if isinstance(record, Rejected):
+        return record
+    _drop(db, _DROP_SPEC, record.name, context)
+    _drop(db, _DROP_QUEUE, record.name, context)
+    db.execute("DELETE FROM triggers WHERE name = ?", (record.name,))
+    context.counts[TRIGGERS] -= 1
+    context.emit(TriggerChanged(record.name))
+    return Ok(TriggerChange(record.name, context.revision))
+
+
+def apply_fire(db: sqlite3.Connection, command: FireTrigger, context: Context) -> Result:
+    record = editable(db, command.name, command.origin)
+    if isinstance(record, Rejected):
+        return record
+    if reason := records.suspension(db, record):
+        return Rejected("denied", f"the trigger {record.name} is suspended: {reason}")
+    if run := records.blocking_run(db, record):
+        return Rejected("conflict", f"task {run} of {record.name} is unfinished; wait for it, or cancel it")
+    result = submit_run(db, record, Occurrence(context.wall_of(context.time_ms), "manual"), context)
+    if isinstance(result, Ok):
+        records.save(db, record, context)
+    return result
+
+
+def submit_run(db: sqlite3.Connection, record: TriggerRecord, due: Occurrence, context: Context) -> Result:
+    """Submit a run and add it to the record. Once per command, because its id is the revision."""
+    values = {
+        "NAME": record.name,
+        "TIME": time_text(due.time_ms),
+        "CAUSE": due.cause,
+        "DATA": due.data,
+    }
+    spec, settings = records.spec_of(db, record.name), record.settings
+    spec = replace(spec, env=spec.env | {VARIABLE_PREFIX + name: value for name, value in values.items()})
+    submit = Submit(
+        spec, settings.count, priority=settings.priority, owner=record.owner, origin=record.origin
+    )
+    if isinstance(result := apply_submit(db, submit, context), Ok):
+        record.runs = ((context.revision, due.time_ms, due.cause), *record.runs)[:KEPT_RUNS]
+        record.fired += 1
+    return result

@@ -1,0 +1,80 @@
+"""Reads triggers and their runs."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from msgspec.structs import asdict, replace
+
+from raftos.cron import next_occurrence
+from raftos.errors import InvalidInput, NotFound
+from raftos.state.domains.tasks import NUMBER_BITS
+from raftos.state.domains.tasks.lifecycle import RUNNING
+from raftos.state.domains.triggers import records
+from raftos.state.domains.triggers.records import TriggerRecord
+from raftos.state.domains.triggers.vocabulary import (
+    ListTriggers,
+    ShowTrigger,
+    Trigger,
+    TriggerDetail,
+    TriggerRun,
+    Triggers,
+)
+
+_STATE = """
+SELECT CASE
+    WHEN ended_ms IS NOT NULL THEN iif(failed, 'failed', iif(cancelled, 'cancelled', 'succeeded'))
+    WHEN EXISTS (SELECT 1 FROM tasks WHERE id >= ?1 << ?2 AND id < (?1 + 1) << ?2 AND state >= ?3)
+    THEN 'running' ELSE 'pending' END
+FROM submissions WHERE id = ?1
+"""
+_BLOCKED = "runs stay queued because the quota `tasks.kept` is reached"
+
+
+def _run(db: sqlite3.Connection, submission: int, time_ms: int, cause: str) -> TriggerRun:
+    row = db.execute(_STATE, (submission, NUMBER_BITS, RUNNING)).fetchone()
+    return TriggerRun(str(submission), time_ms, cause, row[0] if row else "expired")
+
+
+def _summary(db: sqlite3.Connection, record: TriggerRecord) -> Trigger:
+    source, suspension, next_ms = record.settings.source, records.suspension(db, record), None
+    if source.cron and not (record.paused or suspension):
+        try:
+            next_ms = next_occurrence(source.cron, source.zone, record.cursor)
+        except InvalidInput as error:  # This member's time zone data is older.
+            suspension = error.message
+    return Trigger(
+        name=record.name,
+        state="paused" if record.paused else "suspended" if suspension else "active",
+        owner=record.owner,
+        revision=record.revision,
+        source=source,
+        overlap=record.settings.overlap,
+        next_ms=next_ms,
+        last=_run(db, *record.runs[0]) if record.runs else None,
+        fired=record.fired,
+        skipped=record.skipped,
+        queued=record.queued,
+        warning=suspension or (_BLOCKED if record.blocked else record.gap),
+    )
+
+
+def list_triggers(db: sqlite3.Connection, _query: ListTriggers) -> Triggers:
+    return Triggers([_summary(db, record) for record in records.load_all(db)])
+
+
+def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
+    row = db.execute(
+        "SELECT record, spec FROM triggers NATURAL JOIN trigger_specs WHERE name = ?", (query.name,)
+    ).fetchone()
+    if row is None:
+        raise NotFound(records.missing(query.name).message)
+    record, spec = records.decode_record(row[0]), records.decode_spec(row[1])
+    return TriggerDetail(
+        **asdict(_summary(db, record)),
+        spec=replace(spec, env={}),
+        env=sorted(spec.env),
+        count=record.settings.count,
+        priority=record.settings.priority,
+        runs=[_run(db, *each) for each in record.runs],
+    )

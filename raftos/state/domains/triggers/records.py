@@ -1,0 +1,102 @@
+"""The stored form of triggers and their queues."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+
+from raftos.state.command import Ok, Rejected
+from raftos.state.domain import Context
+from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.access.policies import grants_of
+from raftos.state.domains.tasks import Spec
+from raftos.state.domains.triggers.vocabulary import Overlap, TriggerChange, TriggerChanged, TriggerSource
+from raftos.state.limits import shown
+
+
+class Occurrence(msgspec.Struct, frozen=True):
+    time_ms: int
+    cause: str
+    data: str = "{}"
+
+
+class Settings(msgspec.Struct, frozen=True):
+    source: TriggerSource
+    overlap: Overlap
+    count: int | None
+    priority: int
+
+
+class TriggerRecord(msgspec.Struct, omit_defaults=True):
+    name: str
+    owner: str
+    origin: Origin
+    settings: Settings
+    revision: int = 0
+    """Of the last change of its definition."""
+    modified: int = 0
+    """The revision of the last change of any kind."""
+    cursor: int = 0
+    """Occurrences up to here are handled: a wall-clock time for cron, a revision for events."""
+    alarmed: tuple[str, ...] = ()
+    """The nodes for which the alarm is active; the empty name stands for the cluster."""
+    paused: bool = False
+    runs: tuple[tuple[int, int, str], ...] = ()
+    """Submission, due time and cause; newest first."""
+    fired: int = 0
+    skipped: int = 0
+    queued: int = 0
+    gap: str = ""
+    """Describes the last occurrences that were lost."""
+    blocked: bool = False
+    """Whether the last submission was rejected."""
+
+
+encode = msgspec.msgpack.Encoder().encode
+decode_record = msgspec.msgpack.Decoder(TriggerRecord).decode
+decode_spec = msgspec.msgpack.Decoder(Spec).decode
+decode_occurrence = msgspec.msgpack.Decoder(Occurrence).decode
+
+_UNFINISHED = "SELECT 1 FROM submissions WHERE id = ? AND ended_ms IS NULL"
+
+
+def missing(name: str) -> Rejected:
+    return Rejected("not_found", f"there is no trigger {shown(name)}; `raftos trigger ls` lists them")
+
+
+def load(db: sqlite3.Connection, name: str) -> TriggerRecord | None:
+    row = db.execute("SELECT record FROM triggers WHERE name = ?", (name,)).fetchone()
+    return decode_record(row[0]) if row else None
+
+
+def load_all(db: sqlite3.Connection) -> list[TriggerRecord]:
+    return [decode_record(blob) for (blob,) in db.execute("SELECT record FROM triggers ORDER BY name")]
+
+
+def spec_of(db: sqlite3.Connection, name: str) -> Spec:
+    return decode_spec(db.execute("SELECT spec FROM trigger_specs WHERE name = ?", (name,)).fetchone()[0])
+
+
+def save(db: sqlite3.Connection, record: TriggerRecord, context: Context) -> Ok:
+    record.modified = context.revision
+    db.execute("REPLACE INTO triggers VALUES (?, ?)", (record.name, encode(record)))
+    context.emit(TriggerChanged(record.name))
+    return Ok(TriggerChange(record.name, record.revision))
+
+
+def blocking_run(db: sqlite3.Connection, record: TriggerRecord) -> int | None:
+    """An unfinished run that a new one must not overlap."""
+    if record.settings.overlap == "allow":
+        return None
+    return next((run for run, _, _ in record.runs if db.execute(_UNFINISHED, (run,)).fetchone()), None)
+
+
+def suspension(db: sqlite3.Connection, record: TriggerRecord) -> str:
+    """Why the owner cannot run the trigger now; empty if it can."""
+    if reason := principals.launch_refusal(db, record.origin):
+        return reason
+    grants = grants_of(db, record.origin.principal)
+    if grants.allows("write", "tasks", "") and grants.allows("write", "trigger", record.name):
+        return ""
+    return f"its owner needs write grants for tasks and trigger:{record.name}"

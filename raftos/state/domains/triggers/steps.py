@@ -1,0 +1,94 @@
+"""The commands of the trigger planner.
+
+One command moves a trigger's cursor and queues the occurrences it passed, so none is lost or repeated.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from raftos.levels import TRIGGERS_SINCE
+from raftos.state.command import Command, Ok, Rejected, Result, described
+from raftos.state.domain import Context, deposed
+from raftos.state.domains.tasks import Term
+from raftos.state.domains.triggers import records
+from raftos.state.domains.triggers.apply import submit_run
+from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
+from raftos.state.domains.triggers.vocabulary import MAX_QUEUED, TriggerCommand
+from raftos.state.tally import ROW_BYTES, STATE_BYTES
+
+_PUSH = (
+    "INSERT INTO trigger_queue SELECT ?1, ifnull(max(number), 0) + 1, ?2 FROM trigger_queue WHERE name = ?1"
+)
+_FIRST = "SELECT number, occurrence FROM trigger_queue WHERE name = ? ORDER BY number LIMIT 1"
+
+
+class Advance(TriggerCommand, frozen=True, tag="triggers.advance"):
+    """Queue new occurrences, and submit the oldest queued one if it may start."""
+
+    internal: ClassVar[bool] = True
+
+    term: Term
+    modified: Annotated[int, described("The revision of the trigger's last change.")]
+    cursor: Annotated[int, described("The new cursor.")]
+    alarmed: Annotated[tuple[str, ...], described("The nodes for which the alarm is active.")] = ()
+    occurrences: Annotated[tuple[Occurrence, ...], described("Oldest first.")] = ()
+    gap: Annotated[str, described("Describes the occurrences that were lost, if any.")] = ""
+
+
+class Checkpoint(Command, frozen=True, tag="triggers.checkpoint"):
+    """Record how far all triggers have read the events, so that idle ones need no entries of their own."""
+
+    since: ClassVar[int] = TRIGGERS_SINCE
+    internal: ClassVar[bool] = True
+
+    term: Term
+    revision: Annotated[int, described("The last revision that was read.")]
+
+
+class Checkpointed(msgspec.Struct, frozen=True):
+    revision: int
+
+
+def apply_checkpoint(db: sqlite3.Connection, command: Checkpoint, context: Context) -> Result:
+    if refusal := deposed(command.term, context):
+        return refusal
+    db.execute("REPLACE INTO trigger_checkpoint VALUES (0, ?)", (command.revision,))
+    return Ok(Checkpointed(command.revision))
+
+
+def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) -> Result:
+    if refusal := deposed(command.term, context):
+        return refusal
+    record = records.load(db, command.name)
+    if record is None or record.modified != command.modified or records.suspension(db, record):
+        return Rejected("conflict", "the trigger changed after this step was planned")
+    record.cursor, record.alarmed, record.gap = command.cursor, command.alarmed, command.gap or record.gap
+    is_running = records.blocking_run(db, record) is not None
+    accepted = command.occurrences[: _room(record, is_running=is_running)]
+    for blob in map(records.encode, accepted):
+        db.execute(_PUSH, (record.name, blob))
+        context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
+    record.queued += len(accepted)
+    record.skipped += len(command.occurrences) - len(accepted)
+    if record.queued and not is_running:
+        [(number, blob)] = db.execute(_FIRST, (record.name,))
+        record.blocked = isinstance(
+            submit_run(db, record, records.decode_occurrence(blob), context), Rejected
+        )
+        if not record.blocked:
+            db.execute("DELETE FROM trigger_queue WHERE name = ? AND number = ?", (record.name, number))
+            context.counts[STATE_BYTES] -= ROW_BYTES + len(blob)
+            record.queued -= 1
+    return records.save(db, record, context)
+
+
+def _room(record: TriggerRecord, *, is_running: bool) -> int:
+    if record.settings.overlap != "skip":
+        return MAX_QUEUED - record.queued
+    if is_running or record.queued:
+        return 0
+    return MAX_QUEUED if record.settings.source.catch_up == "all" else 1

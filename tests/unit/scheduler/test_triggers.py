@@ -1,0 +1,165 @@
+"""The trigger planner against the real state."""
+
+import json
+from datetime import datetime
+
+import pytest
+
+from raftos.client.triggers import preview
+from raftos.rpc.cluster import Alarm
+from raftos.scheduler.triggers import planner
+from raftos.scheduler.triggers.planner import TriggerPlanner
+from raftos.state import events
+from raftos.state.domains import access, kv, tasks, triggers
+from raftos.state.domains.access import Origin
+from raftos.state.domains.tasks.lifecycle import decode_kept
+from tests.unit.enabling import enabled
+from tests.unit.state.feeder import Feeder
+
+ANN, ADMIN, EVERY_SECOND = Origin("user:ann"), Origin("cluster"), "* * * * * *"
+
+
+class World(Feeder):
+    def add(self, name="job", overlap="allow", origin=ADMIN, **source):
+        self.ok(
+            triggers.PutTrigger(
+                name, tasks.Spec(("true",)), triggers.TriggerSource(**source), overlap, origin=origin
+            )
+        )
+
+    def plan(self, leader, alarms=(), leading_ms=0):
+        return self.reader.at_once(lambda db: leader.plan(db, self.now_ms, alarms, leading_ms))[1]
+
+    def wait(self, seconds=1, leader=None, **seen):
+        """Without `leader`, a new one plans."""
+        self.now_ms += seconds * 1000
+        leader = leader or TriggerPlanner(1)
+        while commands := self.plan(leader, **seen):
+            for command in commands:
+                self.ok(command)
+            leader.confirm()
+        leader.confirm()
+        return self.ask(triggers.ShowTrigger("job"))
+
+    def data(self):
+        rows = self.reader.at_once(lambda db: db.execute("SELECT kept FROM submissions").fetchall())[1]
+        return [json.loads(decode_kept(blob).spec.env["RAFTOS_TRIGGER_DATA"]) for (blob,) in rows]
+
+
+@pytest.fixture
+def world(tmp_path):
+    made = World(tmp_path)
+    enabled(made.machine)
+    made.now_ms += 90_000 - made.now_ms % 60_000
+    made.reader = made.machine.reader()
+    made.ok(access.PutUser("ann", "user"))
+    yield made
+    made.reader.close()
+    made.close()
+
+
+@pytest.mark.parametrize("cron", ["30 2 * * *", "0 30 2 * * *"])
+@pytest.mark.parametrize(
+    ("after", "expected"),
+    [
+        ("2027-03-28", ["28 03:00+0200", "29 02:30+0200"]),
+        ("2027-03-28T03:00", ["29 02:30+0200", "30 02:30+0200"]),
+        ("2027-10-31", ["31 02:30+0200", "01 02:30+0100"]),
+        ("2027-10-31T02:10+01:00", ["01 02:30+0100", "02 02:30+0100"]),
+    ],
+)
+def test_fixed_time_fires_once_on_daylight_saving_days(cron, after, expected):
+    times = preview(cron, zone="Europe/Berlin", after=datetime.fromisoformat(after), count=2)
+    assert [f"{each:%d %H:%M%z}" for each in times] == expected
+
+
+@pytest.mark.parametrize(
+    ("catch_up", "minutes", "fired"), [("none", 5, 0), ("last", 5, 1), ("all", 5, 5), ("all", 500_000, 100)]
+)
+def test_catch_up_runs_the_latest_missed_times(world, catch_up, minutes, fired):
+    world.add(cron="* * * * *", catch_up=catch_up)
+    found = world.wait(60 * minutes)
+    assert (found.fired, "missed" in found.warning) == (fired, fired < minutes)
+    assert [world.now_ms - run.time_ms for run in found.runs] == [
+        30_000 + 60_000 * n for n in range(min(fired, 20))
+    ]
+
+
+@pytest.mark.parametrize(
+    ("overlap", "counts"), [("skip", (1, 0, 109)), ("queue", (1, 100, 9)), ("allow", (110, 0, 0))]
+)
+def test_overlap(world, overlap, counts):
+    world.add(cron=EVERY_SECOND, overlap=overlap)
+    *_, found = (world.wait(10) for _ in range(11))
+    assert (found.fired, found.queued, found.skipped) == counts
+    world.ok(tasks.Cancel(found.last.task))
+    assert world.wait().fired == found.fired + 1
+    world.ok(triggers.RemoveTrigger("job"))
+
+
+def test_occurrence_planned_by_two_leaders_runs_once(world):
+    world.add(cron=EVERY_SECOND)
+    world.now_ms += 1000
+    _, second = world.do(*world.plan(TriggerPlanner(1)), *world.plan(TriggerPlanner(2)))
+    assert (second.code, world.wait(0).fired) == ("conflict", 1)
+
+
+def test_pause_and_revocation_stop_runs(world):
+    world.add(cron=EVERY_SECOND, origin=ANN)
+    world.add("other", alarm="DOWN")
+    assert world.do(triggers.FireTrigger("other", ANN))[0].code == "denied"
+    world.ok(triggers.PauseTrigger("job", ANN))
+    assert world.wait(5).fired == 0
+    world.ok(triggers.ResumeTrigger("job", ANN))
+    assert world.wait().fired == 1
+    world.do(access.RemoveUser("ann"), access.PutUser("ann", "user"))
+    assert (world.wait().state, world.wait().fired) == ("suspended", 1)
+
+
+def test_events_are_coalesced_and_limited_to_the_owners_grants(world):
+    world.ok(access.SetPolicy("own", write=("kv:in/ann", "kv:out", "tasks", "trigger:job")))
+    world.ok(access.AttachPolicy("own", "user:ann"))
+    world.ok(kv.Put("in/ann0", b""))
+    world.add(event="kv", prefix="in/", origin=ANN)
+    world.ok(kv.Put("in/bob", b""))
+    assert world.wait().fired == 0
+    world.do(*(kv.Put(key, b"") for key in ("in/ann2", "in/bob", "out", "in/ann1")))
+    assert world.wait().fired == world.wait().fired == 1
+    assert [each["key"] for each in world.data()[0]["events"]] == ["in/ann2", "in/ann1"]
+    world.do(*(kv.Put(f"in/ann{n:0200}", b"") for n in range(200)))
+    world.wait()
+    assert [each["complete"] for each in world.data()] == [True, False]
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+def test_only_unread_events_that_expire_are_a_gap(world, monkeypatch, is_read):
+    monkeypatch.setattr(events, "KEEP_REVISIONS", 20)
+    monkeypatch.setattr(planner, "CHECKPOINT_REVISIONS", 5)
+    world.add(event="chat")
+    leader = TriggerPlanner(1)
+    for _ in range(events.SWEEP_INDEXES):
+        world.ok(kv.Put("other", b""))
+        if is_read:
+            world.wait(leader=leader)
+    assert bool(world.wait().warning) != is_read
+    assert world.data() == ([] if is_read else [{"events": [], "complete": False}])
+
+
+def test_alarm_fires_once_per_node_until_it_clears(world):
+    world.add(alarm="DOWN")
+    steps = [("a", 0, 1), ("", 0, 1), ("a", 0, 1), ("ab", 0, 2), ("b", 60_000, 2), ("ab", 0, 3)]
+    for nodes, leading_ms, fired in steps:
+        assert (
+            world.wait(alarms=[Alarm("DOWN", "", node) for node in nodes], leading_ms=leading_ms).fired
+            == fired
+        )
+
+
+def test_idle_triggers_add_no_log_entries(world):
+    sources = [{"cron": "@yearly"}, {"event": "kv"}, {"alarm": "DOWN"}] * 334
+    for number, source in enumerate(sources):
+        world.add(f"job{number or ''}", **source)
+    index, leader = world.machine.applied_index, TriggerPlanner(1)
+    for _ in range(3):
+        world.wait(7_200, leader)
+    assert world.machine.applied_index == index
