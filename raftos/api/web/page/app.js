@@ -11,6 +11,7 @@ import { Keys } from "./pages/keys.js";
 import { More } from "./pages/more.js";
 import { Node } from "./pages/node.js";
 import { Overview, verdict } from "./pages/overview.js";
+import { Services } from "./pages/services.js";
 import { Tasks } from "./pages/tasks.js";
 import { Triggers } from "./pages/triggers.js";
 
@@ -21,6 +22,7 @@ const PAGES = {
   tasks: { title: "Tasks", view: Tasks, domains: ["tasks"] },
   triggers: { title: "Triggers", view: Triggers, hidden: true, domains: ["triggers", "definitions"] },
   flows: { title: "Flows", view: Flows, hidden: true },
+  services: { title: "Services", view: Services, domains: ["services"] },
   files: { title: "Files", view: Files, domains: ["files"] },
   chat: { title: "Chat", view: Chat, domains: ["chat"] },
   keys: { title: "Keys", view: Keys, domains: ["kv"] },

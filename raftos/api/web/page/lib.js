@@ -69,6 +69,7 @@ const PATHS = {
   overview: "M3 12h4l2-6 4 13 3-9 2 4h3",
   nodes: "M4 5h16v5H4zM4 14h16v5H4zM7.5 7.5h.01M7.5 16.5h.01",
   tasks: "M5 6h14M5 12h9M5 18h11",
+  services: "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
   files: "M3 7h6l2 2h10v10H3z",
   folder: "M3 7h6l2 2h10v10H3z",
   file: "M6 3h8l4 4v14H6zM14 3v4h4",

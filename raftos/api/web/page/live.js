@@ -78,8 +78,8 @@ export function useAnswer(name, fields, topic) {
       }
     };
     renew();
-    const stop = topic && on(topic, () => { timer ??= setTimeout(renew, GATHER_MS); });
-    return () => { gone = true; clearTimeout(timer); stop?.(); };
+    const stops = [topic || []].flat().map((each) => on(each, () => { timer ??= setTimeout(renew, GATHER_MS); }));
+    return () => { gone = true; clearTimeout(timer); stops.forEach((stop) => stop()); };
   }, [name, JSON.stringify(fields)]);
   return found;
 }

@@ -1,0 +1,91 @@
+// Services: instances, health, rollout progress and scaling.
+
+import { Back, Command, Empty, Said, Split, html, shell, to, typed, useState } from "../lib.js";
+import { command, may, useAnswer } from "../live.js";
+
+const MARKS = {
+  healthy: "succeeded", updating: "running", starting: "running", stopped: "cancelled",
+  degraded: "failed", suspended: "failed", unhealthy: "failed", unreachable: "failed",
+};
+const Mark = ({ state }) => html`<i class=${`state ${MARKS[state] ?? ""}`}></i>`;
+const endpoint = ({ address, port }) => (!port ? address : address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`);
+const words = (name) => name.replaceAll("_", " ");
+// A node that goes down changes the health of its instances without an event of their service.
+const TOPICS = ["services.", "agents."];
+
+export function Services({ rest: [chosen] }) {
+  const { answer, problem } = useAnswer("services/list", {}, TOPICS);
+  const list = html`
+    <section class="card list">
+      <header><h1>Services</h1></header>
+      ${problem && html`<p class="problem">${problem}</p>`}
+      ${answer && !answer.items.length && html`<${Empty} title="No services yet"><${Command}>raftos service run --help<//><//>`}
+      <ul class="rows">${answer?.items.map((each) => html`
+        <li key=${each.name}><a href=${to("services", each.name)} aria-current=${chosen === each.name}>
+          <span><${Mark} state=${each.state} /> <b>${each.name}</b></span><small>${each.state}, ${each.healthy}/${each.desired}</small></a></li>`)}</ul>
+    </section>`;
+  const pane = html`<section class="card pane">${chosen ? html`<${Service} key=${chosen} name=${chosen} />` : html`<${Empty} title="Choose a service" />`}</section>`;
+  return html`<${Split} chosen=${Boolean(chosen)} list=${list} pane=${pane} />`;
+}
+
+function Service({ name }) {
+  const { answer: service, problem } = useAnswer("services/show", { name }, TOPICS), [said, say] = useState();
+  const send = (verb, fields, ok) => command(`services/${verb}`, { name, ...fields }).then(() => say({ ok }), (error) => say({ bad: error.message }));
+  const scale = (event) => {
+    event.preventDefault();
+    const replicas = event.target.replicas.valueAsNumber;
+    send("scale", { replicas }, `Scaled to ${replicas}.`);
+  };
+  const rollBack = () => confirm(`Roll ${name} back to its last healthy version?`) && send("rollback", {}, "Rollback started.");
+  const mayChange = service && !problem && may("user");
+  return html`
+    <header><${Back} page="services" /><h2>${name}</h2></header>
+    ${problem ? html`<p class="problem">${problem}</p>` : service && html`<${Details} service=${service} />`}
+    <${Said} said=${said} />
+    <footer>
+      ${mayChange && service.settings.mode === "replicas" && html`
+        <form class="scale" onSubmit=${scale}>
+          <input name="replicas" aria-label="Replicas" type="number" min="0" required placeholder=${service.desired} /><button>Scale</button>
+        </form>`}
+      ${mayChange && service.versions.length > 1 && html`<button class="quiet" onClick=${rollBack}>Roll back</button>`}
+      <span class="grow"></span><${Command}>${shell("raftos service show", name)}<//>
+    </footer>`;
+}
+
+const Table = ({ title, columns, rows }) => rows.length > 0 && html`
+  <table><caption>${title}</caption>
+    <thead><tr>${columns.map((column) => html`<th>${column}</th>`)}</tr></thead>
+    <tbody>${rows.map((row) => html`<tr>${row.map((cell) => html`<td>${cell ?? "–"}</td>`)}</tr>`)}</tbody></table>`;
+
+function Details({ service }) {
+  const { rollout, failure, settings: { autoscale, mode, routes } } = service;
+  const facts = {
+    State: service.state,
+    Healthy: `${service.healthy} of ${service.desired}`,
+    Scaling: autoscale ? `${autoscale.min} to ${autoscale.max}, at ${autoscale.cpu_percent}% CPU` : mode === "replicas" ? "manual" : words(mode),
+    Owner: service.owner,
+    Routes: routes.map(({ host, path }) => host + path).join(", ") || "none",
+  };
+  const instances = service.instances.map((each) => [
+    each.node ? html`<a href=${to("tasks", each.id)}>${each.id}</a>` : "external",
+    each.node && html`<a href=${to("nodes", each.node)}>${each.node}</a>`,
+    endpoint(each) + (each.tls ? " (TLS)" : ""),
+    each.version,
+    html`<${Mark} state=${each.state} /> ${each.state}${each.detail && `: ${each.detail}`}`,
+  ]);
+  const versions = service.versions.map(({ version, spec }) => [
+    version === service.version ? `${version} (current)` : version, html`<code>${typed(spec.argv)}</code>`,
+  ]);
+  return html`
+    <div class="scroll grow service" tabindex="0">
+      <dl class="facts">${Object.entries(facts).map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
+      ${service.state === "updating" && html`
+        <p>Rolling out version ${service.version}: ${service.updated} of ${service.desired}
+          <progress aria-label="Rollout" value=${service.updated} max=${service.desired || 1} /></p>`}
+      ${rollout.reason && html`<p class="problem">Version ${rollout.version} ${words(rollout.state)}: ${rollout.reason}</p>`}
+      ${failure && html`<p class="hint">Last failure, ${failure.count} in a row: ${failure.reason}. <a href=${to("tasks", failure.task)}><u>Output</u></a></p>`}
+      ${service.waits_for && html`<p class="hint">Waiting for: ${service.waits_for}</p>`}
+      <${Table} title="Instances" columns=${["Instance", "Node", "Address", "Version", "State"]} rows=${instances} />
+      <${Table} title="Versions" columns=${["Version", "Command"]} rows=${versions} />
+    </div>`;
+}

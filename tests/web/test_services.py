@@ -1,0 +1,30 @@
+"""The dashboard's page for services."""
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import expect
+
+from tests.web.conftest import printed
+from tools import browser
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
+
+
+def test_page_scales_a_service_and_shows_its_rollout(home):
+    options = "--port http --check none --route shop.test --drain 0 --min-healthy 1s --wait"
+    printed(f"raftos service run web {options} -- sleep 200", home)
+    with browser.page() as page:
+        page.goto(printed("raftos dashboard --print", home))
+        page.get_by_role("link", name="Services", exact=True).click()
+        page.get_by_role("link", name="web").click()
+        page.get_by_label("Replicas").fill("3")
+        page.get_by_role("button", name="Scale").click()
+        expect(page.get_by_role("cell", name="healthy", exact=True)).to_have_count(3, timeout=60_000)
+        printed("raftos service update web --min-healthy 1h -- sleep 201", home)
+        expect(page.get_by_label("Rollout")).to_have_attribute("value", "1", timeout=60_000)
+        printed("raftos service update web -- sh -c 'exit 7 # <b>'", home)
+        expect(page.locator(".problem")).to_contain_text("exit code 7", timeout=60_000)
+        expect(page.get_by_role("cell", name="exit 7 # <b>")).to_be_visible()
+        assert Axe().run(page).response["violations"] == []
+        page.set_viewport_size({"width": 360, "height": 740})
+        assert page.evaluate("document.querySelector('nav').scrollWidth") <= 360
