@@ -114,6 +114,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Countable things this machine has for tasks, besides or instead of those it finds."""
     labels: dict[str, str] = {}
     """Labels by which tasks choose machines."""
+    dns_listen: str | None = None
+    """host:port for service discovery over DNS, on UDP and TCP; off by default."""
     etcd_listen: str | None = None
     """host:port to listen on for software that speaks etcd's protocol; by default nobody listens."""
     etcd_open: bool = False
@@ -339,6 +341,8 @@ def validate(config: Config) -> Config:
     """The same configuration, or StartupError with one sentence for the first thing wrong."""
     _check_addresses(config)
     _check_etcd(config)
+    if config.dns_listen:
+        split_address(config.dns_listen)
     ids = [voter.id for voter in config.voters]
     if len(set(ids)) != len(ids):
         raise StartupError("two voters share one id; every member needs an id of its own")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import ssl
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -23,11 +24,13 @@ BODY_BYTES, BODY_WAIT_S = 64 * 1024, 0.05
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
 
 
-async def probe(check: HealthCheck, address: str, port: int) -> str:
+async def probe(
+    check: HealthCheck, address: str, port: int, tls: ssl.SSLContext | None = None, host: str | None = None
+) -> str:
     """Run one check, and return why it failed or "". Never returns text from the peer. Raises OSError."""
     if check.kind == "none":
         return ""
-    reader, writer = await asyncio.open_connection(address, port)
+    reader, writer = await asyncio.open_connection(address, port, ssl=tls, server_hostname=host)
     try:
         if check.kind == "tcp":
             return ""
@@ -101,5 +104,7 @@ class HealthMonitor(Thresholds):
                 return await self._run()
         except TimeoutError:
             return f"the check timed out after {self._check.timeout_ms} ms"
+        except ssl.SSLError as error:
+            return f"TLS failed: {getattr(error, 'verify_message', error.reason)}"
         except OSError as error:
             return os.strerror(error.errno) if error.errno else "the connection failed"

@@ -87,6 +87,11 @@ PARTS = {
     "triggers": Part(
         "triggers through leader kills, and `raftos apply`", ("tests/cluster/test_triggers.py",)
     ),
+    "discovery": Part(
+        "services with dig, HAProxy, Prometheus and Redis, and mutual TLS",
+        ("tests/cluster/test_discovery.py", "tests/cluster/test_mutual_tls.py"),
+        packages=("bind9-dnsutils", "curl", "haproxy", "openssl", "prometheus", "python3", "redis-server"),
+    ),
     "freezes": Part("task leases through 30 freezes of the leader", ("tests/cluster/test_freezes.py",)),
     "endurance": Part(
         "resource leaks under a long mixed load: `tox -e endurance` at half scale",

@@ -54,6 +54,7 @@ SECTIONS = {
         "service": "raftos_cli.service.commands",
         "trigger": "raftos_cli.trigger.commands",
         "apply": "raftos_cli.apply.command",
+        "gateway": "raftos_cli.gateway.commands",
         "exec": "raftos_cli.exec",
     },
     "Monitoring Commands": {

@@ -32,6 +32,7 @@ from raftos.agent import lease_renewer
 from raftos.agent.accounts import Accounts
 from raftos.agent.address import find_address
 from raftos.agent.attempts import GRACE_S, Allocation, Attempts, attempt_of
+from raftos.agent.certificates import TLS_SUFFIX, InstanceCertificates
 from raftos.agent.environment import environment
 from raftos.agent.exec import SESSION
 from raftos.agent.gpu_sampler import GpuSampler
@@ -42,11 +43,13 @@ from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
 from raftos.client.contexts import Target
+from raftos.client.service.identity import DIRECTORY_VARIABLE
 from raftos.errors import InvalidInput, RaftosError, Unauthorized
 from raftos.levels import AGENT_LEVELS_SINCE, GPU_LOAD_SINCE, GROUPS_SINCE, SERVICES_SINCE, TASK_OUTPUT_SINCE
 from raftos.rpc import agents
 from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Assigned, Errand, Load, Sync
 from raftos.rpc.base import Given, Verb, Wanted
+from raftos.rpc.services import SIGN_INSTANCE
 from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES, MAX_REASON_BYTES, RESULT_DROPPED, Usage
 from raftos.state.domains.tasks.spec import MAX_NAMES
 
@@ -153,7 +156,12 @@ class Agent:
         self._endpoints = settings.access.endpoints if settings.access else ()
         self._address = ""
         self._address_looked_up = asyncio.Event()
-        self._instances = InstanceMonitor(self.supervisor, lambda: self._address, self._due.set)
+        self._certificates = InstanceCertificates(
+            settings.work, self.supervisor, lambda request: cluster.ask(SIGN_INSTANCE, request), self._heard
+        )
+        self._instances = InstanceMonitor(
+            self.supervisor, lambda: self._address, self._due.set, self._certificates
+        )
         self._rejected_s: float | None = None
 
     @property
@@ -189,6 +197,7 @@ class Agent:
             self._spawn(self._renew_overdue_leases(), self._chores)
             self._spawn(self._gpus.run(), self._chores)
             self._spawn(self._instances.sample_cpu(), self._chores)
+            self._spawn(self._certificates.keep_renewing(), self._chores)
             self._spawn(self._follow_address(), self._chores)
             with suppress(TimeoutError):  # A slow resolver must not delay lease renewals.
                 await asyncio.wait_for(self._address_looked_up.wait(), ADDRESS_WAIT_S)
@@ -350,9 +359,13 @@ class Agent:
             address=self._address,
             endpoints=self._endpoints,
         )
+        launch = self.supervisor.start
+        if assigned.service and assigned.service.tls:
+            variables[DIRECTORY_VARIABLE] = str(self._certificates.folder(run))
+            launch = self._certificates.start
         argv = [word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv]
         argv, defaults = self._settings.jobs.prepare(argv) if self._settings.jobs else (argv, {})
-        self.supervisor.start(Order(
+        launch(Order(
             run=run,
             argv=argv,
             environment={**defaults, **self._settings.task_env, **variables, **spec.env},
@@ -370,9 +383,11 @@ class Agent:
         ))  # fmt: skip
 
     def cover(self, leases: dict[str, float]) -> None:
+        self._certificates.cover(leases)
         self.supervisor.cover(leases)
 
     def stop(self, run: str, grace_s: float) -> None:
+        self._certificates.abandon(run, "cancelled before it started")
         self.supervisor.stop(run, grace_s)
 
     def forget(self, run: str) -> None:
@@ -388,8 +403,11 @@ class Agent:
             taken = msgspec.convert(event.note, Allocation)
             self._attempts.found(event.run, taken)
             self._instances.watch(event.run, taken)
+            if taken.service and taken.service.tls:
+                self._certificates.watch(event, taken.service.tls)
             return
         self._instances.forget(event.run)
+        self._certificates.forget(event.run)
         self._attempts.ended(event.run, ended_of(event))
         self._attempts.begin(boot_s())
         self._due.set()
@@ -409,7 +427,7 @@ class Agent:
                 _log.error("no task can run here, as its folder belongs to somebody else", folder=str(work))
                 return
             for folder in work.iterdir():
-                if not self._attempts.is_running(folder.name):
+                if not self._attempts.is_running(folder.name.removesuffix(TLS_SUFFIX)):
                     shutil.rmtree(folder, ignore_errors=True)
 
 

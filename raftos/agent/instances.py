@@ -17,12 +17,15 @@ from functools import partial
 import psutil
 
 from raftos.agent.attempts import Allocation, attempt_of
+from raftos.agent.certificates import InstanceCertificates
 from raftos.agent.exec import SESSION, Session
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import SupervisorClient, connect
+from raftos.client.service.identity import DIRECTORY_VARIABLE
 from raftos.health import HealthMonitor, probe
 from raftos.rpc.agents import InstanceReport
 from raftos.rpc.machines import Read
+from raftos.state.domains.services import dns_name
 from raftos.state.domains.tasks import port_variable
 from raftos.state.domains.tasks.instance import HealthCheck
 
@@ -33,10 +36,15 @@ class InstanceMonitor:
     """`address()` is the node's address; `on_change()` is called when an instance's health changes."""
 
     def __init__(
-        self, supervisor: SupervisorClient, address: Callable[[], str], on_change: Callable[[], None]
+        self,
+        supervisor: SupervisorClient,
+        address: Callable[[], str],
+        on_change: Callable[[], None],
+        certificates: InstanceCertificates,
     ) -> None:
         self._supervisor = supervisor
         self._address = address
+        self._certificates = certificates
         self._on_change = on_change
         self.monitors: dict[str, HealthMonitor] = {}
         """By run."""
@@ -45,7 +53,9 @@ class InstanceMonitor:
     def watch(self, run: str, taken: Allocation) -> None:
         if taken.service is not None and run not in self.monitors:
             check = taken.service.check
-            self.monitors[run] = HealthMonitor(check, partial(self._check, check, taken), self._on_change)
+            self.monitors[run] = HealthMonitor(
+                check, partial(self._check, run, check, taken), self._on_change
+            )
 
     def forget(self, run: str) -> None:
         if (monitor := self.monitors.pop(run, None)) is not None:
@@ -84,14 +94,22 @@ class InstanceMonitor:
             }
             before, before_s = used, before_s + elapsed_s
 
-    async def _check(self, check: HealthCheck, taken: Allocation) -> str:
+    async def _check(self, run: str, check: HealthCheck, taken: Allocation) -> str:
         if check.kind == "command":
-            return await self._run_command(check, taken)
-        return await probe(check, _local(self._address()), next(iter(taken.ports.values()), 0))
+            return await self._run_command(run, check, taken)
+        endpoint = _local(self._address()), next(iter(taken.ports.values()), 0)
+        if check.kind == "http" and taken.service and taken.service.tls:
+            context = self._certificates.identity_of(run).client_context()
+            return await probe(check, *endpoint, context, dns_name(taken.service.name))
+        return await probe(check, *endpoint)
 
-    async def _run_command(self, check: HealthCheck, taken: Allocation) -> str:
+    async def _run_command(self, run: str, check: HealthCheck, taken: Allocation) -> str:
         assert taken.account is not None
         variables = {port_variable(name): str(port) for name, port in taken.ports.items()}
+        if taken.ports:
+            variables["PORT"] = str(next(iter(taken.ports.values())))
+        if taken.service and taken.service.tls:
+            variables[DIRECTORY_VARIABLE] = str(self._certificates.folder(run))
         order = Order(
             f"{SESSION}{secrets.token_hex(8)}",
             ["/bin/sh", "-c", check.command],

@@ -27,6 +27,7 @@ from raftos.api.routes.batch import BatchRoute
 from raftos.api.routes.beacons import BeaconService
 from raftos.api.routes.bytes import byte_routes
 from raftos.api.routes.cluster import ClusterService
+from raftos.api.routes.discovery import DiscoveryViews
 from raftos.api.routes.domains import Handler
 from raftos.api.routes.health import Readyz, livez
 from raftos.api.routes.metrics import Metrics
@@ -39,6 +40,7 @@ from raftos.member.definitions import DefinitionService
 from raftos.member.member import Member
 from raftos.member.membership import MembershipService
 from raftos.member.secrets import SecretService
+from raftos.member.workload_signer import WorkloadSigner
 from raftos.rpc.access import ENTER, ENTRANCES, LOGIN, LOGOUT
 from raftos.rpc.agents import RETURN, SYNC
 from raftos.rpc.base import Identity, Served
@@ -93,6 +95,8 @@ def routes_of(
         *BeaconService(member).served,
         *DefinitionService(member).served,
         *SecretService(member).served,
+        *DiscoveryViews(member).served,
+        *WorkloadSigner(member).served,
         *more,
         HISTORY.by(member.load_history.show),
         *(files.served if files else ()),

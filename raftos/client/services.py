@@ -13,18 +13,22 @@ import asyncio
 import os
 import time
 from collections.abc import Sequence
-from typing import Unpack
+from typing import Any, Unpack
 
 import msgspec
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
+from raftos.client.fanout import FanOut
 from raftos.client.service.definition import ServiceOptions, definition_of, parse_check, with_options
+from raftos.client.service.identity import TlsIdentity, instance_identity, renewed
 from raftos.errors import NotFound, RaftosError, Unavailable
 from raftos.rpc.definitions import Difference
+from raftos.rpc.services import SIGN_CLIENT, SignClient
 from raftos.state.domains import services
 from raftos.state.domains.services import (
+    CatalogEntry,
     PutService,
     Route,
     Service,
@@ -33,11 +37,13 @@ from raftos.state.domains.services import (
     ServiceInstance,
 )
 from raftos.state.domains.tasks import Spec
+from raftos.state.limits import check_count
 
 POLL_S = 0.2
 WAIT_S = 1_800.0
 
 _decode_change = msgspec.msgpack.Decoder(ServiceChange).decode
+_decode_catalog = msgspec.msgpack.Decoder(services.Catalog).decode
 _decode_detail = msgspec.msgpack.Decoder(ServiceDetail).decode
 _decode_services = msgspec.msgpack.Decoder(services.Services).decode
 _decode_instances = msgspec.msgpack.Decoder(services.ServiceInstances).decode
@@ -48,6 +54,7 @@ class AsyncServices:
 
     def __init__(self, core: Core) -> None:
         self._core = core
+        self._identity: TlsIdentity | None = None
 
     async def run(
         self, /, name: str, argv: Sequence[str] = (), **options: Unpack[ServiceOptions]
@@ -149,6 +156,50 @@ class AsyncServices:
         query = services.FindInstances(name, near, zone, region)
         return (await self._core.query(query, _decode_instances, stale=stale)).items
 
+    async def catalog(self, *, routed: bool = False, stale: bool = True) -> Sequence[CatalogEntry]:
+        """All services, or those with a route, with their healthy instances. Works without a quorum."""
+        return (await self._core.query(services.ReadCatalog(routed), _decode_catalog, stale=stale)).items
+
+    async def tls_identity(self) -> TlsIdentity:
+        """A key and certificate for calling services that use mutual TLS; call it again to renew them.
+
+        Inside an instance with TLS they are the instance's. Otherwise they name the caller, who needs the
+        role `user` and the policy `unrestricted`. Raises Denied.
+        """
+        self._identity = instance_identity() or await renewed(
+            self._identity, lambda key: self._core.ask(SIGN_CLIENT, SignClient(key))
+        )
+        return self._identity
+
+    async def call(
+        self,
+        *targets: str,
+        json: Any = msgspec.UNSET,
+        all_instances: bool = False,
+        fan_out: FanOut | None = None,
+        timeout_s: float = 30.0,
+    ) -> Any:
+        """Request each `NAME[/PATH]` concurrently from its nearest instance, and combine the responses.
+
+        It sends a GET, or a POST of `json`. By default all must succeed, and the result is a list in the
+        order of the targets. Raises InvalidInput, NotFound, Denied, and RaftosError if too few succeed.
+        """
+        from raftos.client.service.calls import MAX_REQUESTS, Call, Caller, parse_target
+
+        check_count("targets", len(targets), 1, MAX_REQUESTS)
+        calls = []
+        for target, (name, path) in [(each, parse_target(each)) for each in targets]:
+            found = [each for each in await self.instances(name) if each.port]
+            if all_instances and found:
+                calls += [Call(f"{target}@{each.id}", name, path, [each]) for each in found]
+            else:
+                calls.append(Call(target, name, path, found))
+        check_count("requests", len(calls), 1, MAX_REQUESTS)
+        needs_tls = any(each.tls for call in calls for each in call.instances)
+        context = (await self.tls_identity()).client_context() if needs_tls else None
+        body = None if json is msgspec.UNSET else msgspec.json.encode(json)
+        return await Caller(body, context, timeout_s).gather(calls, fan_out or FanOut())
+
     async def wait(
         self, name: str, *, version: int | None = None, timeout_s: float = WAIT_S
     ) -> ServiceDetail | None:
@@ -208,4 +259,7 @@ class BlockingServices(Blocking):
     list = blocking(AsyncServices.list)
     show = blocking(AsyncServices.show)
     instances = blocking(AsyncServices.instances)
+    catalog = blocking(AsyncServices.catalog)
+    tls_identity = blocking(AsyncServices.tls_identity)
+    call = blocking(AsyncServices.call)
     wait = blocking(AsyncServices.wait)

@@ -26,6 +26,8 @@ def run_program(argv: list[str], directory: Path, logs: Path | None) -> int:
     except OSError as error:
         sys.stderr.write(f"cannot run {argv[0]} on this node: {error.strerror}\n")
         return 127 if isinstance(error, FileNotFoundError) else 126
+    for reload_signal in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(reload_signal, lambda number, _: process.send_signal(number))
     with process:
         if logs:
             _copy_output(process, logs)

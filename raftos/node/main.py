@@ -23,7 +23,7 @@ import sqlite3
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing, nullcontext
 from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -253,6 +253,7 @@ async def running(
                 member, foreign, refusals, pin_of(authority), certificates.api if certificates else None
             )
         )
+        await stack.enter_async_context(_dns(member))
         background.start()
         stack.push_async_callback(background.stop)
         await stack.enter_async_context(own.running())
@@ -260,6 +261,14 @@ async def running(
         stack.callback(announcing.cancel)
         stack.push_async_callback(_step_down, member)
         yield driver
+
+
+def _dns(member: Member) -> AbstractAsyncContextManager[None]:
+    if not member.config.dns_listen:
+        return nullcontext()
+    from raftos.gateways.dns.server import serve_dns  # Slow to import.
+
+    return serve_dns(member, member.config.dns_listen)
 
 
 async def _announce(config: Config, endpoint: str, pin: str) -> None:

@@ -17,6 +17,7 @@ from raftos.rpc import (
     history,
     machines,
     secrets,
+    services,
     snapshot,
 )
 from raftos.rpc.base import Verb
@@ -32,4 +33,5 @@ SERVICES: dict[str, tuple[Verb[Any, Any], ...]] = {
     "chunks": chunks.VERBS,
     "definitions": definitions.VERBS,
     "secrets": secrets.VERBS,
+    "services": services.VERBS,
 }

@@ -24,8 +24,8 @@ _ADDED: dict[Role, str] = {
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
-        services.list services.show services.instances
         triggers.list triggers.show
+        services.list services.show services.instances services.catalog services.prometheus services.traefik
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
         files.begun files.uploads files.parts files.walk
@@ -36,9 +36,9 @@ _ADDED: dict[Role, str] = {
         chat.create chat.archive chat.post chat.edit chat.redact chat.mark beacons.announce
         etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact secrets.set secrets.remove
         tasks.submit tasks.extend tasks.cancel tasks.retry tasks.definition
-        services.put services.scale services.rollback services.stop services.remove
         triggers.put triggers.pause triggers.resume triggers.fire triggers.remove
         definitions.compare
+        services.put services.scale services.rollback services.stop services.remove services.sign_client
         chunks.group chunks.lacking chunks.store
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
@@ -57,7 +57,7 @@ _ADDED: dict[Role, str] = {
         stores.has stores.keep stores.read stores.inspect secrets.rotate secrets.unlock secrets.export_keys
     """,
     "member": "cluster.join",
-    "agent": "agents.enroll agents.sync agents.return",
+    "agent": "agents.enroll agents.sync agents.return services.sign_instance",
 }
 
 NEEDED: dict[str, Role] = {name: role for role, names in _ADDED.items() for name in names.split()}
@@ -87,7 +87,7 @@ MAY: dict[Role, frozenset[str]] = {role: _may(role) for role in _ADDED}
 
 
 _ROUTINE = {
-    "access.policies", "access.check",
+    "access.policies", "access.check", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
 }  # fmt: skip
@@ -99,7 +99,7 @@ AUDITED = frozenset(
 
 LASTING = {
     "triggers.put",
-    "services.put", "services.chown", "services.register", "services.deregister",
+    "services.put", "services.chown", "services.register", "services.deregister", "services.sign_client",
     "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
     "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",

@@ -21,9 +21,18 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+    load_pem_private_key,
+    load_pem_public_key,
+)
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftos.config import is_host
 from raftos.security import tls
@@ -34,6 +43,8 @@ _VALID = timedelta(days=397)
 """The longest that browsers accept."""
 _HEAD_START = timedelta(days=7)
 """A certificate begins before it is made: clocks differ."""
+_WORKLOAD_VALID, _WORKLOAD_HEAD_START = timedelta(hours=24), timedelta(hours=1)
+_COMMON_NAME_LENGTH = 64
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 _DERIVED_BYTES = 48
 """More than a key has, so that none is likelier than another (FIPS 186-5, A.2.1)."""
@@ -101,6 +112,47 @@ class Authority:
         )
 
 
+class WorkloadAuthority(Authority):
+    """The root for services. It is separate, because any certificate of the cluster CA passes as a member."""
+
+    def __init__(self, secret: bytes) -> None:
+        super().__init__(derive(secret, "raftos workloads", 32))
+
+    def issue(self, public_key_pem: str, uri: str, host: str | None, now: datetime) -> str:
+        """A certificate for a client, and with `host` also for a server. Raises ValueError for a bad key."""
+        try:
+            key = load_pem_public_key(public_key_pem.encode())
+        except UnsupportedAlgorithm:
+            key = None
+        if not (isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == ec.SECP256R1.name):
+            raise ValueError("not a P-256 key")
+        names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
+        usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        if host is not None:
+            names.append(x509.DNSName(host))
+            usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
+        subject = host if host and len(host) <= _COMMON_NAME_LENGTH else "raftos workload"
+        unsigned = (
+            self._unsigned(subject, key, (now - _WORKLOAD_HEAD_START, now + _WORKLOAD_VALID))
+            .serial_number(x509.random_serial_number())
+            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+            .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        )
+        return _pem(unsigned.sign(self._key, hashes.SHA256()))
+
+
+def new_key() -> str:
+    """A P-256 private key as PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+
+
+def public_key_of(key_pem: str) -> str:
+    key = load_pem_private_key(key_pem.encode(), None).public_key()
+    return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+
+
 class Certificates:
     """The contexts of one member for TLS: `api` for its clients, `links` for its peers.
 
@@ -131,10 +183,10 @@ class Certificates:
         shown += [other.vouch_for(first) for other in others]
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
         for context in (self.api, *self.links):
-            _load(context, private + "".join(map(_pem, shown)))
+            load_chain(context, private + "".join(map(_pem, shown)))
 
 
-def _load(context: ssl.SSLContext, chain: str) -> None:
+def load_chain(context: ssl.SSLContext, chain: str) -> None:
     """Python takes a chain from files only; this one is never on a disk."""
     file = os.memfd_create("certificate")
     try:

@@ -62,7 +62,8 @@ SERVICES = (
     ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE service_instances (
         task INTEGER PRIMARY KEY, service TEXT NOT NULL, version INTEGER NOT NULL, node TEXT NOT NULL,
-        created_ms INTEGER NOT NULL, since_ms INTEGER NOT NULL, phase TEXT NOT NULL, detail TEXT NOT NULL
+        created_ms INTEGER NOT NULL, since_ms INTEGER NOT NULL, phase TEXT NOT NULL, detail TEXT NOT NULL,
+        tls INTEGER NOT NULL
     ) STRICT""",
     "CREATE INDEX service_instances_service ON service_instances (service)",
     """CREATE TABLE service_externals (

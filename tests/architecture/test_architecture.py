@@ -82,6 +82,7 @@ MAY_IMPORT = {
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
     "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
     "control": {"launcher.layout", "rpc", "state", "levels", "config", "errors"},
+    "member.workload_signer": {"member", "security.certificates", "state", "rpc", "levels", "errors"},
     "member.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
     "member": {
         "member.monitor", "member.alarms", "member.reports", "member.trigger_sources",

@@ -21,12 +21,16 @@ def task_env():
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory, task_env):
-    """Three nodes of one core each, so that the ranks of a group are on different nodes."""
-    caches = {
+def caches(tmp_path_factory):
+    return {
         "XDG_CACHE_HOME": str(tmp_path_factory.mktemp("cache")),
         "UV_CACHE_DIR": subprocess.check_output(["uv", "cache", "dir"], text=True).strip(),
     }
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory, task_env, caches):
+    """Three nodes of one core each, so that the ranks of a group are on different nodes."""
     with running_cluster(tmp_path_factory.mktemp("jobs"), 3) as made:
         for member in made.members:
             made.configure(

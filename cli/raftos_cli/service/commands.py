@@ -10,9 +10,11 @@ import click
 import msgspec
 
 from raftos.errors import InvalidInput, RaftosError, StartupError
-from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import from_cluster, nodes
+from raftos_cli.common.output import json_line
 from raftos_cli.common.passthrough import Wrapping, words_of
+from raftos_cli.job.options import fan_out_of, fan_out_options
 from raftos_cli.service import display
 from raftos_cli.service.options import route_option, service_arguments, service_options
 
@@ -142,6 +144,44 @@ def instances(run: Invocation, name: str, near: str | None) -> None:
     with run.client() as client:
         items = client.services.instances(name, near=near)
     run.output.data({"items": items}, lambda: display.print_instances(items))
+
+
+@service.command(
+    "call",
+    examples="""
+        raftos service call users/7 orders/by-user/7 --merge object
+        raftos service call web/stats --all --merge sum
+    """,
+)
+@click.argument("targets", nargs=-1, required=True, metavar="NAME[/PATH]...", shell_complete=service_names)
+@click.option("--all", "all_instances", is_flag=True, help="Call every healthy instance, not the nearest.")
+@click.option("--data", type=Text(), metavar="JSON", help="POST this value; @FILE reads it from a file.")
+@click.option("--time-limit", type=Duration(), metavar="DURATION", help="For each request.  [default: 30s]")
+@fan_out_options
+@pass_invocation
+def call(run: Invocation, /, targets: tuple[str, ...], data: str | None, **options: Any) -> None:
+    """Send HTTP requests to services, and print the combined responses as JSON.
+
+    Exits 1 if too few of them succeed.
+    """
+    from raftos.client.service.calls import MAX_BODY_BYTES
+    from raftos.textinput import read_text
+
+    if data is not None and data.startswith("@"):
+        data = read_text(data[1:], MAX_BODY_BYTES)
+    try:
+        body = msgspec.UNSET if data is None else msgspec.json.decode(data, type=msgspec.Raw)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise InvalidInput(f"--data is not valid JSON: {error}") from None
+    with run.client() as client:
+        answer = client.services.call(
+            *targets,
+            json=body,
+            all_instances=options["all_instances"],
+            fan_out=fan_out_of(options),
+            timeout_s=options["time_limit"] or 30.0,
+        )
+    click.echo(json_line(answer))
 
 
 @service.command("logs", examples="raftos service logs -f --tail 20 web")

@@ -81,6 +81,7 @@ def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
         "mode": service.settings.mode.replace("_", " "),
         "instances": f"{service.healthy} of {service.desired} healthy, {service.updated} up to date",
         "routes": _routes(service),
+        "tls": "yes" if service.current and service.current.tls else None,
         "waits for": service.waits_for,
     }
     if scale is not None:

@@ -44,6 +44,8 @@ _OPTIONS = (
     click.option("--check", metavar="CHECK", help="http:/PATH, tcp, none or a command.  [default: tcp]"),
     _duration("--check-interval", "Time between checks.  [default: 2s]"),
     _duration("--check-timeout", "Time limit of a check.  [default: 2s]"),
+    click.option("--tls/--no-tls", default=None, help="Provide certificates in $RAFTOS_TLS_DIR."),
+    click.option("--reload-signal", metavar="SIGNAL", help="HUP, USR1 or USR2, sent after their renewal."),
     click.option("--spread", type=Text(), metavar="LABEL", help="Label to spread over.  [default: node]"),
     route_option,
     click.option(

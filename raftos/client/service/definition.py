@@ -20,6 +20,7 @@ from raftos.state.domains.services import (
     Route,
     ServiceDetail,
     ServiceSettings,
+    TlsOptions,
 )
 from raftos.state.domains.tasks import Access, Spec
 
@@ -41,6 +42,8 @@ class ServiceOptions(TypedDict, total=False):
     check: str
     check_interval_s: float
     check_timeout_s: float
+    tls: bool
+    reload_signal: str
     spread: str
     routes: Sequence[str]
     rate_limit: int
@@ -93,6 +96,7 @@ def definition_of(service: ServiceDetail) -> PutService:
         service.settings,
         tuple(version.env),
         service.revision,
+        tls=version.tls,
     )
 
 
@@ -129,6 +133,7 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         spec=spec,
         check=_check(base.check, spec, given),
         fixed_ports=fixed_ports,
+        tls=_tls(base.tls, given),
         settings=_settings(base.settings, given),
         keep_env=tuple(name for name in base.keep_env if name not in replaced),
     )
@@ -165,6 +170,18 @@ def _check(current: HealthCheck | None, spec: Spec, given: Mapping[str, Any]) ->
         interval_ms=given.get("check_interval_ms", current.interval_ms),
         timeout_ms=given.get("check_timeout_ms", current.timeout_ms),
     )
+
+
+def _tls(current: TlsOptions | None, given: Mapping[str, Any]) -> TlsOptions | None:
+    if not given.get("tls", current is not None):
+        if given.get("reload_signal"):
+            raise InvalidInput("--reload-signal needs --tls")
+        return None
+    name = given.get("reload_signal", current.reload_signal if current else "")
+    try:
+        return msgspec.convert({"reload_signal": str(name).upper().removeprefix("SIG")}, TlsOptions)
+    except msgspec.ValidationError:
+        raise InvalidInput(f"the reload signal is {name!r}; use HUP, USR1 or USR2") from None
 
 
 def _settings(current: ServiceSettings, given: Mapping[str, Any]) -> ServiceSettings:

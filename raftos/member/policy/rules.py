@@ -96,6 +96,9 @@ _TABLE: dict[str, Rule] = {
     "services.put services.scale services.rollback": Rule(services.check_launch),
     "services.stop services.remove": needs("write", "service", "name"),
     "services.show services.instances": needs("read", "service", "name"),
+    "services.catalog": Rule(answer=services.read_catalog),
+    "services.prometheus services.traefik": PUBLIC,  # They read the catalog as the caller.
+    "services.sign_client": FORBIDDEN,  # The certificate is valid at every service.
     "services.list": Rule(answer=services.list_services),
     # Triggers
     "triggers.put triggers.resume triggers.fire": Rule(triggers.check_launch),

@@ -172,7 +172,8 @@ CASES = [
     ),
     denied("services.put", name="own-hidden", spec=SPEC),
     denied("services.scale", name="own-hidden", replicas=2),
-    filtered("services.list"),
+    *(filtered(f"services.{verb}") for verb in ("list", "catalog", "prometheus", "traefik")),
+    denied("services.sign_client", public_key=""),
     # Tasks
     *(absent(f"tasks.{verb}", id=TASK) for verb in ("show", "definition", "logs", "cancel", "retry")),
     absent("tasks.logs", id=TASK, node="n1", attempt=1, relayed=True),

@@ -128,7 +128,7 @@ def resolve(
     spec = replace(spec, env=env, needs={"cpu": DEFAULT_CPU, **spec.needs})
     if (scale := settings.autoscale) is not None:
         settings = replace(settings, replicas=min(max(record.settings.replicas, scale.min), scale.max))
-    return Template(spec, command.check, command.fixed_ports), settings
+    return Template(spec, command.check, command.fixed_ports, command.tls), settings
 
 
 def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> Result:

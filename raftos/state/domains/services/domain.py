@@ -57,6 +57,7 @@ DOMAIN = Domain(
     },
     queries={
         vocabulary.ListServices: queries.list_services,
+        vocabulary.ReadCatalog: queries.read_catalog,
         vocabulary.ShowService: queries.show_service,
         vocabulary.FindInstances: queries.find_instances,
     },

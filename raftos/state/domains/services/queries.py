@@ -15,9 +15,13 @@ from raftos.state.domains.access import principals
 from raftos.state.domains.agents.domain import decode_details
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import ServiceRecord
+from raftos.state.domains.services.settings import is_ip_address
 from raftos.state.domains.services.vocabulary import (
+    Catalog,
+    CatalogEntry,
     FindInstances,
     ListServices,
+    ReadCatalog,
     Service,
     ServiceDetail,
     ServiceInstance,
@@ -28,7 +32,7 @@ from raftos.state.domains.services.vocabulary import (
 )
 
 _INSTANCES = """
-SELECT task >> 20, instance.node, instance.version, detail, tasks.ports, agents.more, CASE
+SELECT task >> 20, instance.node, instance.version, detail, tasks.ports, agents.more, tls, CASE
     WHEN tasks.state < 2 THEN 'pending'
     WHEN agents.state IS NOT 'alive' THEN 'unreachable'
     WHEN tasks.state > 2 THEN 'stopping'
@@ -54,17 +58,20 @@ def _location(details: bytes | None) -> tuple[str, str, str]:
     if details is None:
         return "", "", ""
     node = decode_details(details)
-    address = node.address if isinstance(node.address, str) else ""
+    address = node.address if isinstance(node.address, str) and is_ip_address(node.address) else ""
     return address, node.labels.get("zone", ""), node.labels.get("region", "")
 
 
 @lru_cache(maxsize=2_048)
 def _instance(row: tuple[Any, ...]) -> ServiceInstance:
-    task, node, version, detail, encoded_ports, details, state = row
+    task, node, version, detail, encoded_ports, details, tls, state = row
     address, zone, region = _location(details)
     ports = _decode_ports(encoded_ports) if encoded_ports else {}
+    ports = {name: port for name, port in ports.items() if 0 < port < 2**16}  # As an agent reported them.
     first = next(iter(ports.values()), None)
-    return ServiceInstance(str(task), address, first, ports, node, zone, region, version, state, detail)
+    return ServiceInstance(
+        str(task), address, first, ports, node, zone, region, version, state, detail, bool(tls)
+    )
 
 
 def _external(address: str, port: int, phase: str, detail: str, blob: bytes) -> ServiceInstance:
@@ -79,8 +86,23 @@ def instances_of(db: sqlite3.Connection, name: str) -> list[ServiceInstance]:
     return managed or [_external(*row) for row in db.execute(_EXTERNALS, (name,))]
 
 
+def _discoverable(db: sqlite3.Connection, name: str) -> list[ServiceInstance]:
+    return [each for each in instances_of(db, name) if each.state == "healthy" and each.address]
+
+
+def read_catalog(db: sqlite3.Connection, query: ReadCatalog) -> Catalog:
+    items = []
+    for record in records.load_all(db):
+        if record.settings.routes or not query.routed:
+            instances = [each for each in _discoverable(db, record.name) if each.port]
+            items.append(
+                CatalogEntry(record.name, record.settings.routes, record.settings.rate_limit, instances)
+            )
+    return Catalog(items)
+
+
 def find_instances(db: sqlite3.Connection, query: FindInstances) -> ServiceInstances:
-    healthy = [each for each in instances_of(db, query.name) if each.state == "healthy" and each.address]
+    healthy = _discoverable(db, query.name)
     if not healthy and records.load(db, query.name) is None:
         raise NotFound(records.missing(query.name).message)
     zone = region = ""
@@ -148,6 +170,8 @@ def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
         stored = records.decode_template(blob)
         spec, names = replace(stored.spec, env={}), sorted(stored.spec.env)
         versions.append(
-            ServiceVersion(version, _wall(db, created_ms), spec, names, stored.check, stored.fixed_ports)
+            ServiceVersion(
+                version, _wall(db, created_ms), spec, names, stored.check, stored.fixed_ports, stored.tls
+            )
         )
     return ServiceDetail(**asdict(_summary(db, record, instances)), instances=instances, versions=versions)

@@ -9,7 +9,13 @@ import msgspec
 from raftos.state.command import Ok, Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin
-from raftos.state.domains.services.settings import KEPT_VERSIONS, SERVICES, HealthCheck, ServiceSettings
+from raftos.state.domains.services.settings import (
+    KEPT_VERSIONS,
+    SERVICES,
+    HealthCheck,
+    ServiceSettings,
+    TlsOptions,
+)
 from raftos.state.domains.services.vocabulary import InstanceFailure, Rollout, ServiceChange, ServiceChanged
 from raftos.state.domains.tasks import Spec
 from raftos.state.limits import shown
@@ -22,6 +28,7 @@ class Template(msgspec.Struct, frozen=True, omit_defaults=True):
     spec: Spec
     check: HealthCheck | None = None
     fixed_ports: dict[str, int] = {}
+    tls: TlsOptions | None = None
 
 
 class ServiceRecord(msgspec.Struct, omit_defaults=True):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from functools import lru_cache
 from typing import Annotated, Literal
 
 import msgspec
@@ -15,9 +16,11 @@ from raftos.errors import InvalidInput
 from raftos.state.command import described
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, MAX_TIME_MS
 from raftos.state.domains.tasks.instance import HealthCheck as HealthCheck
+from raftos.state.domains.tasks.instance import TlsOptions as TlsOptions
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
 SERVICES = "services.count"
+DNS_ZONE = "raftos"
 MAX_SERVICES = 1_000
 MAX_REPLICAS = 500
 MAX_EXTERNAL = 100
@@ -112,6 +115,20 @@ class ServiceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
         check_number("healthy_deadline_ms", self.healthy_deadline_ms, 1_000, MAX_TIME_MS)
 
 
+def dns_name(service: str) -> str:
+    """The name of a service in DNS and in its certificates."""
+    return f"{service}.service.{DNS_ZONE}"
+
+
+@lru_cache(maxsize=1_024)
+def is_ip_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return "%" not in text  # A scope id could be any text.
+
+
 def check_routes(routes: tuple[Route, ...]) -> None:
     check_count("routes", len(routes), 0, MAX_ROUTES)
     for route in routes:
@@ -138,11 +155,9 @@ def check_health_check(check: HealthCheck) -> None:
 
 
 def check_external_address(text: str) -> None:
-    try:
-        address = ipaddress.ip_address(text.replace("%", "!"))  # A scope id could be any text.
-    except ValueError:
-        raise InvalidInput(f"{shown(text)} is not an IP address") from None
-    if any(address in network for network in _NOT_A_HOST):
+    if not is_ip_address(text):
+        raise InvalidInput(f"{shown(text)} is not an IP address")
+    if any(ipaddress.ip_address(text) in network for network in _NOT_A_HOST):
         raise InvalidInput(
             f"{text} is link-local, multicast, IPv4-mapped or unspecified; use a host's address"
         )

@@ -68,13 +68,16 @@ class Launch(Step, frozen=True, tag="services.launch"):
         lease_ms = spec.lost_after_ms if is_singleton else MAX_TIME_MS
         spec = replace(spec, where={**spec.where, "node": self.node}, losses=0, lost_after_ms=lease_ms)
         check = template.check or HealthCheck("tcp" if spec.ports else "none")
-        options = InstanceOptions(record.name, record.version, check, template.fixed_ports)
+        options = InstanceOptions(record.name, record.version, check, template.fixed_ports, template.tls)
         submit = Submit(spec, priority=PRIORITY, owner=record.owner, origin=record.origin)
         if isinstance(result := apply_submit(db, submit, context, service=options), Rejected):
             return result
         record.launches += 1
         row = (context.revision << NUMBER_BITS, record.name, record.version, self.node, context.time_ms)
-        db.execute("INSERT INTO service_instances VALUES (?1, ?2, ?3, ?4, ?5, ?5, 'starting', '')", row)
+        db.execute(
+            "INSERT INTO service_instances VALUES (?1, ?2, ?3, ?4, ?5, ?5, 'starting', '', ?6)",
+            (*row, template.tls is not None),
+        )
         return None
 
 

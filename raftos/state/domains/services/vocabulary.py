@@ -27,6 +27,7 @@ from raftos.state.domains.services.settings import (
     HealthCheck,
     Route,
     ServiceSettings,
+    TlsOptions,
     check_external_address,
     check_health_check,
     check_label,
@@ -68,6 +69,7 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
     settings: Annotated[ServiceSettings, described("Count, placement and routes.")] = ServiceSettings()
     keep_env: Annotated[tuple[str, ...], described("Variables that keep their current value.")] = ()
     if_revision: Annotated[int | None, described("The expected revision; 0 for a new service.")] = None
+    tls: Annotated[TlsOptions | None, described("Turns on certificates for mutual TLS.")] = None
     owner: Owner = ""
     origin: OriginField = msgspec.UNSET
 
@@ -91,6 +93,8 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
             check_label("port name", name)
         for number in self.fixed_ports.values():
             check_number("a fixed port", number, 1, 65_535)
+        if len(set(self.fixed_ports.values())) < len(self.fixed_ports):
+            raise InvalidInput("two ports have the same fixed number")
         if not self.fixed_ports.keys() <= set(spec.ports):
             raise InvalidInput("`fixed_ports` names a port that the spec does not have")
 
@@ -212,6 +216,14 @@ class FindInstances(Query, frozen=True, tag="services.instances"):
         check_label("service name", self.name)
 
 
+class ReadCatalog(Query, frozen=True, tag="services.catalog"):
+    """All services with their routes and their healthy instances that have a port, for proxies."""
+
+    min_level: ClassVar[int] = SERVICES_SINCE
+
+    routed: Annotated[bool, described("Only services with a route.")] = False
+
+
 class ServiceInstance(msgspec.Struct, frozen=True):
     """One instance. An external one has no node or version."""
 
@@ -227,6 +239,7 @@ class ServiceInstance(msgspec.Struct, frozen=True):
         str, described("pending, starting, healthy, unhealthy, unreachable, draining or stopping.")
     ]
     detail: Annotated[str, described("Why its check fails.")] = ""
+    tls: Annotated[bool, described("Whether its first port uses TLS.")] = False
 
     @property
     def endpoint(self) -> str:
@@ -236,6 +249,19 @@ class ServiceInstance(msgspec.Struct, frozen=True):
 
 class ServiceInstances(msgspec.Struct, frozen=True):
     items: list[ServiceInstance]
+
+
+class CatalogEntry(msgspec.Struct, frozen=True):
+    """What a proxy needs to know about a service."""
+
+    name: str
+    routes: tuple[Route, ...]
+    rate_limit: int
+    instances: list[ServiceInstance]
+
+
+class Catalog(msgspec.Struct, frozen=True):
+    items: list[CatalogEntry]
 
 
 class Rollout(msgspec.Struct, frozen=True):
@@ -288,6 +314,7 @@ class ServiceVersion(msgspec.Struct, frozen=True):
     env: list[str]
     check: HealthCheck | None
     fixed_ports: dict[str, int]
+    tls: TlsOptions | None = None
 
 
 class ServiceDetail(Service, frozen=True, kw_only=True):
@@ -327,6 +354,7 @@ ANSWERS: Answers = {
     RegisterInstance: ServiceChange,
     DeregisterInstance: ServiceChange,
     ListServices: Services,
+    ReadCatalog: Catalog,
     ShowService: ServiceDetail,
     FindInstances: ServiceInstances,
 }

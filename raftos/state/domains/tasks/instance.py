@@ -19,6 +19,12 @@ class HealthCheck(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     timeout_ms: int = 2_000
 
 
+class TlsOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Each instance gets a certificate, and serves TLS on its first port."""
+
+    reload_signal: Annotated[Literal["", "HUP", "USR1", "USR2"], described("Sent after a renewal.")] = ""
+
+
 class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     """The service that a task belongs to."""
 
@@ -26,3 +32,4 @@ class InstanceOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     version: int
     check: HealthCheck
     fixed_ports: dict[str, int] = {}
+    tls: TlsOptions | None = None

@@ -45,7 +45,7 @@ function Service({ name }) {
     <footer>
       ${mayChange && service.settings.mode === "replicas" && html`
         <form class="scale" onSubmit=${scale}>
-          <input name="replicas" aria-label="Replicas" type="number" min="0" required placeholder=${service.desired} /><button>Scale</button>
+          <input name="replicas" aria-label="Replicas" type="number" min="0" required placeholder=${service.desired} /><button class="button">Scale</button>
         </form>`}
       ${mayChange && service.versions.length > 1 && html`<button class="quiet" onClick=${rollBack}>Roll back</button>`}
       <span class="grow"></span><${Command}>${shell("raftos service show", name)}<//>

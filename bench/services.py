@@ -1,0 +1,194 @@
+"""Services: failed requests through HAProxy, start-up time, the discovery rate and the idle cost.
+
+    python -m bench.services [--idle-seconds 60]
+
+Starts three members, and needs `haproxy`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TypeVar
+
+import aiohttp
+import psutil
+import uvloop
+
+from bench.figures import HEAD, Row, line, median, parse_when_idle
+from bench.policies import Operation, throughput
+from bench.raftos_cluster import Raftos
+from raftos import AsyncClient
+from raftos.agent.agent import pick_ports
+
+WEB = [sys.executable, "-S", str(Path(__file__).parents[1] / "docs/examples/web_service.py")]
+LISTENER = """
+import _socket, os
+server = _socket.socket()
+server.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, 1)
+server.bind(("127.0.0.1", int(os.environ["PORT"])))
+server.listen()
+while True: os.close(server._accept()[0])
+"""
+RATE, STARTED, IDLE = 200, 100, 300
+Result = TypeVar("Result")
+TINY = {"cpu": 1}
+
+
+async def until(condition: Callable[[], Awaitable[object]]) -> None:
+    async with asyncio.timeout(120):
+        while not await condition():  # noqa: ASYNC110 - the condition is in another process
+            await asyncio.sleep(0.01)
+
+
+async def start_time(client: AsyncClient, folder: Path) -> Row:
+    """From the request until every process has run its first command."""
+    marks = folder / "started"
+    command = ["sh", "-c", f"echo >> {marks}; exec sleep 600"]
+
+    async def have_started() -> bool:
+        return marks.stat().st_size >= STARTED
+
+    async def timed(request: Awaitable[Result]) -> tuple[Result, float]:
+        marks.write_bytes(b"")
+        began_s, result = time.perf_counter(), await request
+        await until(have_started)
+        return result, time.perf_counter() - began_s
+
+    for _ in range(2):  # The first round starts the supervisors.
+        task, tasks_s = await timed(client.tasks.submit(command, count=STARTED, needs=TINY))
+        await client.tasks.cancel(task.id)
+        await client.tasks.wait(task.id)
+    _, service_s = await timed(client.services.run("many", command, replicas=STARTED, needs=TINY, drain_s=0))
+    await remove(client, "many")
+    return Row(f"starting {STARTED} instances, against tasks", service_s, "s", tasks_s, 1.5, at_most=True)
+
+
+async def remove(client: AsyncClient, name: str) -> None:
+    await client.services.wait(name, version=(await client.services.remove(name)).version)
+
+
+async def idle_cost(client: AsyncClient, pids: list[int], seconds: float) -> list[Row]:
+    members = list(map(psutil.Process, pids))
+    before = [each.memory_info().rss for each in members]
+    await client.services.run(
+        "idle",
+        [sys.executable, "-S", "-c", LISTENER],
+        replicas=IDLE,
+        ports=["tcp"],
+        needs=TINY,
+        drain_s=0,
+        min_healthy_s=1,
+    )
+    await client.services.wait("idle")
+    index = (await client.status()).commit_index
+    await asyncio.sleep(seconds)
+    entries = (await client.status()).commit_index - index
+    growth = max(each.memory_info().rss - rss for each, rss in zip(members, before, strict=True))
+    await remove(client, "idle")
+    return [
+        Row(f"log entries of {IDLE} checked instances in {seconds:g} s", entries, "", wanted=0, at_most=True),
+        Row("their memory in a member's daemon", growth / 2**20, "MiB", wanted=30, at_most=True),
+    ]
+
+
+async def discovery_rate(client: AsyncClient) -> Row:
+    operations: list[Operation] = [
+        lambda each, _: each.services.instances("web"),
+        lambda each, _: each.kv.get("first", stale=True),
+    ]
+    rounds = [[await throughput(client, each, 0.3) for each in operations] for _ in range(5)]
+    ours, peer = (median(list(rates)) for rates in zip(*rounds, strict=True))
+    return Row("discovery of 3 instances, against a stale kv get", ours, "ops/s", peer, 0.5)
+
+
+async def through_gateway(client: AsyncClient, session: aiohttp.ClientSession, leader_pid: int) -> list[Row]:
+    requests: list[asyncio.Task[int]] = []
+    first_seen: dict[str, float] = {}
+
+    async def get() -> int:
+        """The pid that responded; 0 for a failure."""
+        try:
+            async with session.get("/", headers={"Host": "web.test"}, raise_for_status=True) as response:
+                answer = await response.json()
+        except (aiohttp.ClientError, TimeoutError):
+            return 0
+        first_seen.setdefault(answer["greeting"], time.perf_counter())
+        return int(answer["pid"])
+
+    async def send() -> None:
+        began_s = time.perf_counter()
+        while True:
+            requests.append(asyncio.create_task(get()))
+            await asyncio.sleep(began_s + len(requests) / RATE - time.perf_counter())
+
+    async def is_updated() -> bool:
+        return (await client.services.show("web")).updated > 0
+
+    await until(get)
+    sender = asyncio.create_task(send())
+    await client.services.update("web", env={"GREETING": "new"})
+    await until(is_updated)
+    healthy_s = time.perf_counter()
+    await client.services.wait("web")
+    if not (instance_pid := await get()):
+        raise RuntimeError("the updated service does not respond")
+    for pid in (instance_pid, leader_pid):
+        os.kill(pid, signal.SIGKILL)
+    await asyncio.sleep(7)  # Until the leader's node has left discovery.
+    sender.cancel()
+    failed = (await asyncio.gather(*requests)).count(0)
+    what = f"failed of {len(requests)} GETs through an update, a killed instance and a killed leader"
+    return [
+        Row(what, failed, "", wanted=0, at_most=True),
+        Row("from healthy to the first request", first_seen["new"] - healthy_s, "s", wanted=2, at_most=True),
+    ]
+
+
+async def measure(pids: list[int], folder: Path, port: int, idle_s: float) -> list[Row]:
+    timeout = aiohttp.ClientTimeout(total=10)
+    async with (
+        AsyncClient() as client,
+        aiohttp.ClientSession(f"http://127.0.0.1:{port}", timeout=timeout) as session,
+    ):
+        rows = [*await idle_cost(client, pids, idle_s), await start_time(client, folder)]
+        await client.services.run(
+            "web", WEB, replicas=3, ports=["http"], check="http:/", routes=["web.test"], min_healthy_s=0.5
+        )
+        await client.services.wait("web")
+        return [*rows, await discovery_rate(client), *await through_gateway(client, session, pids[0])]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--idle-seconds", type=float, default=5)
+    arguments, port = parse_when_idle(parser), pick_ports(["http"])["http"]
+    gateway = [str(Path(sys.executable).with_name("raftos")), "gateway", "run", f"--listen=127.0.0.1:{port}"]
+    with tempfile.TemporaryDirectory() as folder:
+        os.environ["RAFTOS_HOME"] = f"{folder}/home"
+        os.environ.pop("RAFTOS_ENDPOINTS", None)
+        cluster = Raftos(Path(folder) / "home")
+        try:
+            cluster.start()
+            with subprocess.Popen(gateway, stdout=subprocess.DEVNULL) as process:
+                try:
+                    rows = uvloop.run(measure(cluster.pids(), Path(folder), port, arguments.idle_seconds))
+                finally:
+                    process.terminate()
+            print(HEAD, *map(line, rows), sep="\n")
+        finally:
+            cluster.close()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,164 @@
+"""Provides the certificates of this node's instances with `--tls`, and renews them.
+
+An order is held back until its files exist. Their directory belongs to the daemon, which reads only its own
+copy of the identity and never a file that the task can change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import psutil
+import structlog
+
+from raftos.agent.attempts import attempt_of
+from raftos.agent.supervisor.commands import make_scratch
+from raftos.agent.supervisor.run import Order
+from raftos.agent.supervisor.spawn import user
+from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
+from raftos.client.service import identity
+from raftos.client.service.identity import TlsIdentity
+from raftos.errors import NotFound, RaftosError, Unavailable
+from raftos.rpc.services import SignInstance, WorkloadCertificate
+from raftos.state.domains.tasks.instance import TlsOptions
+
+TLS_SUFFIX = ".tls"
+OWN_FILE = ".identity"
+ISSUE_S, RETRY_S = 20.0, 0.2
+
+_log = structlog.get_logger(__name__)
+
+
+class InstanceCertificates:
+    """`on_end` is told of orders that never reach the supervisor."""
+
+    def __init__(
+        self,
+        work: Path,
+        supervisor: SupervisorClient,
+        sign: Callable[[SignInstance], Awaitable[WorkloadCertificate]],
+        on_end: Callable[[Ended], None],
+    ) -> None:
+        self._work = work
+        self._supervisor = supervisor
+        self._sign = sign
+        self._on_end = on_end
+        self._held: dict[str, Order] = {}
+        self._running: dict[str, tuple[int, TlsOptions]] = {}
+        self._issuing: set[asyncio.Task[None]] = set()
+
+    def folder(self, run: str) -> Path:
+        return self._work / (run + TLS_SUFFIX)
+
+    def identity_of(self, run: str) -> TlsIdentity:
+        """Raises OSError."""
+        return msgspec.json.decode((self.folder(run) / OWN_FILE).read_bytes(), type=TlsIdentity)
+
+    def start(self, order: Order) -> None:
+        """Pass an order to the supervisor once it has a certificate."""
+        self._held[order.run] = order
+        task = asyncio.create_task(self._prepare(order.run), name="certificate")
+        self._issuing.add(task)
+        task.add_done_callback(self._issuing.discard)
+
+    def cover(self, leases: dict[str, float]) -> None:
+        for run in leases.keys() & self._held.keys():
+            self._held[run] = self._held[run]._replace(until_s=leases[run])
+
+    def abandon(self, run: str, reason: str) -> None:
+        """End an order if it is still held back."""
+        if (order := self._held.pop(run, None)) is not None:
+            ended = Ended(run, End("not_started", None, reason), order.note)
+            asyncio.get_running_loop().call_soon(self._on_end, ended)
+
+    def watch(self, event: Running, options: TlsOptions) -> None:
+        self._running[event.run] = event.pid, options
+
+    def forget(self, run: str) -> None:
+        self._running.pop(run, None)
+        if self.folder(run).exists():
+            shutil.rmtree(self.folder(run), ignore_errors=True)
+
+    async def keep_renewing(self) -> None:
+        """Run until cancelled."""
+        try:
+            while True:
+                failure = ""
+                for run in list(self._running):
+                    try:
+                        await self._renew(run)
+                    except (RaftosError, OSError) as error:
+                        failure = str(error) if run in self._running else failure
+                if failure:
+                    _log.warning("cannot renew the certificate of an instance; retrying", reason=failure)
+                await asyncio.sleep(identity.REFRESH_S)
+        finally:
+            for task in self._issuing:
+                task.cancel()
+            for run in list(self._held):
+                self.abandon(run, "its agent stopped")
+
+    async def _request(self, run: str, current: TlsIdentity | None) -> TlsIdentity:
+        return await identity.renewed(
+            current, lambda key: self._sign(SignInstance(int(attempt_of(run).task), key))
+        )
+
+    async def _first_identity(self, run: str) -> TlsIdentity:
+        deadline = time.monotonic() + ISSUE_S
+        while time.monotonic() < deadline and run in self._held:
+            with suppress(NotFound, Unavailable):  # The member may not have applied the launch yet.
+                return await self._request(run, None)
+            await asyncio.sleep(RETRY_S)
+        return await self._request(run, None)
+
+    async def _prepare(self, run: str) -> None:
+        try:
+            issued, folder = await self._first_identity(run), self.folder(run)
+            if (order := self._held.get(run)) is None:
+                return
+            make_scratch(str(folder), user(None))
+            _replace(folder / identity.KEY_FILE, issued.key.encode(), 0o400)
+            os.chown(folder / identity.KEY_FILE, order.uid or user(order.user).uid, -1)
+            _install(folder, issued)
+            self._work.chmod(0o711)  # The daemon's umask may have removed bits.
+            folder.chmod(0o755)
+        except (RaftosError, OSError) as error:
+            self.abandon(run, f"cannot provide its certificate: {error}")
+        else:
+            self._supervisor.start(self._held.pop(run))
+
+    async def _renew(self, run: str) -> None:
+        current = self.identity_of(run)
+        issued = await self._request(run, current)
+        if issued is current or run not in self._running:
+            return
+        _install(self.folder(run), issued)
+        (pid, options), supervisor = self._running[run], self._supervisor.here
+        with suppress(psutil.Error):
+            process = psutil.Process(pid)
+            if options.reload_signal and supervisor and process.ppid() == supervisor.pid:
+                process.send_signal(signal.Signals[f"SIG{options.reload_signal}"])
+
+
+def _install(folder: Path, issued: TlsIdentity) -> None:
+    _replace(folder / identity.ROOTS_FILE, issued.roots.encode(), 0o444)
+    _replace(folder / identity.CERTIFICATE_FILE, issued.certificate.encode(), 0o444)
+    _replace(folder / OWN_FILE, msgspec.json.encode(issued), 0o400)
+
+
+def _replace(file: Path, content: bytes, mode: int) -> None:
+    """Atomic, but not synced: no instance survives a reboot."""
+    staged = file.with_name(".new")
+    staged.unlink(missing_ok=True)
+    staged.touch(0o600)
+    staged.write_bytes(content)
+    staged.chmod(mode)
+    staged.replace(file)

@@ -1,0 +1,74 @@
+"""Issues certificates for mutual TLS between services, from local state and so without a quorum.
+
+The caller chooses only the key. Names come from the replicated state or from its identity.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from raftos.errors import Denied, InvalidInput, NotFound, NotReady
+from raftos.levels import SERVICES_SINCE
+from raftos.member.member import Member
+from raftos.rpc import services as rpc
+from raftos.rpc.base import Identity
+from raftos.state.domains.access import principals
+from raftos.state.domains.agents.domain import found
+from raftos.state.domains.services import dns_name, records
+
+if TYPE_CHECKING:
+    from raftos.security.certificates import WorkloadAuthority
+
+_UNFINISHED = """
+SELECT service, instance.node FROM service_instances AS instance JOIN tasks ON tasks.id = task
+WHERE task = ? << 20 AND tls AND state <= 3
+"""
+
+
+class WorkloadSigner:
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self.served = (rpc.SIGN_INSTANCE.by(self.sign_instance), rpc.SIGN_CLIENT.by(self.sign_client))
+
+    async def sign_instance(
+        self, request: rpc.SignInstance, who: Identity, _deadline: float
+    ) -> rpc.WorkloadCertificate:
+        name = self._member.read_now(lambda db: self._service_of(db, request.instance, who))
+        return self._sign(request.public_key, f"service/{name}", dns_name(name))
+
+    async def sign_client(
+        self, request: rpc.SignClient, who: Identity, _deadline: float
+    ) -> rpc.WorkloadCertificate:
+        path = "/".join(quote(part, safe="") for part in who.principal.split(":", 1))
+        return self._sign(request.public_key, path, None)
+
+    def _service_of(self, db: sqlite3.Connection, instance: int, who: Identity) -> str:
+        row = self._member.machine.level >= SERVICES_SINCE and db.execute(_UNFINISHED, (instance,)).fetchone()
+        if not row or (record := records.load(db, row[0])) is None:
+            raise NotFound(f"{instance} is not a running instance of a service with TLS")
+        node = found(db, row[1])
+        if not (who.may_learn_secret or (who.role == "agent" and node is not None and node.id == who.name)):
+            raise Denied(f"only the node that runs the instance {instance} gets its certificate")
+        if reason := principals.launch_refusal(db, record.origin):
+            raise Denied(f"the service {record.name} gets no certificate: {reason}")
+        return record.name
+
+    @cached_property
+    def _authorities(self) -> list[WorkloadAuthority]:
+        from raftos.security.certificates import WorkloadAuthority  # Slow to import.
+
+        return [WorkloadAuthority(secret) for secret in self._member.credentials.secrets]
+
+    def _sign(self, public_key: str, path: str, host: str | None) -> rpc.WorkloadCertificate:
+        if self._member.lost is not None:
+            raise NotReady(self._member.lost)
+        uri = f"spiffe://{quote(self._member.config.cluster.lower(), safe='')}/{path}"
+        try:
+            certificate = self._authorities[0].issue(public_key, uri, host, datetime.now(UTC))
+        except ValueError:
+            raise InvalidInput("`public_key` must be a P-256 public key as PEM") from None
+        return rpc.WorkloadCertificate(certificate, "".join(each.pem for each in self._authorities))

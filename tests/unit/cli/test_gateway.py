@@ -1,0 +1,25 @@
+"""No free text reaches HAProxy's configuration."""
+
+import pytest
+
+from raftos.errors import InvalidInput
+from raftos.state.domains.services import CatalogEntry, Route, ServiceInstance
+from raftos_cli.gateway.configuration import CONFIG_FILE, Frontend, render
+
+
+def rendered(name="web", host="web.test", path="/", address="::1", tls=False):
+    instance = ServiceInstance("1", address, 81, {}, "n1", "", "", 1, "healthy", tls=tls)
+    return render(Frontend("127.0.0.1", 80), [CatalogEntry(name, (Route(host, path),), 0, [instance])], None)[
+        CONFIG_FILE
+    ]
+
+
+@pytest.mark.parametrize("fields", [{"name": "web\n"}, {"host": "a }"}, {"host": "-f"}, {"path": "/$HOME"}])
+def test_invalid_name_or_route_is_rejected(fields):
+    with pytest.raises(InvalidInput):
+        rendered(**fields)
+
+
+@pytest.mark.parametrize("fields", [{"address": "::1%a b"}, {"address": "unix@a"}, {"tls": True}])
+def test_instance_without_an_ip_address_or_a_client_certificate_is_left_out(fields):
+    assert (":81" in rendered(), ":81" in rendered(**fields)) == (True, False)
