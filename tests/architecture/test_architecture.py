@@ -153,7 +153,6 @@ DOMAIN_FILES = (
     "lifecycle",
     "owners",
     "groups",
-    "steps",
     "losses",
     "replication",
     "apply",

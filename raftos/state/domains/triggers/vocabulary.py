@@ -16,7 +16,7 @@ from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.domains.access import OriginField
 from raftos.state.domains.services import Owner, check_label
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, Spec, Submit, Submitted
-from raftos.state.limits import check_text
+from raftos.state.limits import check_number, check_text
 
 TRIGGERS = "triggers.count"
 MAX_TRIGGERS = 2_000
@@ -87,6 +87,7 @@ class PutTrigger(TriggerCommand, frozen=True, tag="triggers.put"):
     def validate(self) -> None:
         super().validate()
         self.source.validate()
+        check_number("if_revision", self.if_revision or 0, 0)
         Submit(self.spec, self.count, priority=self.priority).validate()
         if any(name.startswith(VARIABLE_PREFIX) for name in (*self.spec.env, *self.spec.secrets)):
             raise InvalidInput(f"variables that start with {VARIABLE_PREFIX} are reserved; use another name")

@@ -31,7 +31,7 @@ function List() {
 function Trigger({ name }) {
   const { answer: trigger, problem } = useAnswer("triggers/show", { name }, TOPICS), [refusal, setRefusal] = useState();
   const button = (verb, label) => html`
-    <button onClick=${() => command(`triggers/${verb}`, { name }).then(() => setRefusal(), (error) => setRefusal(error.message))}>${label}</button>`;
+    <button class="button" onClick=${() => command(`triggers/${verb}`, { name }).then(() => setRefusal(), (error) => setRefusal(error.message))}>${label}</button>`;
   const facts = trigger && {
     State: trigger.state, When: when(trigger.source), "Next run": date(trigger.next_ms), Owner: trigger.owner, Overlap: trigger.overlap,
     Runs: `${number(trigger.fired)} submitted, ${trigger.queued} queued, ${number(trigger.skipped)} skipped`, Command: html`<code>${typed(trigger.spec.argv)}</code>`,
