@@ -14,6 +14,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | agent levels, task output limits and sizes, the reason of a dropped result        |
 |       |         | GPU load in heartbeats                                                            |
 | 4     | 0.3.0   | principals, task credentials, access policies, secrets, triggers, services        |
+|       |         | usage, budgets, the ledger                                                        |
 
 A level on main never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -84,6 +85,12 @@ TRIGGERS_SINCE = 4
 
 SERVICES_SINCE = 4
 """From this level on there are services."""
+
+LEDGER_SINCE = 4
+"""From this level on there is a ledger."""
+
+USAGE_SINCE = 4
+"""From this level on the reservations of tasks are metered, and can be charged to budgets."""
 
 
 def unknown(level: int) -> str:

@@ -57,6 +57,11 @@ SECTIONS = {
         "gateway": "raftos_cli.gateway.commands",
         "exec": "raftos_cli.exec",
     },
+    "Accounting Commands": {
+        "usage": "raftos_cli.usage",
+        "budget": "raftos_cli.budget",
+        "ledger": "raftos_cli.ledger.commands",
+    },
     "Monitoring Commands": {
         "status": "raftos_cli.status",
         "dashboard": "raftos_cli.dashboard",

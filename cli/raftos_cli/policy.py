@@ -43,7 +43,7 @@ def set_policy(
     """Create the policy NAME, or replace all its grants.
 
     A GRANT is `kv:PREFIX`, `etcd:PREFIX`, `files:/PATH`, `chat:ROOM`, `chat:PREFIX*`, `secret:PREFIX`,
-    `service:PREFIX`, `trigger:PREFIX` or
+    `ledger:PREFIX`, `service:PREFIX`, `trigger:PREFIX` or
     `tasks`. `{user}` stands for the caller's name. The lock NAME is the key `lock/NAME`.
     """
     with run.client() as client:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from raftos.client.jobs import AsyncJobs, BlockingJobs
     from raftos.client.kv import AsyncKv, BlockingKv
     from raftos.client.leader import AsyncLeader, BlockingLeader
+    from raftos.client.ledger import AsyncLedger, BlockingLedger
     from raftos.client.lock import AsyncLocks, BlockingLocks
     from raftos.client.machines import AsyncMachines, BlockingMachines
     from raftos.client.members import AsyncMembers, BlockingMembers
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from raftos.client.snapshot import AsyncSnapshot, BlockingSnapshot
     from raftos.client.tasks import AsyncTasks, BlockingTasks
     from raftos.client.triggers import AsyncTriggers, BlockingTriggers
+    from raftos.client.usage import AsyncUsage, BlockingUsage
 
 
 class AsyncNouns:
@@ -72,6 +74,20 @@ class AsyncNouns:
         from raftos.client.leader import AsyncLeader
 
         return AsyncLeader(self._core)
+
+    @cached_property
+    def ledger(self) -> AsyncLedger:
+        """Accounts, transfers and contracts."""
+        from raftos.client.ledger import AsyncLedger
+
+        return AsyncLedger(self._core)
+
+    @cached_property
+    def usage(self) -> AsyncUsage:
+        """Resource usage, prices and budgets."""
+        from raftos.client.usage import AsyncUsage
+
+        return AsyncUsage(self._core)
 
     @cached_property
     def quota(self) -> AsyncQuota:
@@ -204,6 +220,20 @@ class BlockingNouns(Blocking):
         from raftos.client.leader import BlockingLeader
 
         return BlockingLeader(self._background, self._verbs.leader)
+
+    @cached_property
+    def ledger(self) -> BlockingLedger:
+        """Accounts, transfers and contracts."""
+        from raftos.client.ledger import BlockingLedger
+
+        return BlockingLedger(self._background, self._verbs.ledger)
+
+    @cached_property
+    def usage(self) -> BlockingUsage:
+        """Resource usage, prices and budgets."""
+        from raftos.client.usage import BlockingUsage
+
+        return BlockingUsage(self._background, self._verbs.usage)
 
     @cached_property
     def quota(self) -> BlockingQuota:

@@ -56,6 +56,7 @@ from raftos.member.quarantine import Quarantine
 from raftos.member.queries import Admitted, Guarded, answer_all
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
 from raftos.member.secret_cipher import SecretCipher
+from raftos.member.signatures import check_signatures
 from raftos.member.trigger_sources import check_source
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
@@ -63,7 +64,7 @@ from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Leader, StateHash, Status
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
-from raftos.state.domains import access, agents, chat, files, members, secrets, tasks, triggers
+from raftos.state.domains import access, agents, chat, files, ledger, members, secrets, tasks, triggers, usage
 from raftos.state.domains.access.domain import find
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import owners
@@ -80,6 +81,8 @@ Done = Callable[[str, str, str, str, RaftosError | None], None]
 
 _SUBJECTS = ("user", "target", "node", "name", "id")
 """Fields that say what a command or a verb is about, the best first."""
+
+_PREPARED = (agents.Forget, tasks.Cancel, tasks.Retry, ledger.PostTransfers, ledger.PlaceHold)
 
 APPLY_LAG_ENTRIES = 1_000
 """A member further than this behind what it knows to be committed does not call itself ready."""
@@ -179,10 +182,8 @@ class Member:
                 wanted = self._admit(who, command)
                 if rule.lookup:
                     lookups[place] = rule, command
-                if isinstance(command, agents.Forget):
-                    await self._revoke_agent(command.name, deadline)
-                elif isinstance(command, (tasks.Cancel, tasks.Retry)):
-                    ownership.check_id_range(command)
+                if isinstance(command, _PREPARED):
+                    await self._prepare(command, deadline)
                 elif isinstance(command, files.Commit | files.CommitMany | files.Part):
                     uploads[place] = command
                 admitted[place] = (request_id, wanted)
@@ -209,6 +210,17 @@ class Member:
         lookups = self._secret_lookups(who, {0: (None, self._admit(who, command))})
         if refused := await self.authorizer.look_up(who, lookups, deadline):
             raise refused[0]
+
+    async def _prepare(self, command: Command, deadline: float) -> None:
+        """What one of the `_PREPARED` commands needs before it is proposed. Raises RaftosError."""
+        if isinstance(command, ledger.PostTransfers):
+            await check_signatures(command.transfers)
+        elif isinstance(command, ledger.PlaceHold):
+            await check_signatures([command.transfer], command.timeout_ms)
+        elif isinstance(command, agents.Forget):
+            await self._revoke_agent(command.name, deadline)
+        elif isinstance(command, tasks.Cancel | tasks.Retry):
+            ownership.check_id_range(command)
 
     def _secret_lookups(self, who: Identity, writes: Mapping[int, Write]) -> dict[int, tuple[Rule, Command]]:
         """The check of each command whose `spec` names secrets. A planner's tasks wait for theirs instead."""
@@ -257,7 +269,10 @@ class Member:
         """
         admitted: list[Admitted] = []
         refused: dict[int, RaftosError] = {}
-        for place, query in enumerate(queries):
+        for place, asked in enumerate(queries):
+            query = asked
+            if type(asked) is usage.GetUsage:  # The state has no clock, and tasks run between log entries.
+                query = msgspec.structs.replace(asked, now_ms=self.consensus.cluster_time_ms())
             try:
                 rule = self.allow(who, tag_of(type(query)), query)
                 if query.min_level > FIRST_LEVEL and query.min_level > (level := self.machine.level):

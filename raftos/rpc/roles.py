@@ -22,6 +22,8 @@ _ADDED: dict[Role, str] = {
         whoami logout login.code login.jwt login.s3 status history leader cluster.members cluster.show events
         metrics batch beacons
         cluster.seed members.list members.get members.removed quota.list agents.list agents.get
+        ledger.balance ledger.accounts ledger.history ledger.head ledger.blocks ledger.contract
+        usage.report usage.budgets
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
         triggers.list triggers.show
@@ -32,6 +34,7 @@ _ADDED: dict[Role, str] = {
         files.needed files.chunks files.groups files.stores files.check chunks.replicas
     """,
     "user": """
+        ledger.open ledger.transfer ledger.hold ledger.settle ledger.release contracts.deploy contracts.call
         kv.put kv.delete kv.delete_prefix kv.txn kv.touch kv.lock kv.renew kv.unlock
         chat.create chat.archive chat.post chat.edit chat.redact chat.mark beacons.announce
         etcd.txn etcd.grant etcd.renew etcd.revoke etcd.compact secrets.set secrets.remove
@@ -50,6 +53,7 @@ _ADDED: dict[Role, str] = {
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """
+        ledger.chown usage.set_prices usage.set_budget
         access.put_user access.remove_user access.create_token access.revoke_token access.tokens access.users
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
         access.default_policy access.policies access.check
@@ -100,6 +104,8 @@ AUDITED = frozenset(
 LASTING = {
     "triggers.put",
     "services.put", "services.chown", "services.register", "services.deregister", "services.sign_client",
+    "ledger.open", "ledger.chown", "ledger.transfer", "ledger.hold", "ledger.settle", "ledger.release",
+    "contracts.deploy", "contracts.call", "usage.set_prices", "usage.set_budget",
     "access.put_user", "access.remove_user", "access.create_token", "access.revoke_token",
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
     "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",

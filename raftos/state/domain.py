@@ -29,6 +29,7 @@ from typing import Any
 import msgspec
 
 from raftos import levels
+from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound
 from raftos.state.command import Answers, Command, Event, Query, Rejected, Result
 from raftos.state.migrations import migrate
 from raftos.state.storage import CannotApply
@@ -102,6 +103,18 @@ Apply = Callable[[sqlite3.Connection, Any, Context], Result]
 Ask = Callable[[sqlite3.Connection, Any], msgspec.Struct]
 Due = Callable[[sqlite3.Connection, int], Iterable[Command]]
 ContentOf = Callable[[sqlite3.Connection, Mapping[str, Any], int], bytes | None]
+
+
+def rejecting(apply: Apply) -> Apply:
+    """For an apply function whose nested checks raise: the error becomes its `Rejected` result."""
+
+    def run(db: sqlite3.Connection, command: Command, context: Context) -> Result:
+        try:
+            return apply(db, command, context)
+        except (Conflict, Denied, InvalidInput, LimitReached, NotFound) as error:
+            return Rejected(error.code, error.message)
+
+    return run
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -77,6 +77,53 @@ SERVICES = (
     "CREATE INDEX service_routes_service ON service_routes (service)",
 )
 
+# The ledger
+
+LEDGER = (
+    """CREATE TABLE ledger_accounts (
+        name TEXT PRIMARY KEY, unit TEXT NOT NULL, principal TEXT NOT NULL, principal_number INTEGER NOT NULL,
+        floor INTEGER NOT NULL, key TEXT, contract TEXT, anchor TEXT NOT NULL, balance INTEGER NOT NULL,
+        held INTEGER NOT NULL, accrued INTEGER NOT NULL, last INTEGER NOT NULL
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE ledger_entries (
+        number INTEGER PRIMARY KEY, kind TEXT NOT NULL, id TEXT NOT NULL, debit TEXT NOT NULL,
+        credit TEXT NOT NULL, amount INTEGER NOT NULL, unit TEXT NOT NULL, memo TEXT NOT NULL,
+        timeout_ms INTEGER NOT NULL, proof TEXT NOT NULL, debit_previous INTEGER NOT NULL,
+        debit_balance INTEGER NOT NULL, credit_previous INTEGER NOT NULL, credit_balance INTEGER NOT NULL,
+        time_ms INTEGER NOT NULL, hash BLOB NOT NULL
+    ) STRICT""",
+    "CREATE INDEX ledger_entries_id ON ledger_entries (id, debit)",
+    """CREATE TABLE ledger_holds (
+        debit TEXT NOT NULL, id TEXT NOT NULL, amount INTEGER NOT NULL, expires_ms INTEGER NOT NULL,
+        PRIMARY KEY (debit, id)
+    ) STRICT, WITHOUT ROWID""",
+    "CREATE INDEX ledger_holds_expiry ON ledger_holds (expires_ms)",
+    """CREATE TABLE ledger_contracts (
+        name TEXT PRIMARY KEY, source TEXT NOT NULL, state TEXT NOT NULL
+    ) STRICT, WITHOUT ROWID""",
+)
+
+# Usage and budgets
+
+USAGE = (
+    "ALTER TABLE tasks ADD COLUMN metered_ms INTEGER NOT NULL DEFAULT 0",
+    "CREATE INDEX tasks_running ON tasks (id) WHERE state IN (2, 3)",
+    """CREATE TABLE usage (
+        day INTEGER NOT NULL, principal TEXT NOT NULL, owner TEXT NOT NULL, node TEXT NOT NULL,
+        attempts INTEGER NOT NULL, cpu INTEGER NOT NULL, memory INTEGER NOT NULL, gpu INTEGER NOT NULL,
+        used_cpu_ms INTEGER NOT NULL, used_memory_mib_s INTEGER NOT NULL, cost INTEGER NOT NULL,
+        PRIMARY KEY (day, principal, owner, node)
+    ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE prices (
+        id INTEGER PRIMARY KEY, account TEXT NOT NULL, cpu INTEGER NOT NULL, memory INTEGER NOT NULL,
+        gpu INTEGER NOT NULL, grace_ms INTEGER NOT NULL
+    ) STRICT""",
+    """CREATE TABLE budgets (
+        principal TEXT PRIMARY KEY, principal_number INTEGER NOT NULL UNIQUE, account TEXT NOT NULL,
+        remainder INTEGER NOT NULL, posted_ms INTEGER NOT NULL, exhausted_ms INTEGER
+    ) STRICT, WITHOUT ROWID""",
+)
+
 # The whole step
 
 ACTIONS = (
@@ -85,4 +132,6 @@ ACTIONS = (
     *SECRETS,
     *TRIGGERS,
     *SERVICES,
+    *LEDGER,
+    *USAGE,
 )

@@ -42,7 +42,7 @@ FOUNDATION = {
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
     "cli": {
-        "agent.accounts", "bundled.catalog",
+        "agent.accounts", "ledger", "bundled.catalog",
         "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
     },
     "node": {
@@ -54,7 +54,7 @@ MAY_IMPORT = {
     "agent": {"health", "launcher.layout", "client", "rpc", "state", "levels", "config", "errors"},
     "client": {
         "bundled.catalog", "launcher.layout",
-        "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
+        "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },
     "backup": {"chunks.content", "consensus.snapshots", "rpc", "state", *FOUNDATION},
@@ -87,7 +87,7 @@ MAY_IMPORT = {
     "member": {
         "member.monitor", "member.alarms", "member.reports", "member.trigger_sources",
         "member.proposer", "member.batcher", "member.quarantine", "member.beacons",
-        "security.keys", "security.passwords", "security.jwt",
+        "ledger", "security.keys", "security.passwords", "security.jwt",
         "consensus", "state", "rpc", "levels", "config", "errors",
     },
     "member.monitor": {
@@ -114,6 +114,7 @@ MAY_IMPORT = {
     "security.throttle": set(),
     "security.tls": set(),
     "security": set(),
+    "ledger": {"state.domains", *FOUNDATION},
     "encryption": FOUNDATION,
     "chunks": {"durable", "errors"},
     "config_env": {"config", "errors"},
@@ -134,6 +135,7 @@ MAY_IMPORT = {
 # The files of a domain, in this order. All have a vocabulary and a `domain`; `spec` and `lifecycle` are of
 # tasks, for which four are not enough.
 DOMAIN_FILES = (
+    "blocks",
     "spec",
     "instance",
     "settings",
@@ -150,6 +152,7 @@ DOMAIN_FILES = (
     "contents",
     "history",
     "retention",
+    "metering",
     "lifecycle",
     "owners",
     "groups",
@@ -157,6 +160,7 @@ DOMAIN_FILES = (
     "replication",
     "apply",
     "steps",
+    "contracts",
     "drop",
     "apply_multipart",
     "apply_bundles",
@@ -169,6 +173,8 @@ DOMAIN_FILES = (
 
 # The domains that each domain may use, where one command has to check or change both atomically.
 DOMAIN_USES = {
+    "ledger": {"access"},
+    "usage": {"access", "ledger", "tasks"},
     "tasks": {"access", "agents"},
     "services": {"access", "agents", "tasks"},
     "triggers": {"access", "services", "tasks"},
@@ -362,6 +368,7 @@ def test_clients_load_vocabularies_only() -> None:
     assert not wrong, "\n".join(wrong)
     assert {names[0] for names in state} <= LOADED_BY_CLIENTS
     assert {names[2] for names in state if len(names) > 2} <= {
+        "blocks",
         "instance",
         "settings",
         "grants",

@@ -87,6 +87,8 @@ def _own_tasks(audience: Audience, event: Event) -> Event | None:
 _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
     "members.announced members.registered members.marked members.removed cluster.enabled": public,
     "agents.registered agents.marked agents.drained agents.forgotten quota.changed": public,
+    "ledger.changed": Readable("ledger", "name"),
+    "usage.budget_changed": Readable("ledger", "account"),
     "kv.written kv.deleted": Readable("kv", "key"),
     "kv.locked kv.unlocked": Readable("kv", "name", LOCKED),
     "chat.created chat.archived chat.trimmed": Readable("chat", "room"),

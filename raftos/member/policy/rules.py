@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from raftos.errors import Denied
-from raftos.member.policy import chat, etcd, files, kv, secrets, services, tasks, triggers
+from raftos.member.policy import chat, etcd, files, kv, ledger, secrets, services, tasks, triggers
 from raftos.rpc.base import Identity
 from raftos.state.domains.access.grants import Kind, Mode
 
@@ -80,6 +80,17 @@ _TABLE: dict[str, Rule] = {
     # Chunks are shared by all files, so a hash would give access to another user's data.
     "files.claim files.claim_many files.chunks files.segment files.needed files.check": FORBIDDEN,
     "chunks.lacking chunks.store": FORBIDDEN,
+    # The ledger and usage
+    "ledger.open contracts.deploy": needs("write", "ledger", "name"),
+    "ledger.transfer ledger.hold": Rule(ledger.check_transfers),
+    "ledger.settle ledger.release": needs("read", "ledger", "debit"),
+    "ledger.balance ledger.history ledger.contract": needs("read", "ledger", "name"),
+    "ledger.accounts": Rule(answer=ledger.list_accounts),
+    "ledger.blocks": Rule(ledger.check_all),
+    "ledger.head": PUBLIC,
+    "contracts.call": Rule(ledger.check_call),
+    "usage.report": Rule(answer=ledger.own_usage),
+    "usage.budgets": Rule(answer=ledger.own_budget),
     # etcd
     "etcd.range": Rule(etcd.check_range),
     "etcd.txn": Rule(etcd.check_txn, etcd.check_txn_leases),

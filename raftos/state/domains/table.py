@@ -16,12 +16,14 @@ from raftos.state.domains.cluster import domain as cluster
 from raftos.state.domains.etcd import domain as etcd
 from raftos.state.domains.files import domain as files
 from raftos.state.domains.kv import domain as kv
+from raftos.state.domains.ledger import domain as ledger
 from raftos.state.domains.members import domain as members
 from raftos.state.domains.quota import domain as quota
 from raftos.state.domains.secrets import domain as secrets
 from raftos.state.domains.services import domain as services
 from raftos.state.domains.tasks import domain as tasks
 from raftos.state.domains.triggers import domain as triggers
+from raftos.state.domains.usage import domain as usage
 
 DOMAINS: tuple[Domain, ...] = (
     members.DOMAIN,
@@ -37,6 +39,8 @@ DOMAINS: tuple[Domain, ...] = (
     audit.DOMAIN,
     files.DOMAIN,
     etcd.DOMAIN,
+    ledger.DOMAIN,
+    usage.DOMAIN,
     secrets.DOMAIN,
 )
 

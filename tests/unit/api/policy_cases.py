@@ -30,7 +30,10 @@ def etcd_put(key, **fields):
     return {"type": "put", "key": key, **fields}
 
 
+TRANSFER = {"debit": "own-hidden", "credit": MARKER, "amount": 1, "id": "held"}
 SEED = [
+    *(("ledger.open", {"name": name, "floor": -9}) for name in ("own-hidden", MARKER)),
+    ("ledger.hold", {"transfer": TRANSFER}),
     ("kv.put", {"key": KEY, "value": MARKER}),
     ("kv.put", {"key": MARKER, "value": MARKER}),
     ("kv.put", {"key": "own/key", "value": "own"}),
@@ -165,6 +168,15 @@ CASES = [
     denied("secrets.set", name="hidden", value="x"),
     denied("secrets.remove", name="hidden"),
     filtered("secrets.list"),
+    # The ledger and usage
+    *(denied(f"ledger.{verb}", name="own-hidden") for verb in ("open", "balance", "history", "contract")),
+    *(denied(f"ledger.{verb}", debit="own-hidden", id="held") for verb in ("settle", "release")),
+    denied("ledger.transfer", transfers=[TRANSFER]),
+    denied("ledger.hold", transfer=TRANSFER),
+    denied("ledger.blocks"),
+    denied("contracts.deploy", name="own-hidden", source=""),
+    denied("contracts.call", name="own-hidden", function="f", id="1"),
+    *map(filtered, ["ledger.accounts", "ledger.head", "usage.report", "usage.budgets"]),
     # Services
     *(
         denied(f"services.{verb}", name="own-hidden")

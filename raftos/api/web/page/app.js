@@ -9,6 +9,7 @@ import { Files } from "./pages/files.js";
 import { Flows } from "./pages/flows.js";
 import { Keys } from "./pages/keys.js";
 import { More } from "./pages/more.js";
+import { Accounts, Usage } from "./pages/usage.js";
 import { Node } from "./pages/node.js";
 import { Overview, verdict } from "./pages/overview.js";
 import { Services } from "./pages/services.js";
@@ -27,6 +28,8 @@ const PAGES = {
   chat: { title: "Chat", view: Chat, domains: ["chat"] },
   keys: { title: "Keys", view: Keys, domains: ["kv"] },
   events: { title: "Events", view: Events },
+  usage: { title: "Usage", view: Usage, hidden: true, domains: ["usage"] },
+  accounts: { title: "Accounts", view: Accounts, hidden: true, domains: ["ledger", "contracts"] },
   more: { title: "More", view: More },
 };
 const OWN = Object.values(PAGES).flatMap((page) => page.domains ?? []);

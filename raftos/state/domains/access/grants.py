@@ -22,7 +22,7 @@ import msgspec
 from raftos.errors import Denied, InvalidInput
 from raftos.state.limits import check_name, shown
 
-Kind = Literal["kv", "etcd", "files", "chat", "secret", "service", "trigger", "tasks"]
+Kind = Literal["kv", "etcd", "files", "chat", "secret", "service", "ledger", "trigger", "tasks"]
 Mode = Literal["read", "write"]
 
 KINDS: tuple[Kind, ...] = get_args(Kind)
@@ -39,7 +39,7 @@ def parse_resource(text: str) -> tuple[Kind, str]:
     if not colon or kind not in KINDS or kind == "tasks":
         raise InvalidInput(
             f"{shown(text)} must be kv:PREFIX, etcd:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, "
-            "service:PREFIX, trigger:PREFIX or tasks"
+            "ledger:PREFIX, service:PREFIX, trigger:PREFIX or tasks"
         )
     if kind == "files":
         parts = name.removesuffix("/").split("/")[1:]

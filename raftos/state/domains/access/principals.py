@@ -13,14 +13,20 @@ import sqlite3
 
 import msgspec
 
+from raftos.errors import NotFound
 from raftos.levels import PRINCIPALS_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.access.vocabulary import CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
+from raftos.state.limits import shown
 
 ISSUED = "access.principals"
 """The tally of numbers issued. The cluster principal has the number 0."""
 
 _NUMBER = "SELECT number FROM principals WHERE name = ?"
+_EXHAUSTED = """
+SELECT 1 FROM budgets JOIN ledger_accounts ON name = account
+WHERE budgets.principal = ? AND balance - held - accrued <= floor
+"""
 _USER_ROLE = "SELECT role FROM users WHERE name = ?"
 _TOKEN_ROLE = "SELECT role FROM tokens WHERE id = ? AND user IS NULL"  # noqa: S105 - a query
 
@@ -33,6 +39,19 @@ def number_of(db: sqlite3.Connection, principal: str) -> int | None:
     return row[0] if row else None
 
 
+def qualified(name: str) -> str:
+    """The principal that a person means: a bare name is a user."""
+    return name if name == CLUSTER_PRINCIPAL or name.startswith(("user:", "token:")) else f"user:{name}"
+
+
+def named(db: sqlite3.Connection, name: str) -> Origin:
+    """The existing principal that a person means. Raises NotFound."""
+    origin = Origin(qualified(name))
+    if role_of(db, origin) is None:
+        raise NotFound(f"there is no principal {shown(origin.principal)}; give a user's name or token:ID")
+    return origin
+
+
 def bind(db: sqlite3.Connection, origin: Origin, context: Context) -> Origin:
     """The origin with its principal's number, for storing. May write."""
     if origin.number is not None:
@@ -41,6 +60,7 @@ def bind(db: sqlite3.Connection, origin: Origin, context: Context) -> Origin:
     if number is None:
         number = context.counts[ISSUED] = context.counts[ISSUED] + 1
         db.execute("INSERT INTO principals VALUES (?, ?)", (origin.principal, number))
+        db.execute("UPDATE budgets SET principal_number = ? WHERE principal = ?", (number, origin.principal))
     return msgspec.structs.replace(origin, number=number)
 
 
@@ -76,6 +96,8 @@ def launch_refusal(db: sqlite3.Connection, origin: Origin) -> str:
     role = role_of(db, origin)
     if role is None:
         return "its owner was revoked or has expired"
+    if origin.principal != CLUSTER_PRINCIPAL and db.execute(_EXHAUSTED, (origin.principal,)).fetchone():
+        return "its owner's budget is exhausted"
     return "its owner now has the role viewer" if role == "viewer" else ""
 
 

@@ -209,9 +209,7 @@ def apply_chown(db: sqlite3.Connection, command: ChownService, context: Context)
     if isinstance(record, Rejected):
         return record
     given = command.principal
-    origin = Origin(
-        given if given == CLUSTER_PRINCIPAL or given.startswith(("user:", "token:")) else f"user:{given}"
-    )
+    origin = Origin(principals.qualified(given))
     if principals.launch_refusal(db, origin):
         return Rejected("not_found", f"{shown(given)} is not a user or token that may run tasks")
     kind, _, name = origin.principal.partition(":")

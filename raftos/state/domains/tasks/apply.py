@@ -33,6 +33,7 @@ from raftos.state.domains.tasks.lifecycle import (
     refuse_owner,
     taken,
 )
+from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.owners import cancel_forbidden
 from raftos.state.domains.tasks.spec import MAX_ARRAY, NUMBER_BITS, RESULT_DROPPED, name_of
 from raftos.state.domains.tasks.vocabulary import (
@@ -65,7 +66,10 @@ INSERT INTO submissions (
 ) VALUES (0, 0, 0, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?{})
 """
 _NEW, _NEW_OWNED = _INSERT.format("", ""), _INSERT.format(", principal", ", ?")
-_NEW_TASK = "INSERT INTO tasks VALUES (?, 0, 0, 0, NULL, ?, 0, 0, 0, NULL, NULL, NULL, NULL, NULL, ?)"
+_NEW_TASK = """
+INSERT INTO tasks (id, state, attempt, token, since_ms, not_before_ms, failures, losses, item)
+VALUES (?, 0, 0, 0, ?, 0, 0, 0, ?)
+"""
 _WAIT = "INSERT INTO task_after VALUES (?, ?)"
 _GROWING = "SELECT count, open, growing, ending, waits, kept FROM submissions WHERE id = ?"
 _GROW = """
@@ -256,6 +260,7 @@ _SET_REASON = "UPDATE tasks SET reason = ? WHERE id = ?"
 
 def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> Result:
     endings = {item.task: item for item in command.items}
+    meter(db, endings.values(), context)
     good = [item for item in endings.values() if item.exit_code == 0]
     db.executemany(
         _SUCCEED,
@@ -283,6 +288,7 @@ def apply_lose(db: sqlite3.Connection, command: Lose, context: Context) -> Resul
     ended = Ended(db, context)
     reason = f"{command.node} could not be reached"
     lost = [Ending(command.node, task, attempt, reason=reason) for task, attempt in command.items]
+    meter(db, lost, context)
     changed = [item.task for item in lost if ended.attempt(item)]
     ended.tell()
     return Ok(Done(changed))

@@ -23,6 +23,7 @@ from raftos.state.domains.tasks.lifecycle import (
     end_some,
     pause_ms,
 )
+from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import NUMBER_BITS, name_of
 from raftos.state.domains.tasks.vocabulary import Done, TasksReturned, TasksStopping
 from raftos.state.tally import STATE_BYTES
@@ -63,6 +64,7 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
         db.execute(_FORGET, (first,))
         end_some(db, first, last, CANCELLED, "cancelled", context)
     elif RUNNING in states or STOPPING in states:
+        meter(db, range(first, last + 1), context)
         for task, state, node, *_ in ranks:
             if state == RUNNING:
                 db.execute(_SET, (STOPPING, now_ms, 0, task))

@@ -34,6 +34,7 @@ from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import (
     CORE,
     MAX_ARRAY,
@@ -355,6 +356,7 @@ def end_some(
     ended, now = Ended(db, context), context.time_ms
     stopping: defaultdict[str, list[str]] = defaultdict(list)
     rows = db.execute(_TO_END, (first, last, MAX_BULK)).fetchall()
+    meter(db, [task for task, at, _ in rows if at == RUNNING], context)
     for task, at, node in rows:
         if at == RUNNING:
             db.execute(_STOP, (now, task))

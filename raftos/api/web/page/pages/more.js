@@ -38,7 +38,10 @@ export function More({ own, rest: [name] }) {
   if (!name) {
     return html`
       <section class="card"><header><h1>More</h1><a class="quiet" href="/docs">The API</a></header>
-        <ul class="rows about">${tags.filter((tag) => !own.includes(tag.name)).map((tag) => html`
+        <ul class="rows about">
+          <li><a href=${to("usage")}><span><b>usage</b> <small>Reserved and used resources, and budgets.</small></span></a></li>
+          <li><a href=${to("accounts")}><span><b>accounts</b> <small>The ledger's balances and history.</small></span></a></li>
+          ${tags.filter((tag) => !own.includes(tag.name)).map((tag) => html`
           <li><a href=${to("more", tag.name)}><span><b>${tag.name}</b> <small>${about(tag)}</small></span></a></li>`)}</ul></section>`;
   }
   const paths = Object.entries(api.paths).filter(([path]) => path.startsWith(`/v1/${name}/`));

@@ -1,0 +1,74 @@
+"""Resource usage, prices and budgets: `client.usage`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import date
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking
+from raftos.client.core import Core
+from raftos.errors import InvalidInput
+from raftos.state.domains import usage
+from raftos.state.domains.usage import DEFAULT_GRACE_MS, Budget, Budgets, Grouping, Prices, UsageRow
+
+_decode_report = msgspec.msgpack.Decoder(usage.UsageReport).decode
+_decode_prices = msgspec.msgpack.Decoder(Prices).decode
+_decode_budgets = msgspec.msgpack.Decoder(Budgets).decode
+
+
+def _unix_ms(day: date) -> int:
+    return max(0, day.toordinal() - date(1970, 1, 1).toordinal()) * 86_400_000
+
+
+class AsyncUsage:
+    """`client.usage`: what tasks reserved and used, and what that costs."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    async def report(
+        self, by: Grouping = "user", *, since: date | None = None, until: date | None = None
+    ) -> Sequence[UsageRow]:
+        """Sum usage by user, node or day. The dates are UTC days, and both are included."""
+        query = usage.GetUsage(by, _unix_ms(since or date.min), _unix_ms(until or date.max))
+        if query.since_ms > (query.until_ms or 0):
+            raise InvalidInput(f"the first day, {since}, is after the last, {until}")
+        return (await self._core.query(query, _decode_report)).items
+
+    async def set_prices(
+        self,
+        account: str,
+        *,
+        cpu: int = 0,
+        memory: int = 0,
+        gpu: int = 0,
+        grace_s: float = DEFAULT_GRACE_MS / 1000,
+    ) -> Prices:
+        """Set the price of a core, a GiB and a GPU per hour, paid to `account`. Raises NotFound, Conflict."""
+        return await self._core.command(
+            usage.SetPrices(account, cpu, memory, gpu, round(grace_s * 1000)), _decode_prices
+        )
+
+    async def set_budget(self, principal: str, account: str) -> Budget:
+        """Charge the tasks of a user or `token:ID` to an account. Raises NotFound, Conflict, InvalidInput."""
+        return (await self._core.command(usage.SetBudget(principal, account), _decode_budgets)).items[0]
+
+    async def remove_budget(self, principal: str) -> None:
+        """Post a principal's accrued charges, and stop charging. Raises NotFound."""
+        await self._core.command(usage.SetBudget(principal, None), _decode_budgets)
+
+    async def budgets(self) -> Budgets:
+        """Read the price list and all budgets."""
+        return await self._core.query(usage.ListBudgets(), _decode_budgets)
+
+
+class BlockingUsage(Blocking):
+    """`client.usage`: what tasks reserved and used, and what that costs."""
+
+    report = blocking(AsyncUsage.report)
+    set_prices = blocking(AsyncUsage.set_prices)
+    set_budget = blocking(AsyncUsage.set_budget)
+    remove_budget = blocking(AsyncUsage.remove_budget)
+    budgets = blocking(AsyncUsage.budgets)

@@ -1,0 +1,39 @@
+"""Policy checks for the ledger and usage. A debit needs a write grant, and a credit a read grant."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.rpc.base import Identity
+from raftos.rpc.contracts import CallContract
+from raftos.state.domains import ledger, usage
+from raftos.state.domains.ledger import queries
+from raftos.state.domains.usage import records
+
+
+def check_transfers(who: Identity, command: ledger.PostTransfers | ledger.PlaceHold) -> None:
+    for transfer in (command.transfer,) if isinstance(command, ledger.PlaceHold) else command.transfers:
+        who.grants.require("write", "ledger", transfer.debit)
+        who.grants.require("read", "ledger", transfer.credit)
+
+
+def check_call(who: Identity, request: CallContract) -> None:
+    who.grants.require("write", "ledger", request.name)
+    if request.payment is not None:
+        who.grants.require("write", "ledger", request.payment.debit)
+
+
+def check_all(who: Identity, _query: ledger.ListBlocks) -> None:
+    who.grants.require("read", "ledger", "")
+
+
+def list_accounts(db: sqlite3.Connection, who: Identity, query: ledger.ListAccounts) -> ledger.Accounts:
+    return queries.list_accounts(db, query, who.grants.prefixes("read", "ledger"))
+
+
+def own_usage(db: sqlite3.Connection, who: Identity, query: usage.GetUsage) -> usage.UsageReport:
+    return records.report(db, query, who.principal)
+
+
+def own_budget(db: sqlite3.Connection, who: Identity, _query: usage.ListBudgets) -> usage.Budgets:
+    return records.budgets_of(db, who.principal)

@@ -1,0 +1,159 @@
+"""Applies the commands for accounts, transfers and holds.
+
+These functions raise a RaftosError to refuse, always before they write; `rejecting` makes it a result.
+Signatures were verified before the log, so only their key and anchor are compared here.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from raftos.errors import Conflict, Denied, LimitReached, NotFound
+from raftos.state.command import Command, Ok
+from raftos.state.domain import Context
+from raftos.state.domains.access import Origin, OriginField, principals
+from raftos.state.domains.ledger import records
+from raftos.state.domains.ledger.blocks import LedgerEntry
+from raftos.state.domains.ledger.records import AccountRow, BlockBuilder
+from raftos.state.domains.ledger.vocabulary import (
+    ACCOUNTS,
+    ChownAccount,
+    ExpireHold,
+    OpenAccount,
+    PlaceHold,
+    PostTransfers,
+    ReleaseHold,
+    SettleHold,
+    Transfer,
+)
+from raftos.state.limits import shown
+
+EXPIRED_PER_ROUND = 500
+
+_EXPIRY = "SELECT expires_ms FROM ledger_holds WHERE debit = ? AND id = ?"
+_DUE = "SELECT debit, id FROM ledger_holds WHERE expires_ms <= ? ORDER BY expires_ms LIMIT ?"
+_CHOWN = "UPDATE ledger_accounts SET principal = ?, principal_number = ? WHERE name = ?"
+
+
+def caller_of(origin: OriginField) -> Origin:
+    if origin is msgspec.UNSET or origin.delegate:
+        raise Denied("a JWT or task credential cannot change the ledger; use a login's own token")
+    return origin
+
+
+def _owns(db: sqlite3.Connection, caller: Origin, account: AccountRow) -> bool:
+    return account.principal == caller.principal and account.principal_number == principals.number_of(
+        db, caller.principal
+    )
+
+
+def open_account(
+    db: sqlite3.Connection, command: OpenAccount, context: Context, contract: str | None = None
+) -> Ok:
+    caller = caller_of(command.origin)
+    if (command.floor < 0 or command.principal) and principals.role_of(db, caller) != "admin":
+        raise Denied("a negative floor, or an account for another owner, needs the role admin")
+    owner = principals.named(db, command.principal or caller.principal)
+    if db.execute("SELECT 1 FROM ledger_accounts WHERE name = ?", (command.name,)).fetchone():
+        raise Conflict(f"the account {command.name} exists")
+    if context.counts[ACCOUNTS] >= context.most[ACCOUNTS]:
+        raise LimitReached(f"the quota `{ACCOUNTS}` of {context.most[ACCOUNTS]} is reached")
+    block, name = BlockBuilder(db, context), command.name
+    account = AccountRow(name, command.unit, owner.principal, None, command.floor, command.key, contract)
+    block.accounts[name] = account
+    proof = f"contract:{contract}" if contract else command.key or ""
+    block.add(LedgerEntry("open", "", name, name, command.floor, command.unit, owner.principal, proof=proof))
+    account.anchor, account.principal_number = block.commit().hash, principals.bind(db, owner, context).number
+    db.execute("INSERT INTO ledger_accounts VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", astuple(account))
+    context.counts[ACCOUNTS] += 1
+    return Ok(account.shown())
+
+
+def chown_account(db: sqlite3.Connection, command: ChownAccount, context: Context) -> Ok:
+    block, owner, name = BlockBuilder(db, context), principals.named(db, command.principal), command.name
+    block.add(LedgerEntry("owner", "", name, name, 0, block.account(name).unit, owner.principal))
+    block.commit()
+    db.execute(_CHOWN, (owner.principal, principals.bind(db, owner, context).number, name))
+    return Ok(records.load(db, name).shown())
+
+
+def authorized_unit(db: sqlite3.Connection, block: BlockBuilder, caller: Origin, transfer: Transfer) -> str:
+    """The unit of a transfer that the caller may make."""
+    account, signature = block.account(transfer.debit), transfer.signature
+    if account.contract:
+        raise Denied(f"only its contract can debit {account.name}")
+    if not _owns(db, caller, account):
+        raise Denied(f"only its owner, {account.principal}, can debit {account.name}")
+    if signature is None:
+        if account.key:
+            raise Denied(f"a debit of {account.name} must be signed; give its wallet with --wallet")
+    elif (signature.key, signature.anchor) != (account.key, account.anchor):
+        raise Denied(f"the signature is not from the wallet of {account.name}")
+    return account.unit
+
+
+def refuse_contract(block: BlockBuilder, credit: str) -> None:
+    if block.account(credit).contract:
+        raise Denied(f"{credit} is a contract; pay it with `raftos ledger contract call --pay`")
+
+
+def post_transfers(db: sqlite3.Connection, command: PostTransfers, context: Context) -> Ok:
+    block, caller = BlockBuilder(db, context), caller_of(command.origin)
+    entries = [each.entry(authorized_unit(db, block, caller, each)) for each in command.transfers]
+    earlier = {records.repeated(db, entry) for entry in entries}
+    if len(earlier) > 1:
+        raise Conflict("some ids of this group were used in another group; nothing was transferred")
+    if (receipt := earlier.pop()) is not None:
+        return Ok(receipt)
+    for entry in entries:
+        refuse_contract(block, entry.credit)
+        block.add(entry)
+    return Ok(block.commit())
+
+
+def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> Ok:
+    block, transfer = BlockBuilder(db, context), command.transfer
+    entry = transfer.entry(
+        authorized_unit(db, block, caller_of(command.origin), transfer), command.timeout_ms
+    )
+    if (receipt := records.repeated(db, entry)) is not None:
+        return Ok(receipt)
+    refuse_contract(block, entry.credit)
+    block.add(entry)
+    row = (entry.debit, entry.id, entry.amount, context.time_ms + command.timeout_ms)
+    db.execute("INSERT INTO ledger_holds VALUES (?, ?, ?, ?)", row)
+    return Ok(block.commit())
+
+
+def end_hold(db: sqlite3.Connection, command: SettleHold | ReleaseHold | ExpireHold, context: Context) -> Ok:
+    block, key = BlockBuilder(db, context), (command.debit, command.id)
+    found = records.entries_with_id(db, *key)
+    if not found or (hold := found[0][0]).kind != "hold":
+        raise NotFound(f"{command.debit} has no hold {shown(command.id)}")
+    entry = replace(hold, kind="release", timeout_ms=0, proof="")
+    if not isinstance(command, ExpireHold):
+        caller = caller_of(command.origin)
+        if not any(_owns(db, caller, block.account(name)) for name in (hold.debit, hold.credit)):
+            raise Denied("only the owners of its two accounts can settle or release a hold")
+    if isinstance(command, SettleHold):
+        entry = replace(entry, kind="settle", amount=command.amount or hold.amount)
+    for ending, receipt in found[1:]:
+        if ending == entry:
+            return Ok(receipt)
+        outcome = f"settled for {ending.amount}" if ending.kind == "settle" else "released or timed out"
+        raise Conflict(f"the hold {shown(hold.id)} was {outcome} in block {receipt.height}")
+    if entry.amount > hold.amount:
+        raise Conflict(f"the hold {shown(hold.id)} is for only {hold.amount} {hold.unit}")
+    if entry.kind == "settle" and db.execute(_EXPIRY, key).fetchone()[0] <= context.time_ms:
+        raise Conflict(f"the hold {shown(hold.id)} has timed out")
+    block.account(hold.debit).held -= hold.amount
+    block.add(entry)
+    db.execute("DELETE FROM ledger_holds WHERE debit = ? AND id = ?", key)
+    return Ok(block.commit())
+
+
+def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
+    return [ExpireHold(*row) for row in db.execute(_DUE, (now_ms, EXPIRED_PER_ROUND))]

@@ -1,0 +1,73 @@
+"""The invariants of the ledger, and `DOMAIN`. The tables are in `state/format12.py`."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from collections.abc import Iterator
+
+from raftos.levels import LEDGER_SINCE
+from raftos.state.domain import Domain, rejecting
+from raftos.state.domains.ledger import apply, contracts, queries, vocabulary
+from raftos.state.domains.ledger.contracts import RecordCall, StoreContract
+from raftos.state.domains.ledger.records import ENTRY_BYTES
+from raftos.state.domains.ledger.vocabulary import ACCOUNTS, ENTRIES, OpenAccount, PlaceHold, PostTransfers
+from raftos.state.tally import Tally
+
+_BYTES = """
+SELECT (SELECT total(? + length(CAST(id || memo || proof AS BLOB))) FROM ledger_entries)
+    + (SELECT total(length(CAST(source || state AS BLOB))) FROM ledger_contracts)
+"""
+_INCONSISTENT = """
+SELECT name FROM ledger_accounts
+WHERE held != (SELECT ifnull(sum(amount), 0) FROM ledger_holds WHERE debit = name) OR balance IS NOT
+    (SELECT iif(debit = name, debit_balance, credit_balance) FROM ledger_entries WHERE number = last)
+"""
+
+
+def kept_bytes(db: sqlite3.Connection) -> int:
+    return int(db.execute(_BYTES, (ENTRY_BYTES,)).fetchone()[0])
+
+
+def check(db: sqlite3.Connection) -> Iterator[str]:
+    sums: Counter[str] = Counter()
+    for unit, balance in db.execute("SELECT unit, balance FROM ledger_accounts"):
+        sums[unit] += balance
+    yield from (f"the balances in {unit} sum to {total}" for unit, total in sums.items() if total)
+    yield from (f"the account {name} disagrees with its entries" for (name,) in db.execute(_INCONSISTENT))
+
+
+DOMAIN = Domain(
+    name="ledger",
+    schema="",
+    since=LEDGER_SINCE,
+    commands={
+        OpenAccount: rejecting(apply.open_account),
+        vocabulary.ChownAccount: rejecting(apply.chown_account),
+        PostTransfers: rejecting(apply.post_transfers),
+        PlaceHold: rejecting(apply.place_hold),
+        vocabulary.SettleHold: rejecting(apply.end_hold),
+        vocabulary.ReleaseHold: rejecting(apply.end_hold),
+        vocabulary.ExpireHold: rejecting(apply.end_hold),
+        StoreContract: rejecting(contracts.store_contract),
+        RecordCall: rejecting(contracts.record_call),
+    },
+    queries={
+        vocabulary.GetAccount: queries.get_account,
+        vocabulary.ListAccounts: queries.list_accounts,
+        vocabulary.GetHistory: queries.get_history,
+        vocabulary.GetHead: queries.get_head,
+        vocabulary.ListBlocks: queries.list_blocks,
+        vocabulary.GetContract: contracts.get_contract,
+    },
+    answers={**vocabulary.ANSWERS, StoreContract: vocabulary.Account, RecordCall: vocabulary.Receipt},
+    events=(vocabulary.AccountChanged,),
+    tallies={
+        ACCOUNTS: Tally(vocabulary.MAX_ACCOUNTS, LEDGER_SINCE),
+        ENTRIES: Tally(vocabulary.MAX_ENTRIES, LEDGER_SINCE),
+    },
+    kept_bytes=kept_bytes,
+    grows=dict.fromkeys((OpenAccount, PostTransfers, PlaceHold, StoreContract, RecordCall), lambda _: True),
+    due=apply.due,
+    check=check,
+)

@@ -1,0 +1,140 @@
+"""Builds a block in memory and then writes it, so that a refusal leaves nothing behind.
+
+An entry's number is `height << 7 | position`. Each row links to the previous entry of both its accounts, so
+an account's history needs no index.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Any
+
+import msgspec
+from msgspec.structs import astuple
+
+from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound
+from raftos.state.domain import Context
+from raftos.state.domains.ledger.blocks import GENESIS, MOVING, LedgerEntry, block_hash
+from raftos.state.domains.ledger.vocabulary import ENTRIES, Account, AccountChanged, Receipt
+from raftos.state.limits import MAX_INTEGER, shown
+from raftos.state.tally import STATE_BYTES
+
+POSITION_BITS = 7
+ENTRY_BYTES = 256
+"""What an entry counts in `state.bytes`, besides its id, memo and proof."""
+ENTRY_COLUMNS = "kind, id, debit, credit, amount, unit, memo, timeout_ms, proof"
+
+_HEAD = "SELECT number >> 7, hash FROM ledger_entries ORDER BY number DESC LIMIT 1"
+_BY_ID = f"""
+SELECT number >> 7, hash, {ENTRY_COLUMNS} FROM ledger_entries WHERE debit = ? AND id = ? ORDER BY number
+"""  # noqa: S608 - constant text
+_INSERT = "INSERT INTO ledger_entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_UPDATE = "UPDATE ledger_accounts SET balance = ?, held = ?, last = ? WHERE name = ?"
+
+
+class AccountRow(msgspec.Struct, gc=False):
+    """A row of `ledger_accounts`."""
+
+    name: str
+    unit: str
+    principal: str
+    principal_number: int | None
+    floor: int
+    key: str | None
+    contract: str | None
+    anchor: str = ""
+    balance: int = 0
+    held: int = 0
+    accrued: int = 0
+    last: int = 0
+    """The number of its latest entry."""
+
+    @property
+    def available(self) -> int:
+        return max(-MAX_INTEGER, min(MAX_INTEGER, self.balance - self.held - self.accrued - self.floor))
+
+    def shown(self) -> Account:
+        return Account(*(getattr(self, field) for field in Account.__struct_fields__))
+
+
+def load(db: sqlite3.Connection, name: str) -> AccountRow:
+    """Raises NotFound."""
+    row = db.execute("SELECT * FROM ledger_accounts WHERE name = ?", (name,)).fetchone()
+    if row is None:
+        raise NotFound(f"there is no account {shown(name)}; `raftos ledger account ls` lists them")
+    return AccountRow(*row)
+
+
+def head(db: sqlite3.Connection) -> tuple[int, str]:
+    row = db.execute(_HEAD).fetchone()
+    return (row[0], row[1].hex()) if row else (0, GENESIS)
+
+
+def entries_with_id(db: sqlite3.Connection, debit: str, entry_id: str) -> list[tuple[LedgerEntry, Receipt]]:
+    """The entry with an id; for a hold, also the one that ended it."""
+    rows = db.execute(_BY_ID, (debit, entry_id))
+    return [(LedgerEntry(*row[2:]), Receipt(row[0], row[1].hex(), repeated=True)) for row in rows]
+
+
+def repeated(db: sqlite3.Connection, entry: LedgerEntry) -> Receipt | None:
+    """The receipt of an entry that was written before. Raises Conflict if its id has other contents."""
+    found = entries_with_id(db, entry.debit, entry.id)
+    if found and found[0][0] != entry:
+        raise Conflict(
+            f"{entry.debit} used the id {shown(entry.id)} with other contents in block {found[0][1].height}"
+        )
+    return found[0][1] if found else None
+
+
+class BlockBuilder:
+    """The next block. Only `commit` writes; the other methods raise a RaftosError to refuse it."""
+
+    def __init__(self, db: sqlite3.Connection, context: Context) -> None:
+        self._db = db
+        self._context = context
+        height, self._previous = head(db)
+        self._height = height + 1
+        self.accounts: dict[str, AccountRow] = {}
+        self._entries: list[LedgerEntry] = []
+        self._rows: list[tuple[Any, ...]] = []
+
+    def account(self, name: str) -> AccountRow:
+        if (account := self.accounts.get(name)) is None:
+            account = self.accounts[name] = load(self._db, name)
+        return account
+
+    def add(self, entry: LedgerEntry) -> None:
+        debit, credit, amount = self.account(entry.debit), self.account(entry.credit), entry.amount
+        context, kind = self._context, entry.kind
+        if debit.unit != credit.unit:
+            raise InvalidInput(f"{debit.name} counts {debit.unit}, and {credit.name} counts {credit.unit}")
+        if kind not in {"settle", "release", "charge"} and context.counts[ENTRIES] >= context.most[ENTRIES]:
+            raise LimitReached(f"the quota `{ENTRIES}` of {context.most[ENTRIES]} is reached")
+        if kind in {"transfer", "hold", "payout"} and amount > debit.available:
+            raise Conflict(
+                f"insufficient funds: {debit.name} has {debit.available} {debit.unit} available, not {amount}"
+            )
+        if kind in MOVING:
+            debit.balance -= amount
+            credit.balance += amount
+        elif kind == "hold":
+            debit.held += amount
+        if max(credit.balance, -debit.balance, debit.held) > MAX_INTEGER:
+            raise InvalidInput(f"a balance would exceed the limit of {MAX_INTEGER}")
+        number = self._height << POSITION_BITS | len(self._rows)
+        self._entries.append(entry)
+        self._rows.append((number, *astuple(entry), debit.last, debit.balance, credit.last, credit.balance))
+        debit.last = credit.last = number
+
+    def commit(self) -> Receipt:
+        context = self._context
+        time_ms = context.wall_of(context.time_ms)
+        digest = block_hash(self._previous, self._height, time_ms, self._entries)
+        for entry, row in zip(self._entries, self._rows, strict=True):
+            context.run(_INSERT, (*row, time_ms, bytes.fromhex(digest)))
+            context.counts[STATE_BYTES] += ENTRY_BYTES + len(f"{entry.id}{entry.memo}{entry.proof}".encode())
+        context.counts[ENTRIES] += len(self._rows)
+        for account in self.accounts.values():
+            context.run(_UPDATE, (account.balance, account.held, account.last, account.name))
+            context.emit(AccountChanged(account.name))
+        return Receipt(self._height, digest)

@@ -1,0 +1,3 @@
+"""Usage and budgets. The package exports the types that clients use."""
+
+from raftos.state.domains.usage.vocabulary import *
