@@ -46,7 +46,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("seconds", type=float, nargs="?", default=15)
     seconds = parse_when_idle(parser).seconds
-    with tempfile.TemporaryDirectory() as name, closing(Raftos(Path(name))) as cluster:
+    with tempfile.TemporaryDirectory() as name, closing(Raftos(Path(name) / "home")) as cluster:
         cluster.start()
         print(f"no triggers: {idle_cost(cluster, seconds)}")
         asyncio.run(add_triggers(cluster))
