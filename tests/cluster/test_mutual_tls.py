@@ -45,6 +45,14 @@ def test_services_and_the_gateway_use_mutual_tls(cluster, tmp_path):
         command = ["sh", "-c", f"{RAFTOS} service call web > {seen}; exec sleep 200"]
         settle(client, services.run("front", command, tls=True, access="viewer", check=f"test -s {seen}"))
         assert json.loads(seen.read_text())[0]["caller"].endswith("/service/front")
+        command = [str(RAFTOS), "gateway", "run", f"--listen=127.0.0.1:{port}"]
+        settle(
+            client,
+            services.run(
+                "gateway", command, ports=[f"http={port}"], tls=True, access="viewer", min_healthy_s=0
+            ),
+        )
+        assert json.loads(fetch(port)[1])["caller"].endswith("/service/gateway")
         anonymous = ssl.create_default_context(cadata=services.tls_identity().roots)
     anonymous.check_hostname = False
     with closing(HTTPSConnection(instance.endpoint, context=anonymous, timeout=30)) as connection:

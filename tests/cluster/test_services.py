@@ -85,6 +85,9 @@ def test_command_line_runs_updates_and_removes_a_service(cluster):
         "run web --min 3 --max 2",
         "run web --port http --route a/b;c",
         "run web --port 80",
+        "run web --port a=80 --port b=80",
+        "run web --reload-signal HUP",
+        "run web --tls --reload-signal KILL",
     ):
         cli(bad, "true", code=2)
     cli("run web --port http --env VERSION=one --drain 0 --min-healthy 0 --wait", *WEB)
@@ -97,6 +100,10 @@ def test_command_line_runs_updates_and_removes_a_service(cluster):
         assert text in cli("show web")
     [found] = cluster.ask(cluster.members[0], "/v1/services/instances?name=web").json["items"]
     assert f"{found['address']}:{found['port']}" in cli("instances web")
+    assert cli("call web").startswith('["one ')
+    assert "HTTP status 500" in cli("call web web/fail", code=1)
+    [target] = cluster.ask(cluster.members[0], "/v1/services/prometheus").json
+    assert target["targets"] == [f"{found['address']}:{found['port']}"]
     assert "1/1" in cli("ls")
     cli("rm web")
     cli("show web", code=3)

@@ -53,7 +53,10 @@ SEED = [
     ("triggers.put", {"name": "hidden", "spec": {"argv": [MARKER]}, "source": {"alarm": "CORRUPT"}}),
     ("secrets.set", {"name": "hidden", "value": MARKER}),
     ("services.put", {"name": "own-hidden", "spec": {"argv": [MARKER]}}),
-    ("services.put", {"name": MARKER, "spec": SPEC}),
+    (
+        "services.put",
+        {"name": MARKER, "spec": {**SPEC, "ports": ["http"]}, "settings": {"routes": [{"host": MARKER}]}},
+    ),
     ("tasks.submit", {"spec": {"argv": ["echo", MARKER]}, "key": "hidden"}),
 ]
 """Sent by an admin whose name is MARKER."""
