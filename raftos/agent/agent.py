@@ -39,6 +39,7 @@ from raftos.agent.gpu_sampler import GpuSampler
 from raftos.agent.instances import InstanceMonitor
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.output_store import OutputStore
+from raftos.agent.ports import PortReservations
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
@@ -131,7 +132,8 @@ class Agent:
         self.output_store = OutputStore(folder / "output")
         self.on_errands: Callable[[Sequence[Errand]], None] | None = None
         """Takes requests for a machine that does not listen."""
-        self._attempts = Attempts(self, settings.about.capacity, settings.gpus, pick_ports)
+        self._ports = PortReservations(pick_ports)
+        self._attempts = Attempts(self, settings.about.capacity, settings.gpus, self._ports.reserve)
         self._due = asyncio.Event()
         """Set when the next sync is due: after a while, or because there is news."""
         self._syncs: set[asyncio.Task[None]] = set()
@@ -212,6 +214,7 @@ class Agent:
                     await asyncio.wait(self._syncs, return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._instances.close()
+            self._ports.retain(())
             tasks = (supervisor, *self._syncs, *self._chores)
             for task in tasks:
                 task.cancel()
@@ -245,6 +248,7 @@ class Agent:
         self._sent += 1
         number, sent_s = self._sent, boot_s()
         held, starts, ends = self._news()
+        self._ports.retain(self._attempts.ports)
         if urgent:
             verb, wait_ms = URGENT_SYNC, 0
         else:

@@ -116,6 +116,10 @@ class Attempts:
     def running(self) -> int:
         return sum(held.state == "running" for held in self._held.values())
 
+    @property
+    def ports(self) -> set[int]:
+        return {port for held in self._held.values() for port in held.taken.ports.values()}
+
     def is_running(self, run: str) -> bool:
         return run in self._held and self._held[run].state in {"running", "dropped"}
 
@@ -164,7 +168,7 @@ class Attempts:
         names = assigned.spec.ports
         if not names:
             return {}
-        used = {port for held in self._held.values() for port in held.taken.ports.values()}
+        used = self.ports
         ports = self._pick_ports(names)
         for _ in range(PORT_TRIES):
             if not (clashing := [name for name, port in ports.items() if port in used]):

@@ -1,0 +1,52 @@
+"""Reserves ports among the agents of one host, such as those of `raftos dev`.
+
+A port looks free until its program binds it. An abstract Unix socket named after it marks it as taken in
+the same network namespace, and disappears with the daemon.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable, Container, Iterable
+from contextlib import ExitStack
+
+MAX_RESERVED = 256
+"""Bounds the descriptors. The oldest reservation goes first: its program has most likely started."""
+TRIES = 100
+
+
+class PortReservations:
+    """`pick(names)` gives an unbound port for each name."""
+
+    def __init__(self, pick: Callable[[Iterable[str]], dict[str, int]]) -> None:
+        self._pick = pick
+        self._marks: dict[int, socket.socket] = {}
+
+    def reserve(self, names: Iterable[str]) -> dict[str, int]:
+        ports: dict[str, int] = {}
+        for name in names:
+            for _ in range(TRIES):
+                ports |= self._pick([name])
+                if self._mark(ports[name]):
+                    break
+        return ports
+
+    def retain(self, needed: Container[int]) -> None:
+        """Release all other ports."""
+        for port in [each for each in self._marks if each not in needed]:
+            self._marks.pop(port).close()
+
+    def _mark(self, port: int) -> bool:
+        """Returns False if the port is reserved already. Without a descriptor, it is used unmarked."""
+        if len(self._marks) >= MAX_RESERVED:
+            self._marks.pop(next(iter(self._marks))).close()
+        with ExitStack() as on_failure:
+            try:
+                mark = on_failure.enter_context(socket.socket(socket.AF_UNIX))
+                mark.bind(f"\0raftos-port-{port}")
+            except OSError as error:
+                return error.errno != errno.EADDRINUSE
+            on_failure.pop_all()
+        self._marks[port] = mark
+        return True
