@@ -105,8 +105,10 @@ def find_instances(db: sqlite3.Connection, query: FindInstances) -> ServiceInsta
     healthy = _discoverable(db, query.name)
     if not healthy and records.load(db, query.name) is None:
         raise NotFound(records.missing(query.name).message)
+    if len(healthy) < 2 or not (query.near or query.zone or query.region):
+        return ServiceInstances(healthy)
     zone = region = ""
-    if query.near and len(healthy) > 1:
+    if query.near:
         row = db.execute("SELECT more FROM agents WHERE name = ?", (query.near,)).fetchone()
         _, zone, region = _location(row[0] if row else None)
     zone, region = query.zone or zone, query.region or region

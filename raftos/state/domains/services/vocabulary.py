@@ -197,7 +197,7 @@ class ShowService(Query, frozen=True, tag="services.show"):
         check_label("service name", self.name)
 
 
-class FindInstances(Query, frozen=True, tag="services.instances"):
+class FindInstances(Query, frozen=True, omit_defaults=True, tag="services.instances"):
     """The healthy instances of a service, nearest first. `not_found` if there is no such service.
 
     Over GET this is a stale read by default, so it works without a quorum, and it orders by the distance from
@@ -224,7 +224,7 @@ class ReadCatalog(Query, frozen=True, tag="services.catalog"):
     routed: Annotated[bool, described("Only services with a route.")] = False
 
 
-class ServiceInstance(msgspec.Struct, frozen=True):
+class ServiceInstance(msgspec.Struct, frozen=True, gc=False):
     """One instance. An external one has no node or version."""
 
     id: Annotated[str, described("The id of its task, or `ADDRESS:PORT`.")]
@@ -247,7 +247,7 @@ class ServiceInstance(msgspec.Struct, frozen=True):
         return f"[{self.address}]:{self.port}" if ":" in self.address else f"{self.address}:{self.port}"
 
 
-class ServiceInstances(msgspec.Struct, frozen=True):
+class ServiceInstances(msgspec.Struct, frozen=True, gc=False):
     items: list[ServiceInstance]
 
 
