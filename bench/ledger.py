@@ -22,8 +22,7 @@ from bench.policies import KEYS, OPERATIONS, Operation, throughput
 from bench.raftos_cluster import Raftos
 from raftos import AsyncClient
 from raftos.client.ledger import Wallet
-from raftos.ledger.verify import FORMAT, ExportHeader
-from raftos.state.domains.ledger import GENESIS, Block, LedgerEntry, block_hash
+from raftos.state.domains.ledger import EXPORT_FORMAT, GENESIS, Block, ExportHeader, LedgerEntry, block_hash
 
 HEADER_BYTES = 200
 
@@ -63,7 +62,7 @@ def verify_cost(path: Path, count: int) -> tuple[float, float]:
             file.write(msgspec.json.encode(Block(height, height, entries, previous)) + b"\n")
             entries = [LedgerEntry("transfer", f"{height:028x}", "a", "b", 1, "credits")]
         file.seek(0)
-        file.write(msgspec.json.encode(ExportHeader(FORMAT, count + 1, previous)))
+        file.write(msgspec.json.encode(ExportHeader(EXPORT_FORMAT, count + 1, previous)))
     with subprocess.Popen([Path(sys.executable).with_name("raftos"), "ledger", "verify", path]) as process:
         _, status, used = os.wait4(process.pid, 0)
     assert status == 0

@@ -30,7 +30,13 @@ NAVIGATION = {
         "docs/compatibility",
         "CHANGELOG",
     ],
-    "Design": ["docs/architecture", "docs/scheduler", "docs/file-storage", "docs/decisions/README"],
+    "Design": [
+        "docs/architecture",
+        "docs/scheduler",
+        "docs/file-storage",
+        "docs/ledger-format",
+        "docs/decisions/README",
+    ],
     "Development": ["CONTRIBUTING", "docs/testing", "bench/README", "SECURITY"],
 }
 

@@ -22,12 +22,20 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.transfer import atomic_file
 from raftos.errors import Conflict
-from raftos.ledger.verify import FORMAT, ExportHeader
 from raftos.ledger.wallet import Wallet as Wallet
 from raftos.rpc import contracts
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import ledger
-from raftos.state.domains.ledger import DEFAULT_HOLD_MS, DEFAULT_UNIT, Account, LedgerHead, Posting, Receipt
+from raftos.state.domains.ledger import (
+    DEFAULT_HOLD_MS,
+    DEFAULT_UNIT,
+    EXPORT_FORMAT,
+    Account,
+    ExportHeader,
+    LedgerHead,
+    Posting,
+    Receipt,
+)
 from raftos.state.domains.ledger import Transfer as Transfer
 
 _decode_account = msgspec.msgpack.Decoder(Account).decode
@@ -166,7 +174,7 @@ class AsyncLedger:
 
     async def export_pages(self, head: LedgerHead) -> AsyncIterator[Sequence[bytes]]:
         """Yield the lines of an export up to `head`, in batches. Raises Conflict after a restore."""
-        yield [msgspec.json.encode(ExportHeader(FORMAT, head.height, head.hash)) + b"\n"]
+        yield [msgspec.json.encode(ExportHeader(EXPORT_FORMAT, head.height, head.hash)) + b"\n"]
         height = 0
         while height < head.height:
             blocks = (await self._core.query(ledger.ListBlocks(height), _decode_blocks)).items[

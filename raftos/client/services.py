@@ -239,7 +239,7 @@ def _has_settled(service: ServiceDetail, version: int) -> bool:
     if service.version != version:
         raise RaftosError(f"{subject} was replaced by version {service.version}")
     if service.state == "suspended":
-        raise RaftosError(f"the owner of {service.name} may no longer run tasks; use `raftos service chown`")
+        raise RaftosError(f"the owner of {service.name} was revoked or has no budget left")
     return service.state == "healthy" and service.total == service.desired
 
 

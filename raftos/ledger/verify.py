@@ -14,21 +14,21 @@ import msgspec
 
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError
 from raftos.ledger.wallet import is_signed
-from raftos.state.domains.ledger import GENESIS, MOVING, Block, LedgerEntry, LedgerHead, block_hash
+from raftos.state.domains.ledger import (
+    EXPORT_FORMAT,
+    GENESIS,
+    MOVING,
+    Block,
+    ExportHeader,
+    LedgerEntry,
+    LedgerHead,
+    block_hash,
+)
 from raftos.textinput import read_lines
 
-FORMAT = "raftos-ledger-1"
 MAX_LINE_BYTES = 1 << 20
 
 _decode_block = msgspec.json.Decoder(Block).decode
-
-
-class ExportHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The first line of an export. It names the last block, so that truncation is noticed."""
-
-    format: str
-    height: int
-    hash: str
 
 
 class Verified(msgspec.Struct, frozen=True):
@@ -131,8 +131,8 @@ def verify_lines(lines: Iterable[str], head: LedgerHead | None = None) -> Verifi
         header = msgspec.json.decode(next(content, ""), type=ExportHeader)
     except UNDECODABLE:
         header = None
-    if header is None or header.format != FORMAT:
-        raise InvalidInput(f"this is not the output of `raftos ledger export`: it lacks the {FORMAT} header")
+    if header is None or header.format != EXPORT_FORMAT:
+        raise InvalidInput(f"not the output of `raftos ledger export`: it lacks the {EXPORT_FORMAT} header")
     expected = [(header.height, header.hash, "export's header")]
     expected += [] if head is None else [(head.height, head.hash, "recorded head")]
     with closing(sqlite3.connect("")) as ids:  # An empty name is a temporary file.

@@ -51,7 +51,7 @@ from raftos.member.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall
 from raftos.member.policy.rate import RateLimiter
 from raftos.member.policy.rules import Rule
 from raftos.member.policy.secrets import check_spec
-from raftos.member.proposer import Outcome, Proposer, Settle, Write
+from raftos.member.proposer import Outcome, Proposer, Settle, Write, unsettled
 from raftos.member.quarantine import Quarantine
 from raftos.member.queries import Admitted, Guarded, answer_all
 from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
@@ -194,7 +194,7 @@ class Member:
         # These errors replace those of the ownership check, which name other users.
         refused |= await self.authorizer.look_up(who, lookups, deadline)
         if uploads and self.settle:
-            refused |= await _unsettled(self.settle, uploads, writes, deadline)
+            refused |= await unsettled(self.settle, uploads, writes, deadline)
         if refused:
             admitted = {place: write for place, write in admitted.items() if place not in refused}
         agreed = await self._proposer.propose(list(admitted.values()), deadline) if admitted else []
@@ -576,22 +576,6 @@ class Member:
         self._thread.shutdown(cancel_futures=True)
         self._thread_reader.close()
         self._loop_reader.close()
-
-
-async def _unsettled(
-    settle: Settle, uploads: Mapping[int, Command], batch: Sequence[Write], deadline: float
-) -> dict[int, RaftosError]:
-    """The uploads of which too few copies are to be had, and why."""
-
-    async def tried(commit: Command) -> RaftosError | None:
-        try:
-            await settle(commit, batch, deadline)
-        except RaftosError as error:
-            return error
-        return None
-
-    found = await asyncio.gather(*map(tried, uploads.values()))
-    return {place: error for place, error in zip(uploads, found, strict=True) if error}
 
 
 def _in_order(refused: Mapping[int, RaftosError], outcomes: Sequence[Value]) -> list[Value | RaftosError]:

@@ -118,6 +118,7 @@ class ClusterMonitor:
         ]
         leader = reports.get(newest.leader_id or "")
         loads = leader.machines.loads if leader else {}
+        forecasts = leader.machines.forecasts if leader else {}
         known = {node.id for node in nodes}
         # One that listens and is no member was removed from the cluster.
         others = [
@@ -130,7 +131,10 @@ class ClusterMonitor:
             leader=self._names(records).get(newest.leader_id, newest.leader_id) if newest.leader_id else None,
             term=newest.term,
             commit_index=max(report.commit_index for report in reports.values()),
-            nodes=sorted(nodes, key=lambda node: node.name) + others,
+            nodes=[
+                msgspec.structs.replace(node, forecast=forecasts.get(node.name))
+                for node in sorted(nodes, key=lambda node: node.name) + others
+            ],
             alarms=raised(
                 self._picture(
                     records,

@@ -17,8 +17,9 @@ clock. Such a command is sent once more under a new id:
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
 from raftos.consensus.base import Consensus
@@ -129,3 +130,19 @@ def refusal_of(result: bytes) -> RaftosError:
             return Fault(message)
         case ok:
             return Fault(f"{ok!r} is not a refusal")
+
+
+async def unsettled(
+    settle: Settle, uploads: Mapping[int, Command], batch: Sequence[Write], deadline: float
+) -> dict[int, RaftosError]:
+    """The uploads of which too few copies are to be had, and why."""
+
+    async def tried(commit: Command) -> RaftosError | None:
+        try:
+            await settle(commit, batch, deadline)
+        except RaftosError as error:
+            return error
+        return None
+
+    found = await asyncio.gather(*map(tried, uploads.values()))
+    return {place: error for place, error in zip(uploads, found, strict=True) if error}

@@ -22,7 +22,7 @@ import msgspec
 
 from raftos.consensus.base import Role
 from raftos.rpc.chunks import StoreReport
-from raftos.rpc.cluster import Alarm, StateHash
+from raftos.rpc.cluster import Alarm, LoadForecast, StateHash
 
 
 class Machines(msgspec.Struct, frozen=True):
@@ -34,6 +34,8 @@ class Machines(msgspec.Struct, frozen=True):
     """Those on which nothing starts, by name, each with the reason."""
     alarms: tuple[Alarm, ...] = ()
     """Those of the scheduler."""
+    forecasts: dict[str, LoadForecast] = {}
+    """By the node's name."""
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):

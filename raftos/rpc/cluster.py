@@ -59,6 +59,16 @@ class Alarm(msgspec.Struct, frozen=True, omit_defaults=True):
     node: Annotated[str | None, described("The name of the affected member, if any.")] = None
 
 
+class LoadForecast(msgspec.Struct, frozen=True):
+    """The predicted CPU load of a node. Errors are recent means in percentage points; null until measured."""
+
+    cpu_percent: float
+    horizon_s: int
+    error_percent: float | None
+    no_change_error_percent: float | None
+    used: Annotated[bool, described("Whether placement uses it: only while its error is the lower one.")]
+
+
 class Node(msgspec.Struct, frozen=True):
     """One node. Unknown values of an unreachable node are null."""
 
@@ -81,6 +91,7 @@ class Node(msgspec.Struct, frozen=True):
     trouble: Annotated[str | None, described("An error message, if the node is unhealthy.")] = None
     state_hash: StateHash | None = None
     encrypted: Annotated[bool | None, described("Whether fscrypt encrypts its data directory.")] = None
+    forecast: LoadForecast | None = None
 
 
 class Status(msgspec.Struct, frozen=True):

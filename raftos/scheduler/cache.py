@@ -20,6 +20,7 @@ import msgspec
 
 from raftos.histogram import Histogram
 from raftos.levels import TASKS_SINCE
+from raftos.scheduler.forecast import Forecaster
 from raftos.state.domains.agents import Agent
 from raftos.state.domains.tasks import Demand, name_of, rank_of, task_of
 from raftos.state.domains.tasks.lifecycle import PARKED_MS
@@ -67,6 +68,7 @@ class Node(msgspec.Struct):
     too_large: set[int] = set()
     """Those of them that it could not start any more: it has less than it had."""
     load: int = 0
+    forecaster: Forecaster = msgspec.field(default_factory=Forecaster)
     failed_starts: int = 0
     rests_until_ms: int = 0
     obstacle: str = ""

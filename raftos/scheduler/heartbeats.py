@@ -125,7 +125,8 @@ class HeartbeatTracker:
             name = self.cache.names.get(sync.agent)
             if name is None:
                 continue
-            self.cache.report(name, max(sync.load.cpu, sync.load.memory))
+            cpu = self.cache.nodes[name].forecaster.observe(sync.load.cpu, now_s)
+            self.cache.report(name, max(cpu, sync.load.memory))
             endings += [self._excuse_node_fault(_ending(name, ended)) for ended in sync.ends]
             for ended in sync.ends:
                 self.cache.took(task_of(ended.task), ended.usage.wall_ms if ended.started else LONG_MS)

@@ -278,7 +278,9 @@ class SchedulerTerm:
         if known is None:
             return Machines()
         failing = self._cache.failing(self._member.consensus.cluster_time_ms())
-        return Machines(known.loads(), failing, self._services.alarms() if self._services else ())
+        alive = (node for node in self._cache.nodes.values() if node.alive)
+        forecasts = {node.name: node.forecaster.forecast for node in alive if node.forecaster.forecast}
+        return Machines(known.loads(), failing, self._services.alarms() if self._services else (), forecasts)
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
         if self._agents is None:  # The cache is not built yet, and zeros would mislead an autoscaler.

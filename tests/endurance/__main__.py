@@ -18,13 +18,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.cluster.daemons import running_cluster
-from tests.endurance import files, resources, sessions, tasks
+from tests.endurance import files, resources, services, sessions, tasks
 
 LOADS = {
     # The function, and its number of operations at full scale.
     "tasks": (tasks.run, 20_000),
     "files": (files.run, 20_000),
     "watches": (sessions.watches, 2_000),
+    "services": (services.run, 160),
     "locks": (sessions.locks, 1_000),
     "exec": (sessions.execs, 1_000),
 }

@@ -23,7 +23,9 @@ from random import Random
 
 import msgspec
 
-from raftos.rpc.agents import About, Assigned, Attempt, Ended, Sync, Told, Wanted
+from raftos.agent.attempts import LEASE_SHARE
+from raftos.levels import LEVEL
+from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Sync, Told, Wanted
 from raftos.state.domains import tasks
 from raftos.state.domains.tasks import Cancel, Retry, Spec, Submit
 from raftos.state.domains.tasks.queries import open_tasks
@@ -34,6 +36,7 @@ from tests.simulation.node import Node
 from tests.simulation.planning import Planning, forward_s
 from tests.simulation.world import World
 
+SINGLETON = "single"
 SYNC_S = 0.2
 ANSWER_S = 0.6
 LONGEST_S = 4.0
@@ -87,9 +90,14 @@ class Machine:
 
     def _speak(self) -> None:
         capacity = {"cpu": 4 * tasks.CORE}
+        level = LEVEL if self._yard.services else msgspec.UNSET
+        serving = [
+            each.assigned for each in self._processes.values() if each.is_live and each.assigned.service
+        ]
         sync = Sync(
+            instances=tuple(InstanceReport(each.task, healthy=True) for each in serving),
             agent=f"id-{self.name}",
-            about=About(self.name, capacity=capacity) if self._introduce else None,
+            about=About(self.name, capacity=capacity, level=level) if self._introduce else None,
             held=tuple(Attempt(*key) for key, process in self._processes.items() if process.ended is None),
             starts=tuple(
                 Wanted(*key, {"web": 80})
@@ -128,7 +136,11 @@ class Machine:
             key = held.task, held.attempt
             process = self._processes.get(key)
             if process is not None and told.lease_ms and key not in stopped:
-                process.until_s = max(process.until_s, until_s)
+                process.until_s = max(
+                    process.until_s,
+                    until_s,
+                    sent_s + LEASE_SHARE * (process.assigned.spec.lost_after_ms or 0) / 1000,
+                )
                 if key in granted and not (process.was_started or process.ended):
                     self._start(process)
         for stop in told.stop:
@@ -159,6 +171,8 @@ class Machine:
         process.is_live = process.was_started = True
         self._world.note("run", self.name, process.assigned.task, process.assigned.attempt)
         self._yard.begins(self, process)
+        if process.assigned.service:
+            return
         code = 0 if self._world.healed_at or self._random.random() < 0.8 else 1
         if self._yard.lasts_s is not None:
             self._world.after(self._yard.lasts_s, lambda: self._ends(process, 0))
@@ -201,6 +215,14 @@ class Machine:
             if process.is_live and process.assigned.task == task
         ]
 
+    def instances(self):
+        """The service of each instance that lives here now."""
+        return [
+            each.assigned.service
+            for each in self._processes.values()
+            if each.assigned.service and each.assigned.attempt in self.runs(each.assigned.task)
+        ]
+
     # Faults
 
     def suffer(self) -> str:
@@ -233,8 +255,9 @@ def _unknown(task: str, attempt: int) -> Assigned:
 class Yard(Caller):
     """All machines, and what is true of them together."""
 
-    def __init__(self, world: World, count: int) -> None:
+    def __init__(self, world: World, count: int, *, services: bool = False) -> None:
         super().__init__(world, "yard", pace_s=1.2)
+        self.services = services
         self.random = Random(f"machines {count} {world.random.random()}")
         self.planning = Planning(world)
         self.machines = [Machine(self, f"m{number}", self.random) for number in range(1, count + 1)]
@@ -269,6 +292,8 @@ class Yard(Caller):
         living = [(each.name, attempt) for each in self.machines for attempt in each.runs(task)]
         if len(living) > 1:
             raise Violation(f"task {task} has {len(living)} live attempts: {living}, {machine.name} the last")
+        if sum(each.name == SINGLETON for other in self.machines for each in other.instances()) > 1:
+            raise Violation(f"the singleton runs twice, the second time on {machine.name}")
 
     def send(self, member: str, sync: Sync, answered: Callable[[Told], None]) -> None:
         """To a member, which passes it on to the leader it knows; the answer goes the same way."""
@@ -325,8 +350,9 @@ class Submitter(Caller):
 
 
 def all_ended(node: Node) -> bool:
-    """Whether a member knows of no open task."""
-    return not node.reader.at_once(open_tasks)[1]
+    """Whether a member knows of no open task, other than instances of services."""
+    opened = node.reader.at_once(open_tasks)[1]
+    return all(node.reader.query(tasks.Show(tasks.name_of(each.id))).service for each in opened)
 
 
 def check_tasks(yard: Yard, submitters: list[Submitter], ledger: Ledger, node: Node) -> None:

@@ -67,6 +67,8 @@ class Plan:
     watchers: int = 5
     machines: int = 0
     """Machines that run tasks."""
+    services: bool = False
+    """Whether they also run services."""
     leasers: int = 0
     """Users of etcd's leases."""
     few_events_kept: bool = False
@@ -111,6 +113,7 @@ def drawn(seed: int, members: int | None = None) -> Plan:
         few_events_kept=random.random() < 0.33,
         # Drawn apart, so that a seed without machines is the same as before there were any.
         machines=Random(f"machines {seed}").choice((0, 2, 3)),
+        services=Random(f"services {seed}").random() < 0.5,
         leasers=Random(f"leases {seed}").choice((0, 0, 0, 2)),
     )
 

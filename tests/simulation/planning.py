@@ -15,10 +15,13 @@ from raftos.rpc.agents import Sync, Told
 from raftos.scheduler import placement, stealing
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
+from raftos.scheduler.services.planner import ServicePlanner
+from raftos.scheduler.services.view import read_services
 from raftos.state import events
 from raftos.state.command import Command, encode_request
 from raftos.state.domains import agents, members, tasks
 from raftos.state.domains.agents.domain import everyone, found
+from raftos.state.domains.services import SERVICES
 from raftos.state.domains.tasks.queries import open_submissions, open_tasks, work_of
 from tests.simulation.caller import ATTEMPT_S, Caller, call, confirm
 from tests.simulation.node import Node
@@ -136,6 +139,9 @@ class Leading:
             commands.append(tasks.Assign(self._term, tuple(assignments)))
         elif stolen := stealing.plan(self._board, self._time_ms()):
             commands.append(tasks.Recall(self._term, tuple(stolen)))
+        if self._node.machine.tallies[SERVICES]:
+            _, services = self._node.reader.at_once(read_services)
+            commands += ServicePlanner(known, self._term).plan(services, self._time_ms())
         again = partial(self._node.later, ROUND_S, lambda: self._round(known))
         if commands:
             self._planning.propose(self._node, commands, lambda _: again())

@@ -33,6 +33,7 @@ from tests.simulation.node import Node
 from tests.simulation.plan import Plan, drawn
 from tests.simulation.replay import Replay
 from tests.simulation.rooms import check_chat
+from tests.simulation.services import Deployer, have_converged
 from tests.simulation.upkeep import Upkeep
 from tests.simulation.watchers import Watcher
 from tests.simulation.workload import Client
@@ -159,9 +160,9 @@ class Users:
         leasers = [Leaser(world, f"e{number}", pace_s=0.3 * plan.pace) for number in range(plan.leasers)]
         self.callers: list[Caller] = [*clients, *lockers, *chatters, *leasers]
         self.upkeep = Upkeep(world)
-        self.yard = Yard(world, plan.machines) if plan.machines else None
+        self.yard = Yard(world, plan.machines, services=plan.services) if plan.machines else None
         self.submitters = [Submitter(world, f"s{number}") for number in range(2 if plan.machines else 0)]
-        self.callers += self.submitters
+        self.callers += self.submitters + ([Deployer(world)] if plan.machines and plan.services else [])
         self.watchers = [
             Watcher(
                 world,
@@ -211,6 +212,11 @@ def _reckoning(world: World, users: Users) -> None:
     _probe(world)
     if users.yard is not None:
         world.run_until(lambda: _ends_all(world), TASKS_S, "the end of every task", since=world.healed_at)
+        if users.yard.services:
+            converged = partial(have_converged, users.yard)
+            world.run_until(
+                converged, TASKS_S, "the desired instances of every service", since=world.healed_at
+            )
         assert world.healed_at is not None
         world.healed_at = max(world.healed_at, world.now - RECOVERY_S / 2)  # All else goes on from here.
     _recovers(world, lambda: users.upkeep.is_done, "doing all that was due")

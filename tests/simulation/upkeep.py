@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftos.state.command import encode_request
+from raftos.state.domains.usage.apply import MeterTasks
 from tests.simulation.caller import ATTEMPT_S, Caller
 from tests.simulation.lives import CLUSTER_EPOCH_MS
 from tests.simulation.node import Node
@@ -26,7 +27,10 @@ class Upkeep(Caller):
         for node in self.world.nodes.values():
             node.on(node.incarnation, lambda node=node: self._round(node))  # type: ignore[misc]
         up = [node for node in self.world.nodes.values() if node.up]
-        self.is_done = not any(node.reader.due(LONG_AFTER_MS) for node in up)
+        # Instances of services never end, so they are metered again and again.
+        self.is_done = all(
+            isinstance(each, MeterTasks) for node in up for each in node.reader.due(LONG_AFTER_MS)
+        )
         self.world.after(INTERVAL_S, self.go)
 
     def _round(self, node: Node) -> None:

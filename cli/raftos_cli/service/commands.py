@@ -67,7 +67,7 @@ def _change(
     "run",
     cls=Wrapping,
     examples="""
-        raftos service run web --replicas 3 --port http --check http:/health -- /opt/web
+        raftos service run web --replicas 3 --port http --check http:/ -- /opt/web
         raftos service run api --script api.py --input static --port http --max 10
         raftos service run exporter --every-node --port http=9100 -- node_exporter
     """,
@@ -259,9 +259,10 @@ def rm(run: Invocation, name: str, wait: bool) -> None:
 @wait_option
 @pass_invocation
 def chown(run: Invocation, name: str, owner: str, wait: bool) -> None:
-    """Give a service to another owner: a user, `token:ID` or `cluster`.
+    """Give a service to another owner.
 
-    Its command then runs with that owner's rights, so read it first.
+    OWNER is a user, `token:ID` or `cluster`.
+    The command then runs with that owner's rights, so read it first.
     """
     _change(run, "version {version}, with the new owner", wait, lambda services: services.chown(name, owner))
 

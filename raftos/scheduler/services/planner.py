@@ -100,7 +100,7 @@ class _Round:
         ):
             self._commands.append(EndRollout(*self._head))
         if self._service.suspended and not record.stopped:
-            self._waits_for = f"a new owner (`raftos service chown`): {self._service.suspended}"
+            self._waits_for = f"an owner who may run tasks; {self._service.suspended}"
         if (self._waits_for, desired) != (record.waits_for, record.desired):
             self._commands.append(SetStatus(*self._head, self._waits_for, desired))
         return self._commands

@@ -9,11 +9,12 @@ import msgspec
 import pytest
 
 from raftos.errors import RaftosError
-from raftos.ledger.verify import FORMAT, verify_lines
+from raftos.ledger.verify import verify_lines
 from raftos.state.command import Ok
 from raftos.state.domains import ledger, quota, tasks, usage
 from raftos.state.domains.access import Origin, PutUser, RemoveUser
 from raftos.state.domains.ledger import (
+    EXPORT_FORMAT,
     OpenAccount,
     PlaceHold,
     PostTransfers,
@@ -51,7 +52,7 @@ def export(state):
         blocks += page
     return [
         msgspec.json.encode(each).decode()
-        for each in ({"format": FORMAT, **msgspec.to_builtins(head)}, *blocks)
+        for each in ({"format": EXPORT_FORMAT, **msgspec.to_builtins(head)}, *blocks)
     ]
 
 

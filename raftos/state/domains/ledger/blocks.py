@@ -13,6 +13,7 @@ import msgspec
 
 from raftos.state.command import described
 
+EXPORT_FORMAT = "raftos-ledger-1"
 GENESIS = "0" * 64
 """The hash before the first block."""
 MOVING = frozenset({"transfer", "settle", "payout", "charge"})
@@ -39,6 +40,14 @@ class Block(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     height: int
     time_ms: int
     entries: list[LedgerEntry]
+    hash: str
+
+
+class ExportHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The first line of an export. It names the last block, so that truncation is noticed."""
+
+    format: str
+    height: int
     hash: str
 
 

@@ -6,6 +6,10 @@ import { Chart, Figure } from "../lanes.js";
 import { Lead, STATES } from "./overview.js";
 import { Rows } from "./tasks.js";
 
+const forecastText = (forecast) => `${percent(forecast.cpu_percent)} in ${forecast.horizon_s / 60} min; ${forecast.error_percent == null
+  ? "error not measured yet"
+  : `error ${forecast.error_percent} points, "no change" ${forecast.no_change_error_percent}; ${forecast.used ? "used" : "not used"} for placement`}`;
+
 export function Node({ rest: [name] }) {
   const now = status.value, node = now?.nodes.find((each) => each.name === name);
   if (!now) return html`<${Loading} />`;
@@ -16,6 +20,7 @@ export function Node({ rest: [name] }) {
   const facts = [
     ["Endpoint", node.endpoint], ["Version", node.version], ["Applied", number(node.applied_index)],
     ["Synced", number(node.synced_index)], ["Id", node.id],
+    ["CPU forecast", node.forecast && forecastText(node.forecast)],
     ["Disk", node.load?.disk_total_bytes && `${bytes(node.load.disk_free_bytes)} free of ${bytes(node.load.disk_total_bytes)}`],
   ];
   return html`

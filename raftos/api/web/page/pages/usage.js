@@ -30,7 +30,7 @@ export function Usage() {
   const budgets = useAnswer("usage/budgets", {}, "ledger."), prices = budgets.answer?.prices;
   return html`
     <section class="card">
-      <header><h1>Usage</h1>
+      <header><h1>Usage</h1><span class="grow"></span>
         <${Choice} label="Rows" value=${by} set=${setBy} options=${{ user: "By user", node: "By node", day: "By day" }} />
         <${Choice} label="Period" value=${days} set=${setDays} options=${{ 1: "Today (UTC)", 7: "7 days", 30: "30 days", 365: "365 days" }} /></header>
       <${Table} found=${report} empty="No task ran in this period" columns=${{
