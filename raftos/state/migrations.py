@@ -13,6 +13,7 @@ table or index of format 10, because the frozen schema creates what is missing a
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -105,8 +106,16 @@ def migrate(db: sqlite3.Connection, level: int) -> None:
     for migration in MIGRATIONS:
         if migration.format > found and migration.level <= level:
             for action in migration.actions:
-                if isinstance(action, str):
-                    db.execute(action)
-                else:
+                if not isinstance(action, str):
                     action(db)
+                elif _has_target(db, action):
+                    db.execute(action)
             db.execute("UPDATE machine SET format = ?", (migration.format,))
+
+
+def _has_target(db: sqlite3.Connection, statement: str) -> bool:
+    """False if it changes the table of a domain that this machine was built without."""
+    target = re.match(r"(?:ALTER TABLE|CREATE INDEX \w+ ON) (\w+)", statement)
+    return not target or bool(
+        db.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", (target[1],)).fetchone()
+    )

@@ -9,8 +9,9 @@ import pytest
 from raftos.config import Config
 from raftos.member import alarms
 from raftos.member.alarms import NAMES, RULES, AlarmInputs, Heard, raised
-from raftos.member.reports import Judgement, Reading, Verdict
+from raftos.member.reports import Judgement, Machines, Reading, Verdict
 from raftos.rpc.chunks import StoreReport
+from raftos.rpc.cluster import Alarm
 from raftos.state.tally import STATE_BYTES
 from tests.unit.test_reports import A, report
 
@@ -97,6 +98,10 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"readings": says(store=StoreReport(capacity_bytes=9, free_bytes=1))}, []),
     ({"readings": says(store=StoreReport(capacity_bytes=9))}, [("STORE_FULL", "n3")]),
     ({"readings": says(secret_key="the secrets are locked; unlock them")}, [("SECRET_KEY", "n3")]),
+    (
+        {"readings": says(machines=Machines(alarms=(Alarm("SUSPENDED", "no owner; chown it"),)))},
+        [("SUSPENDED", None)],
+    ),
     ({"failing": {"n3": "no such folder"}}, [("NO_STARTS", "n3")]),
     ({"readings": says(store=StoreReport(damaged=1))}, [("DAMAGED", "n3")]),
     ({"readings": says(store=StoreReport(lacking={2: 5}, lacking_ms=9_999))}, []),

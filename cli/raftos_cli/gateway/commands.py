@@ -61,7 +61,7 @@ def serve(
     response_timeout_s: float | None,
     haproxy: str,
 ) -> None:
-    """Run HAProxy in the foreground, configured from each service's --route.
+    """Run HAProxy in the foreground, with the services' routes.
 
     It keeps the last known routes while the cluster is unreachable. SIGTERM or Ctrl-C stops it after the
     requests in flight.

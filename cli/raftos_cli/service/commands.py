@@ -160,7 +160,7 @@ def instances(run: Invocation, name: str, near: str | None) -> None:
 @fan_out_options
 @pass_invocation
 def call(run: Invocation, /, targets: tuple[str, ...], data: str | None, **options: Any) -> None:
-    """Send HTTP requests to services, and print the combined responses as JSON.
+    """Query services over HTTP, and combine their responses as JSON.
 
     Exits 1 if too few of them succeed.
     """

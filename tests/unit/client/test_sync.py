@@ -40,7 +40,17 @@ def test_the_verbs_work_without_an_event_loop(cluster: list[str]) -> None:
         assert len(client.members.list()) == 3
 
 
-NOT_HERE = {"aclose", "completed_pages", "execute", "map_pages", "output", "pages", "tree_pages"}
+NOT_HERE = {
+    "aclose",
+    "completed_pages",
+    "execute",
+    "export_pages",
+    "history_pages",
+    "map_pages",
+    "output",
+    "pages",
+    "tree_pages",
+}
 """Verbs for event loops alone: these have other names here, or are what a verb is made of."""
 NOUNS = sorted(name for name, member in vars(AsyncNouns).items() if isinstance(member, cached_property))
 
