@@ -53,11 +53,21 @@ class Inflow(asyncio.BufferedProtocol):
             self.left_bytes -= self._at
             return self._at
 
+    async def fill_partly(self, buffer: memoryview) -> int:
+        """As `fill`, but return what arrived before a disconnect. The next call raises."""
+        try:
+            return await self.fill(buffer)
+        except ConnectionResetError:
+            if not self._at:
+                raise
+            self.left_bytes -= self._at
+            return self._at
+
     async def _read(self, target: memoryview, at: int, patience_s: float) -> None:
+        self._target, self._at = target, at
         transport = self._transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the connection was closed in the middle of a message")
-        self._target, self._at = target, at
         self._full = asyncio.get_running_loop().create_future()
         transport.set_protocol(self)
         transport.resume_reading()

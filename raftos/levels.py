@@ -14,7 +14,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | agent levels, task output limits and sizes, the reason of a dropped result        |
 |       |         | GPU load in heartbeats                                                            |
 | 4     | 0.3.0   | principals, task credentials, access policies, secrets, triggers, services        |
-|       |         | usage, budgets, the ledger                                                        |
+|       |         | usage, budgets, the ledger, variable-size chunks, file attributes                 |
 
 A level on main never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -91,6 +91,12 @@ LEDGER_SINCE = 4
 
 USAGE_SINCE = 4
 """From this level on the reservations of tasks are metered, and can be charged to budgets."""
+
+VARIABLE_CHUNKS_SINCE = 4
+"""From this level on any chunk of a file may be shorter than the maximum."""
+
+FILE_ATTRIBUTES_SINCE = 4
+"""From this level on folders have a mode and a modification time, and a file's can change in place."""
 
 
 def unknown(level: int) -> str:

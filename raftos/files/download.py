@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
 from typing import NamedTuple
 
-from raftos.chunks.content import CHUNK_BYTES, Content
+from raftos.chunks.content import Content
 from raftos.errors import NotFound, RaftosError, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.peers import Peers
@@ -99,10 +99,11 @@ class Downloads:
                 segment: files.SegmentChunks = await self._groups.ask(
                     files.Segment(piece.content, piece.number)
                 )
-                for place, (name, group) in enumerate(zip(segment.hashes, segment.groups, strict=True)):
-                    at = begin + place * CHUNK_BYTES
-                    if at < stop and min(at + CHUNK_BYTES, end) > start:
+                at = begin
+                for name, group, size_bytes in segment.chunks():
+                    if at < stop and at + size_bytes > start:
                         yield Place(at, name, group)
+                    at += size_bytes
             begin = end
 
 

@@ -45,7 +45,7 @@ _ADDED: dict[Role, str] = {
         chunks.group chunks.lacking chunks.store
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
-        files.begin files.part files.join files.loosen
+        files.begin files.part files.join files.loosen files.set_attributes
     """,
     "operator": """
         services.register services.deregister

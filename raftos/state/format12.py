@@ -124,6 +124,14 @@ USAGE = (
     ) STRICT, WITHOUT ROWID""",
 )
 
+# Files
+
+FILES = (
+    "CREATE TABLE file_chunk_sizes (segment INTEGER PRIMARY KEY, sizes BLOB NOT NULL) STRICT",
+    "ALTER TABLE file_folders ADD COLUMN mode INTEGER",
+    "ALTER TABLE file_folders ADD COLUMN mtime_ns INTEGER",
+)
+
 # The whole step
 
 ACTIONS = (
@@ -134,4 +142,5 @@ ACTIONS = (
     *SERVICES,
     *LEDGER,
     *USAGE,
+    *FILES,
 )

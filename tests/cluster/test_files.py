@@ -9,8 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftos.chunks.content import CHUNK_BYTES, name_of
+from raftos.chunks.content import CHUNK_BYTES
+from raftos.client.transfer.chunker import Chunker
+from raftos.client.transfer.upload import bytes_source
 from raftos.errors import Unavailable
+from raftos.levels import LEVEL
 from raftos_cli.dev.cluster import Member
 from tests.cluster.contents import FileWriters, content_of, flip, folder_of, look, put, report, wait_clean
 from tests.cluster.daemons import Cluster, wait_until
@@ -100,7 +103,9 @@ def test_a_member_that_leaves_during_an_upload_leaves_two_copies(idle: Cluster) 
     first, *others = idle.members
     content = content_of(7, 5 * CHUNK_BYTES)
     cut = 4 * CHUNK_BYTES
-    names = [name_of(content[at : at + CHUNK_BYTES]).hex() for at in range(0, cut, CHUNK_BYTES)]
+    split = bytes_source(content)
+    split.chunker = Chunker(LEVEL)
+    names = [chunk.name.hex() for chunk in split.window()]
 
     def copies(member: Member) -> int:
         return sum(any(folder_of(idle, member).glob(f"chunks/**/{name}*")) for name in names)

@@ -39,6 +39,13 @@ class Reply:
         except ConnectionResetError as error:
             raise Broken(f"lost the connection to {self._url}: {error}") from error
 
+    async def fill_partly(self, buffer: memoryview) -> int:
+        """As `fill`, but keep what arrived before a disconnect, so that a retry starts at the failure."""
+        try:
+            return await self._inflow.fill_partly(buffer)
+        except ConnectionResetError as error:
+            raise Broken(f"lost the connection to {self._url}: {error}") from error
+
     async def answer(self) -> Answer:
         """The whole answer, for one that is short."""
         body = bytearray(min(self.size_bytes, MAX_ERROR_BYTES))

@@ -111,7 +111,7 @@ class Download:
             at = 0
             while self._done_bytes < whole.size_bytes:
                 buffer = buffers[at % 2]
-                count = await reply.fill(buffer)
+                count = await reply.fill_partly(buffer)
                 if writing:
                     await writing
                 if not count:
@@ -153,15 +153,20 @@ async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) ->
     pool, timeout_s = core.open_pool(), core.timeout_s
     attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
     url = f"/v1/files/content{quote(opened.path)}?version={opened.version}"
-    wanted = f"Range: bytes={start}-{start + size_bytes - 1}\r\nIf-Match: {opened.etag}\r\n"
+    received = b""
     while attempts.worth_an_attempt():
+        wanted = (
+            f"Range: bytes={start + len(received)}-{start + size_bytes - 1}\r\nIf-Match: {opened.etag}\r\n"
+        )
         endpoint = pool.pick()
         try:
             async with pool.exchange(endpoint, "GET", url, headers=wanted) as reply:
-                content = bytearray(reply.size_bytes)
-                if await reply.fill(memoryview(content)) == len(content):
+                content = memoryview(bytearray(reply.size_bytes))
+                count = await reply.fill_partly(content)
+                received += content[:count]
+                if count == len(content):
                     pool.learn(endpoint, None)
-                    return bytes(content)
+                    return received
                 raise Broken("the connection closed before the end of the response")
         except RaftosError as error:
             pool.learn(endpoint, error)

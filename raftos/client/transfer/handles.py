@@ -6,6 +6,7 @@ import io
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from types import TracebackType
@@ -17,6 +18,7 @@ from blake3 import blake3
 from raftos.client.blocking import Background
 from raftos.client.core import Core
 from raftos.client.transfer.bundler import Chunk
+from raftos.client.transfer.chunker import Chunker
 from raftos.client.transfer.download import read_range
 from raftos.client.transfer.sender import Sender
 from raftos.client.transfer.upload import Upload, Uploaded
@@ -81,6 +83,8 @@ class AsyncWriting:
 
     def __init__(self, core: Core, sender: Sender, path: str, expect_version: int | None) -> None:
         self._upload = Upload(core, sender, path)
+        self._prepare = partial(sender.prepare, path)
+        self._chunker: Chunker | None = None
         self._expect_version = expect_version
         self._sha256 = sha256()
         self._gathered = bytearray()
@@ -101,24 +105,27 @@ class AsyncWriting:
         """Append bytes. Raises RaftosError, possibly for an earlier write."""
         self._gathered += data
         while len(self._gathered) >= CHUNK_BYTES:
-            chunk = bytes(memoryview(self._gathered)[:CHUNK_BYTES])
-            del self._gathered[:CHUNK_BYTES]
-            await self._add(chunk)
+            await self._add_chunk()
         return len(data)
 
-    async def _add(self, content: bytes) -> None:
+    async def _add_chunk(self) -> None:
         if self._has_gap:
             raise Conflict("part of this file could not be written; restart the upload")
         self._has_gap = True  # Until it is known that this piece was taken.
+        content = memoryview(self._gathered[:CHUNK_BYTES])
+        if len(content) == CHUNK_BYTES:
+            self._chunker = self._chunker or Chunker(await self._prepare())
+            content = self._chunker.cut(content)
+        del self._gathered[: len(content)]
         self._sha256.update(content)
-        await self._upload.add([Chunk(blake3(content).digest(), memoryview(content))])
+        await self._upload.add([Chunk(blake3(content).digest(), content)])
         self._has_gap = False
 
     async def commit(self) -> Uploaded:
         """Commit the file. Raises Conflict, LimitReached."""
         try:
             if self._gathered or self._has_gap:
-                await self._add(bytes(self._gathered))
+                await self._add_chunk()
             self.uploaded = await self._upload.commit(self._sha256.hexdigest(), self._expect_version)
         except BaseException:
             await self._upload.abandon()

@@ -19,7 +19,6 @@ from raftos.client.transfer.sender import Sender
 from raftos.errors import Conflict, NotFound, Unavailable
 from raftos.rpc.chunks import LACKING, FindLacking, LostVersion
 from raftos.state.domains.files import (
-    CHUNK_BYTES,
     MAX_CHUNKS,
     Drop,
     Open,
@@ -83,10 +82,9 @@ async def _extents(core: Core, path: str) -> list[_Extent]:
     at = 0
     for piece in (await core.query(Open(path), _decode_opened)).segments:
         segment = await core.query(Segment(piece.content, piece.number), _decode_segment)
-        end = at + piece.size_bytes
-        for name, group in zip(segment.hashes, segment.groups, strict=True):
-            found.append(_Extent(path, at, min(CHUNK_BYTES, end - at), name, group))
-            at += found[-1].size_bytes
+        for name, group, size_bytes in segment.chunks():
+            found.append(_Extent(path, at, size_bytes, name, group))
+            at += size_bytes
     return found
 
 

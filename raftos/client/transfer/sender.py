@@ -20,7 +20,7 @@ from raftos.client.http.bulk import Block
 from raftos.client.http.pool import Attempts
 from raftos.client.transfer.bundler import Bundler, Chunk
 from raftos.client.transfer.whole_file import put_whole
-from raftos.errors import RaftosError
+from raftos.errors import Denied, RaftosError
 from raftos.rpc.chunks import (
     CHOOSE,
     LACKING,
@@ -32,7 +32,15 @@ from raftos.rpc.chunks import (
     check_room,
 )
 from raftos.state.command import Command
-from raftos.state.domains.files import MAX_CHUNKS, ClaimedMany, Policies, Policy, Written
+from raftos.state.domains.files import (
+    MAX_CHUNKS,
+    Attributes,
+    ClaimedMany,
+    Policies,
+    Policy,
+    SetAttributes,
+    Written,
+)
 
 _decode_policies = msgspec.msgpack.Decoder(Policies).decode
 
@@ -81,20 +89,34 @@ class Sender:
         copies = await self._remembered(("copies", folder), lambda: self._copies(folder))
         return await self._remembered(("group", str(copies)), lambda: self._choose(path))
 
-    async def check_room(self, path: str, size_bytes: int) -> None:
-        """Whether a file may be there, before much of it travels. Raises Conflict, LimitReached."""
-        check_room(await self._core.query(Policy(path), _decode_policies), size_bytes)
+    async def prepare(self, path: str, size_bytes: int | None = None) -> int:
+        """Check that a file fits, and return the cluster's feature level. Raises Conflict, LimitReached."""
+        try:
+            policy = await self._core.query(Policy(path), _decode_policies)
+        except Denied:  # The upload itself names the missing write grant.
+            return 0
+        check_room(policy, size_bytes or 0)
+        return policy.level
 
     async def check_writable(self, path: str) -> None:
         """Raises Denied, naming the missing role or grant."""
         await self._choose(path)
 
-    async def put_whole(self, path: str, content: Block, sha256: str, expect_version: int | None) -> Written:
+    async def put_whole(
+        self, path: str, content: Block, sha256: str, expect_version: int | None, attributes: Attributes
+    ) -> Written:
         """Write a file without claiming its chunks. Raises RaftosError."""
         async with self._puts:
             written = await put_whole(self._core, path, content, sha256, expect_version)
         self.is_restricted = True
+        if attributes != Attributes():
+            await self.set_attributes(path, written.version, attributes)
         return written
+
+    async def set_attributes(self, path: str, version: int, attributes: Attributes) -> None:
+        """`version` is 0 for a folder. Raises NotFound, Conflict."""
+        command = SetAttributes(path, version, attributes.mode, attributes.mtime_ns)
+        await self._core.command(command, lambda _: None)
 
     async def _copies(self, folder: str) -> int:
         return (await self._core.query(Policy(folder), _decode_policies)).copies

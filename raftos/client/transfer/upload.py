@@ -11,36 +11,41 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import select
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext, suppress
+from functools import partial
 from hashlib import sha256
 from io import FileIO, RawIOBase
 from itertools import count as count_from
 from itertools import islice
 from mmap import ACCESS_READ, mmap
-from select import POLLIN, poll
 from tempfile import TemporaryFile
 from threading import Event
-from typing import BinaryIO
+from typing import IO, BinaryIO
 
 import msgspec
 from blake3 import blake3
 
 from raftos.client.core import Core
 from raftos.client.transfer.bundler import Chunk, Short
+from raftos.client.transfer.chunker import Chunker
 from raftos.client.transfer.sender import Sender
 from raftos.errors import Conflict, Denied, RaftosError
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     MAX_CHUNKS,
     Abandon,
+    Attributes,
     Claim,
     Claimed,
     Commit,
     Written,
     check_expected,
     check_file,
+    fixed_sizes,
 )
 
 WINDOW = 4
@@ -54,6 +59,7 @@ LOOK_MS = 200
 
 Progress = Callable[[int, int], None]
 """Called with the bytes done so far and those of the whole, 0 while that is not known."""
+Cut = Callable[[memoryview], memoryview]
 
 _decode_claimed = msgspec.msgpack.Decoder(Claimed).decode
 _decode_written = msgspec.msgpack.Decoder(Written).decode
@@ -72,7 +78,8 @@ class Uploaded(msgspec.Struct, frozen=True):
 class Upload:
     """One upload, which is given chunks in order. Its end is `commit` or `abandon`."""
 
-    def __init__(self, core: Core, sender: Sender, path: str) -> None:
+    def __init__(self, core: Core, sender: Sender, path: str, attributes: Attributes | None = None) -> None:
+        self._attributes = attributes or Attributes()
         self._core = core
         self._sender = sender
         self._path = path
@@ -80,15 +87,15 @@ class Upload:
         self._number = 0
         self._group = -1
         self._hashes: list[bytes] = []
-        self._segment_bytes = 0
+        self._sizes: list[int] = []
         self._claimed = False
         self._flights: deque[asyncio.Task[int]] = deque()
-        self._spool: BinaryIO | None = None
+        self._spool: IO[bytes] | None = None
         self.size_bytes = 0
         self.sent_bytes = 0
 
     async def add(self, chunks: Sequence[Chunk]) -> None:
-        """Claim chunks and begin to send them: at most WINDOW, and none after one that is not full.
+        """Claim chunks and begin to send them: one at a time, or WINDOW at a time until the last call.
 
         Raises RaftosError, also for those before.
         """
@@ -108,13 +115,15 @@ class Upload:
         if len(self._hashes) == MAX_CHUNKS:
             # The next segment's claim says that all of this one is stored.
             await self._land(0)
-            self._number, self._hashes, self._segment_bytes, self._group = self._number + 1, [], 0, -1
+            self._number, self._hashes, self._sizes, self._group = self._number + 1, [], [], -1
         if self._group < 0:
             self._group = await self._sender.group_for(self._path)
         sent = len(self._hashes)
         self._hashes += [chunk.name for chunk in chunks]
-        self._segment_bytes += sum(len(chunk.data) for chunk in chunks)
-        claim = Claim(self._upload, self._number, self._group, tuple(self._hashes), self._segment_bytes, sent)
+        self._sizes += [len(chunk.data) for chunk in chunks]
+        total = sum(self._sizes)
+        sizes = msgspec.UNSET if self._sizes == fixed_sizes(total) else tuple(self._sizes)
+        claim = Claim(self._upload, self._number, self._group, tuple(self._hashes), total, sent, sizes)
         claimed = await self._core.command(claim, _decode_claimed)
         self._claimed = True
         self.size_bytes += sum(len(chunk.data) for chunk in chunks)
@@ -136,14 +145,17 @@ class Upload:
             with self._spool as spool:
                 return await self._send_spool(spool, digest, expect_version)
         await self._land(0)
-        command = Commit(self._upload, self._path, self.size_bytes, digest, expect_version)
+        headers = self._attributes.headers()
+        command = Commit(self._upload, self._path, self.size_bytes, digest, expect_version, headers=headers)
         written = await self._core.command(command, _decode_written)
         return Uploaded(written.path, written.version, written.size_bytes, written.sha256, self.sent_bytes)
 
-    async def _send_spool(self, spool: BinaryIO, digest: str, expect_version: int | None) -> Uploaded:
+    async def _send_spool(self, spool: IO[bytes], digest: str, expect_version: int | None) -> Uploaded:
         spool.flush()
         with mmap(spool.fileno(), 0, access=ACCESS_READ) if self.size_bytes else nullcontext(b"") as content:
-            written = await self._sender.put_whole(self._path, content, digest, expect_version)
+            written = await self._sender.put_whole(
+                self._path, content, digest, expect_version, self._attributes
+            )
         return Uploaded(written.path, written.version, self.size_bytes, digest, self.size_bytes)
 
     async def abandon(self) -> None:
@@ -168,16 +180,16 @@ async def upload(
     progress: Progress | None = None,
 ) -> Uploaded:
     """Store what a source has as the next version of a file. Raises RaftosError, OSError."""
-    running = Upload(core, sender, path)
+    running = Upload(core, sender, path, source.attributes)
     try:
         if progress:
             progress(0, source.size_bytes or 0)
         is_small = source.size_bytes is not None and source.size_bytes <= INLINE_BYTES
+        if not is_small:
+            source.chunker = Chunker(await sender.prepare(path, source.size_bytes), source.size_bytes)
         window = source.window() if is_small else await asyncio.to_thread(source.window)
         if len(window) == 1 and len(window[0].data) <= INLINE_BYTES:
-            return await _bundled(sender, path, window[0], source.digest(), expect_version)
-        with suppress(Denied):  # The upload itself names the missing write grant.
-            await sender.check_room(path, source.size_bytes or 0)
+            return await _bundled(sender, path, window[0], source.digest(), expect_version, source.attributes)
         await _pump(running, source, window, progress)
         return await running.commit(source.digest(), expect_version)
     except BaseException as error:
@@ -191,7 +203,7 @@ async def upload(
 
 
 async def _bundled(
-    sender: Sender, path: str, chunk: Chunk, sha256: str, expect_version: int | None
+    sender: Sender, path: str, chunk: Chunk, sha256: str, expect_version: int | None, attributes: Attributes
 ) -> Uploaded:
     """Store a short file together with others that are written at the same time."""
     check_file(path)
@@ -199,9 +211,10 @@ async def _bundled(
     if not sender.is_restricted:
         with suppress(Denied):
             group = await sender.group_for(path)
-            version, sent_bytes = await sender.bundler.put(Short(path, chunk, sha256, expect_version), group)
+            short = Short(path, chunk, sha256, expect_version, attributes.headers())
+            version, sent_bytes = await sender.bundler.put(short, group)
             return Uploaded(path, version, len(chunk.data), sha256, sent_bytes)
-    written = await sender.put_whole(path, chunk.data, sha256, expect_version)
+    written = await sender.put_whole(path, chunk.data, sha256, expect_version, attributes)
     return Uploaded(path, written.version, written.size_bytes, sha256, written.size_bytes)
 
 
@@ -222,12 +235,19 @@ async def _pump(running: Upload, source: Source, window: Sequence[Chunk], progre
 class Source:
     """Contents in chunks, hashed as they are read; `size_bytes` is None where it is not known before."""
 
-    def __init__(self, pieces: Iterator[memoryview], size_bytes: int | None, over: Event) -> None:
-        self._pieces = pieces
+    def __init__(
+        self, split: Callable[[Cut], Iterator[memoryview]], size_bytes: int | None, over: Event
+    ) -> None:
+        self.chunker = Chunker()
+        self._pieces = split(self._cut)
         self._sha256 = sha256()
         self.size_bytes = size_bytes
+        self.attributes = Attributes()
         self.over = over
         """Set once nobody wants more of it."""
+
+    def _cut(self, data: memoryview) -> memoryview:
+        return self.chunker.cut(data)
 
     def window(self) -> list[Chunk]:
         """The next chunks; none at the end. Blocks, and raises OSError."""
@@ -243,40 +263,47 @@ class Source:
 
 def bytes_source(content: bytes | bytearray | memoryview) -> Source:
     view = memoryview(content).cast("B")
-    pieces = (view[at : at + CHUNK_BYTES] for at in range(0, len(view), CHUNK_BYTES))
-    return Source(pieces, len(view), Event())
+    return Source(partial(_split, view), len(view), Event())
+
+
+def _split(rest: memoryview, cut: Cut) -> Iterator[memoryview]:
+    while rest:
+        chunk = cut(rest)
+        yield chunk
+        rest = rest[len(chunk) :]
 
 
 def file_source(file: BinaryIO | RawIOBase, size_bytes: int | None = None) -> Source:
     """The rest of a binary file, also of a pipe."""
     over = Event()
-    return Source(_read(file, size_bytes, over), size_bytes, over)
+    return Source(partial(_read, file, size_bytes, over), size_bytes, over)
 
 
 _BUFFERS = WINDOW * (AHEAD + 2)
 """While a window is read, one more than AHEAD may be on its way: these are never written to meanwhile."""
 
 
-def _read(file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event) -> Iterator[memoryview]:
-    """Full chunks, and a shorter one at the end."""
+def _read(file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event, cut: Cut) -> Iterator[memoryview]:
+    """Read one chunk into each buffer. The bytes after its end move to the next buffer."""
     kept: list[bytearray] = []
-    begun = b""
+    begun = memoryview(b"")
     if size_bytes and size_bytes < CHUNK_BYTES:
         # One byte more than a small file has shows that it ends there.
         small = bytearray(size_bytes + 1)
         if (count := _fill(file, memoryview(small), over)) <= size_bytes:
             yield from [memoryview(small)[:count]] if count else []
             return
-        begun = bytes(small)
+        begun = memoryview(small)
     for at in count_from(0):
         if len(kept) < _BUFFERS:
             kept.append(bytearray(CHUNK_BYTES))
         view = memoryview(kept[at % _BUFFERS])
         view[: len(begun)] = begun
         filled = len(begun) + _fill(file, view[len(begun) :], over)
-        begun = b""
-        if filled:
-            yield view[:filled]
+        chunk = cut(view[:filled])
+        begun = view[len(chunk) : filled]
+        if chunk:
+            yield chunk
         if filled < CHUNK_BYTES:
             return
 
@@ -302,8 +329,9 @@ def _wait_for(file: BinaryIO | RawIOBase, over: Event) -> None:
 
     A thread that reads cannot be interrupted, and Python does not end before it has.
     """
-    waiting = poll()
-    waiting.register(file, POLLIN)
-    while not waiting.poll(LOOK_MS):
-        if over.is_set():
-            raise OSError(errno.ECANCELED, os.strerror(errno.ECANCELED))
+    if sys.platform != "win32":  # Windows can poll only sockets.
+        waiting = select.poll()
+        waiting.register(file, select.POLLIN)
+        while not waiting.poll(LOOK_MS):
+            if over.is_set():
+                raise OSError(errno.ECANCELED, os.strerror(errno.ECANCELED))

@@ -117,7 +117,7 @@ CASES = [
     denied("beacons.announce", topic=f"chat/{ROOM}", name="ann", state="", ttl_ms=1),
     # Files
     *(denied(f"files.{verb}", path=FILE) for verb in ("open", "log", "policy", "stat", "remove", "restore")),
-    *(denied(f"files.{verb}", path=FOLDER) for verb in ("list", "walk", "mkdir", "loosen")),
+    *(denied(f"files.{verb}", path=FOLDER) for verb in ("list", "walk", "mkdir", "loosen", "set_attributes")),
     *(denied(f"files.{verb}", path=FILE, to=OWN_FILE) for verb in ("move", "copy", "restore")),
     *(denied(f"files.{verb}", path=OWN_FILE, to=FILE) for verb in ("move", "copy", "restore")),
     *(filtered(f"files.{verb}", path=path) for verb in ("list", "walk", "stat") for path in ("/", "/shared")),

@@ -38,7 +38,7 @@ def test_only_what_changed_travels() -> None:
         assert first.sha256 == sha256(LONG).hexdigest()
         changed = bytearray(LONG)
         changed[CHUNK_BYTES + 7] ^= 1
-        assert client.files.put("/a", io.BytesIO(changed)).sent_bytes == CHUNK_BYTES
+        assert 0 < client.files.put("/a", io.BytesIO(changed)).sent_bytes <= CHUNK_BYTES
         assert client.files.put("/b", LONG).sent_bytes == 0
         assert client.files.cat("/a") == bytes(changed)
         assert client.files.cat("/a", version=1) == LONG
@@ -307,3 +307,13 @@ def test_a_file_that_is_fetched_again_stays_where_it_is_and_as_secret(tmp_path: 
         client.files.get("/key", link)
     assert (key.read_bytes(), key.stat().st_mode & 0o777, link.is_symlink()) == (b"new", 0o600, True)
     assert key.stat().st_uid == owner
+
+
+def test_insertion_sends_one_chunk_from_any_source():
+    with Client() as client:
+        client.files.put("/a", LONG)
+        assert client.files.put("/a", io.BytesIO(b"x" + LONG)).sent_bytes <= CHUNK_BYTES
+        with client.files.open("/a", "wb") as file:
+            file.write(b"xy" + LONG)
+        assert client.files.put("/b", b"xy" + LONG).sent_bytes == 0
+        assert client.files.cat("/a") == b"xy" + LONG

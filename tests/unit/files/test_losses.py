@@ -6,11 +6,13 @@ from contextlib import AsyncExitStack
 import pytest
 from structlog.testing import capture_logs
 
-from raftos.chunks.content import CHUNK_BYTES, name_of
+from raftos.chunks.content import name_of
 from raftos.client import AsyncClient
+from raftos.client.transfer.chunker import Chunker
 from raftos.errors import Conflict, Unavailable
 from raftos.files import repair as keeping
 from raftos.files.pools import BUFFERS
+from raftos.levels import LEVEL
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
 from tests.unit.api import test_content
@@ -19,7 +21,8 @@ from tests.unit.api.test_content import LONG
 from tests.unit.files.test_transfers import until
 
 UPLOAD, WHOLE, SHA256 = b"u" * 16, b"w" * 16, "0" * 64
-TAIL = LONG[2 * CHUNK_BYTES :]
+FIRST = Chunker(LEVEL).cut(memoryview(LONG))
+SECOND = Chunker(LEVEL).cut(memoryview(LONG)[len(FIRST) :])
 CLAIM = files.Claim(UPLOAD, 0, 2, (name_of(b"abc"),), 3)
 COMMITS = {
     "commit": (CLAIM, files.Commit(UPLOAD, "/f", 3, SHA256)),
@@ -73,12 +76,12 @@ def test_sync_resends_lost_contents_without_a_new_version(tmp_path):
 
     async def scenario(api, fs):
         await fs.sync(local, "/d")
-        lose(api, TAIL, b"short")
+        lose(api, SECOND, b"short")
         for path in ("/d/short", "/d/long"):
             with pytest.raises(Unavailable, match=r"^the contents.*lost.*--contents-only"):
                 await fs.cat(path)
         done = await fs.sync(local, "/d")
-        assert (done.sent, done.same, done.sent_bytes) == (2, 2, len(TAIL) + 5)
+        assert (done.sent, done.same, done.sent_bytes) == (2, 2, len(SECOND) + 5)
         assert (await fs.cat("/d/long"), await fs.version("/d/long")) == (LONG, 1)
         assert (await fs.fsck()).clean
 

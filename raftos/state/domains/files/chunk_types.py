@@ -25,7 +25,8 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import FILE_REPLICATION_SINCE, FILES_SINCE
+from raftos.levels import FILE_REPLICATION_SINCE, FILES_SINCE, VARIABLE_CHUNKS_SINCE
+from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.domains.files.spec import (
     CHUNK_BYTES,
@@ -35,6 +36,7 @@ from raftos.state.domains.files.spec import (
     MAX_SEGMENTS,
     SEGMENT_BYTES,
     check_hashes,
+    fixed_sizes,
 )
 from raftos.state.limits import check_count, check_name, check_number, check_text
 
@@ -84,10 +86,15 @@ class Claim(Command, frozen=True, tag="files.claim"):
     number: Annotated[int, described("The segment's number.", minimum=0, maximum=MAX_SEGMENTS - 1)]
     group: Group
     hashes: Hashes
-    size_bytes: Annotated[int, described("Bytes of these chunks; all but the last have 4 MiB.", minimum=0)]
+    size_bytes: Annotated[int, described("The total size of these chunks.", minimum=0)]
     sent: Annotated[
         int, described("The number of chunks that were claimed earlier and are not resent.", minimum=0)
     ] = 0
+    sizes: Annotated[
+        tuple[int, ...] | msgspec.UnsetType,
+        described("The size of each chunk. By default, all but the last have 4 MiB."),
+        features.since(VARIABLE_CHUNKS_SINCE),
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         check_upload(self.upload)
@@ -97,7 +104,12 @@ class Claim(Command, frozen=True, tag="files.claim"):
         check_count("chunks", len(self.hashes), 0, MAX_CHUNKS)
         check_hashes(self.hashes)
         check_number("size_bytes", self.size_bytes, 0, SEGMENT_BYTES)
-        if -(-self.size_bytes // CHUNK_BYTES) != len(self.hashes):
+        if self.sizes is not msgspec.UNSET:
+            if (len(self.sizes), sum(self.sizes)) != (len(self.hashes), self.size_bytes):
+                raise InvalidInput("sizes must have one entry for each hash, and add up to size_bytes")
+            for size in self.sizes:
+                check_number("chunk size", size, 1, CHUNK_BYTES)
+        elif -(-self.size_bytes // CHUNK_BYTES) != len(self.hashes):
             raise InvalidInput(
                 f"{self.size_bytes} bytes are not {len(self.hashes)} chunks; all but the last have "
                 f"{CHUNK_BYTES} bytes"
@@ -260,11 +272,16 @@ class Abandoned(msgspec.Struct, frozen=True):
 
 
 class SegmentChunks(msgspec.Struct, frozen=True):
-    """Hashes in order, and for each the group whose replicas have it. All but the last have 4 MiB."""
+    """Hashes in order, and for each the group whose replicas have it."""
 
     size_bytes: int
     hashes: list[bytes]
     groups: list[int]
+    sizes: Annotated[tuple[int, ...], described("Their sizes; empty if all but the last have 4 MiB.")] = ()
+
+    def chunks(self) -> list[tuple[bytes, int, int]]:
+        """The hash, group and size of each chunk."""
+        return list(zip(self.hashes, self.groups, self.sizes or fixed_sizes(self.size_bytes), strict=True))
 
 
 class NeededChunk(msgspec.Struct, frozen=True):

@@ -27,6 +27,7 @@ from collections.abc import Iterable, Sequence
 
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
+from raftos.state.domains.files.chunk_sizes import store_sizes, stored_sizes
 from raftos.state.domains.files.chunk_types import (
     Abandon,
     Abandoned,
@@ -35,7 +36,13 @@ from raftos.state.domains.files.chunk_types import (
     Claim,
     Claimed,
 )
-from raftos.state.domains.files.spec import CHUNK_BYTES, HASH_BYTES, READERS_MS, UPLOAD_MS, copies_of
+from raftos.state.domains.files.spec import (
+    HASH_BYTES,
+    READERS_MS,
+    UPLOAD_MS,
+    copies_of,
+    fixed_sizes,
+)
 from raftos.state.domains.files.tree import ID_BITS
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
@@ -97,16 +104,13 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
     if row is not None and segments <= 0:
         return Rejected("conflict", refusal_of(segments))
     segment = content << SEGMENT_BITS | command.number
+    sizes = list(command.sizes or fixed_sizes(command.size_bytes))
     if command.number < segments:
         known_bytes, known = db.execute(_SEGMENT, (segment,)).fetchone()
         more = command.hashes[len(known) // HASH_BYTES :]
-        # Chunks may only follow on a full one, and in the last segment: those before it are finished.
-        may_grow = command.number == segments - 1 and known_bytes == len(known) // HASH_BYTES * CHUNK_BYTES
-        if (
-            (more and not may_grow)
-            or not blob.startswith(known)
-            or (not more and known_bytes != command.size_bytes)
-        ):
+        known_sizes = stored_sizes(db, segment, context.level) or fixed_sizes(known_bytes)
+        is_finished = command.number < segments - 1
+        if (more and is_finished) or not blob.startswith(known) or sizes[: len(known_sizes)] != known_sizes:
             return Rejected(
                 "conflict", f"segment {command.number} of this upload has other chunks; begin a new upload"
             )
@@ -115,7 +119,8 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
             db.execute(_REWRITE, (command.size_bytes, blob, segment))
             db.execute(_GROW, (command.size_bytes - known_bytes, len(more), content))
             context.counts[STATE_BYTES] += len(blob) - len(known)
-            claim_chunks(db, more, _sizes(more, command.size_bytes - known_bytes), command.group, context)
+            store_sizes(db, segment, command.sizes or (), context)
+            claim_chunks(db, more, sizes[len(known_sizes) :], command.group, context)
         return Ok(Claimed(_groups(db, command.hashes)))
     if command.number > segments or command.sent:
         # Begun anew it would be a file of chunks that were released, deleted, and are not sent again.
@@ -132,7 +137,7 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
         db.execute(_GROW, (command.size_bytes, len(command.hashes), content))
     db.execute(_NEW_SEGMENT, (segment, command.size_bytes, blob))
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
-    sizes = _sizes(command.hashes, command.size_bytes)
+    store_sizes(db, segment, command.sizes or (), context)
     found = claim_chunks(db, command.hashes, sizes, command.group, context)
     return Ok(Claimed([found[name][0] for name in command.hashes]))
 
@@ -142,12 +147,6 @@ def refusal_of(segments: int) -> str:
     if segments == BUNDLE:
         return "this upload is a bundle; `files.commit_many` makes files of it"
     return "this upload takes parts, each an upload with an id of its own; `files.join` makes the file"
-
-
-def _sizes(hashes: Sequence[bytes], size_bytes: int) -> list[int]:
-    """The sizes of a content's chunks: all but the last are full."""
-    full = len(hashes) - 1
-    return [*[CHUNK_BYTES] * full, size_bytes - CHUNK_BYTES * full]
 
 
 def claim_chunks(
@@ -267,6 +266,7 @@ def take_apart(db: sqlite3.Connection, content: int, number: int, context: Conte
     found = db.execute(_SEGMENT, (segment,)).fetchone()
     if found is not None:
         db.execute(_DROP_SEGMENT, (segment,))
+        store_sizes(db, segment, (), context)
         context.counts[STATE_BYTES] -= ROW_BYTES + len(found[1])
         chunks = len(found[1]) // HASH_BYTES
         _release(db, hashes_in(found[1]), context)

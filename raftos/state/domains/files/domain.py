@@ -20,7 +20,10 @@ from raftos.state.domains.files.apply import (
 from raftos.state.domains.files.apply_bundles import apply_claim_many, apply_commit_many
 from raftos.state.domains.files.apply_multipart import apply_begin, apply_join, apply_part
 from raftos.state.domains.files.apply_placement import apply_enroll, apply_place, apply_withdraw, list_stores
+from raftos.state.domains.files.attribute_types import SetAttributes
+from raftos.state.domains.files.attributes import apply_set_attributes
 from raftos.state.domains.files.bundle_types import ClaimMany, CommitMany
+from raftos.state.domains.files.chunk_sizes import sizes_bytes
 from raftos.state.domains.files.chunk_types import (
     Abandon,
     Chunks,
@@ -102,7 +105,8 @@ CREATE TABLE IF NOT EXISTS file_folders (
     quota_bytes INTEGER,
     made_ms INTEGER NOT NULL
 ) STRICT;
-INSERT OR IGNORE INTO file_folders VALUES (0, 0, '', 0, 0, 1, NULL, NULL, NULL, 0);
+INSERT OR IGNORE INTO file_folders (id, parent, name, files, bytes, lasting, made_ms)
+VALUES (0, 0, '', 0, 0, 1, 0);
 CREATE TABLE IF NOT EXISTS file_versions (
     file INTEGER NOT NULL,
     version INTEGER NOT NULL,
@@ -198,7 +202,7 @@ SELECT (SELECT ifnull(sum(?1 + length(CAST(name AS BLOB))), 0) FROM file_entries
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
-    return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0])
+    return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0]) + sizes_bytes(db)
 
 
 # Invariants
@@ -268,6 +272,7 @@ DOMAIN = Domain(
         Remove: apply_remove,
         Restore: apply_restore,
         Set: apply_set,
+        SetAttributes: apply_set_attributes,
         Loosen: apply_loosen,
         Begin: apply_begin,
         Part: apply_part,
@@ -309,7 +314,7 @@ DOMAIN = Domain(
     kept_bytes=kept_bytes,
     grows={
         each: lambda _: True
-        for each in (Claim, ClaimMany, Commit, CommitMany, Mkdir, Copy, Begin, Part, Join)
+        for each in (Claim, ClaimMany, Commit, CommitMany, Mkdir, Copy, Begin, Part, Join, SetAttributes)
     },
     due=due,
     check=check,

@@ -14,6 +14,7 @@ import msgspec
 
 from raftos.levels import FILES_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Query, described
+from raftos.state.domains.files.attribute_types import Attributes
 from raftos.state.domains.files.chunk_types import Upload, check_upload
 from raftos.state.domains.files.spec import (
     MAX_PARTS,
@@ -224,6 +225,7 @@ class FoundFiles(msgspec.Struct, frozen=True):
 
     items: list[Found]
     more: bool
+    attributes: Annotated[Attributes | None, described("The attributes of the listed folder.")] = None
 
 
 ANSWERS: Answers = {

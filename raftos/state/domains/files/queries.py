@@ -16,6 +16,7 @@ from raftos.state.command import Command
 from raftos.state.domains.files.apply import find_removed, status_of, unpacked
 from raftos.state.domains.files.apply_multipart import BEGUN, PARTS, begun, begun_in, parts_in
 from raftos.state.domains.files.apply_placement import decode_members
+from raftos.state.domains.files.chunk_sizes import stored_sizes
 from raftos.state.domains.files.chunk_types import (
     AllGroups,
     Chunks,
@@ -60,6 +61,7 @@ from raftos.state.domains.files.vocabulary import (
     Versions,
 )
 from raftos.state.limits import shown
+from raftos.state.tally import enabled_level
 
 MAX_EXPIRED = 100
 """Items of one `files.expire`."""
@@ -198,7 +200,7 @@ def policy(db: sqlite3.Connection, query: Policy) -> Policies:
     copies, keep_ms, room = rules_of(spot.chain if spot.folder is None else [*spot.chain, spot.folder])
     if room is not None and spot.file is not None:
         room += current(db, spot.file)[2]
-    return Policies(copies, keep_ms, room)
+    return Policies(copies, keep_ms, room, enabled_level(db))
 
 
 @at_once
@@ -228,12 +230,13 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
 
 @at_once
 def segment(db: sqlite3.Connection, query: Segment) -> SegmentChunks:
-    row = db.execute(_SEGMENT, (query.content << SEGMENT_BITS | query.number,)).fetchone()
+    number = query.content << SEGMENT_BITS | query.number
+    row = db.execute(_SEGMENT, (number,)).fetchone()
     if row is None:
         raise NotFound("nobody has these contents any more; open the file again")
     hashes = hashes_in(row[1])
     groups = [db.execute(_CHUNK, (name,)).fetchone()[0] for name in hashes]
-    return SegmentChunks(row[0], hashes, groups)
+    return SegmentChunks(row[0], hashes, groups, tuple(stored_sizes(db, number, enabled_level(db))))
 
 
 def begun_file(db: sqlite3.Connection, query: Begun) -> BegunFile:

@@ -2,7 +2,7 @@
 
 **Paths** begin with `/`, and their parts are kept byte for byte as they were given. `/` is the root folder.
 
-**Chunks.** A content is cut into pieces of exactly CHUNK_BYTES, but for the last one, which is shorter. A
+**Chunks.** A content is cut into chunks of up to CHUNK_BYTES (see `chunk_sizes.py` for their sizes). A
 chunk is named by the BLAKE3 hash of its bytes. Up to 400 of them are a **segment**, so that no command
 touches more than a thousand rows; an empty content has one segment without chunks.
 
@@ -83,6 +83,11 @@ Headers = Annotated[
     dict[str, str],
     described(f"File metadata, by name: up to {MAX_HEADERS_BYTES} bytes in total."),
 ]
+
+
+def fixed_sizes(size_bytes: int) -> list[int]:
+    """The sizes of a segment's chunks if all but the last are full."""
+    return [min(CHUNK_BYTES, size_bytes - at) for at in range(0, size_bytes, CHUNK_BYTES)]
 
 
 def copies_of(group: int) -> int:

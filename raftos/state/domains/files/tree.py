@@ -37,7 +37,9 @@ SELECT id, NULL, 0, 0, 0, 0, 0 FROM file_entries WHERE parent = ?1 AND name = ?3
 _TOTALS = "UPDATE file_folders SET files = files + ?, bytes = bytes + ? WHERE id = ?"
 _LINK = "INSERT INTO file_entries VALUES (?, ?, ?)"
 _UNLINK = "DELETE FROM file_entries WHERE parent = ? AND name = ?"
-_NEW_FOLDER = "INSERT INTO file_folders VALUES (?, ?, ?, 0, 0, ?, NULL, NULL, NULL, ?)"
+_NEW_FOLDER = """
+INSERT INTO file_folders (id, parent, name, files, bytes, lasting, made_ms) VALUES (?, ?, ?, 0, 0, ?, ?)
+"""
 _DROP_FOLDER = "DELETE FROM file_folders WHERE id = ?"
 _ANY_ENTRY = "SELECT 1 FROM file_entries WHERE parent = ? LIMIT 1"
 _UP = "SELECT parent, name FROM file_folders WHERE id = ?"

@@ -19,6 +19,7 @@ import msgspec
 
 from raftos.levels import FILE_HISTORY_SINCE, FILES_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.domains.files.attribute_types import Attributes, SetAttributes
 from raftos.state.domains.files.bundle_types import ANSWERS as BUNDLE_ANSWERS
 from raftos.state.domains.files.chunk_types import ANSWERS as HOLDING_ANSWERS
 from raftos.state.domains.files.chunk_types import Upload, check_upload
@@ -400,6 +401,7 @@ class Policies(msgspec.Struct, frozen=True):
     copies: int
     keep_ms: int
     room_bytes: int | None
+    level: Annotated[int, described("The enabled feature level; 0 from members before 0.3.")] = 0
 
 
 class Piece(msgspec.Struct, frozen=True):
@@ -476,6 +478,7 @@ ANSWERS: Answers = {
     Drop: Removed,
     Restore: Status,
     Set: Status,
+    SetAttributes: Attributes,
     Stat: Status,
     List: Entries,
     Log: Versions,

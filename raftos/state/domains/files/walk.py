@@ -13,6 +13,7 @@ from collections.abc import Callable
 from raftos.errors import NotFound
 from raftos.state.clock import wall_of
 from raftos.state.domains.files.apply import unpacked
+from raftos.state.domains.files.attributes import folder_attributes
 from raftos.state.domains.files.multipart_types import Found, FoundFiles, Walk
 from raftos.state.domains.files.queries import at_once
 from raftos.state.domains.files.tree import find, missing
@@ -58,7 +59,8 @@ def walk_visible(db: sqlite3.Connection, query: Walk, visible: Callable[[str], b
         walking.go(folder, base, prefix, query.after[len(base) :])
     elif query.after < base:
         walking.go(folder, base, prefix, "")
-    return FoundFiles(walking.items[: query.limit], more=len(walking.items) > query.limit)
+    more = len(walking.items) > query.limit
+    return FoundFiles(walking.items[: query.limit], more, folder_attributes(db, spot.folder.number))
 
 
 def _folder(name: str, made_ms: int) -> Found:

@@ -1,0 +1,65 @@
+"""Types for the mode and modification time of files and folders.
+
+A file's attributes are the headers `mode` (octal) and `mtime_ns` of its version, so they are committed,
+copied and restored with its contents. The cluster does not use them for access control.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from raftos.levels import FILE_ATTRIBUTES_SINCE
+from raftos.state.command import Command, described
+from raftos.state.domains.files.spec import Path, check_path
+from raftos.state.limits import check_number
+
+MODE_BITS = 0o1777
+"""The permissions and the sticky bit, without setuid and setgid."""
+MAX_MTIME_NS = 2**63 - 1
+
+_MODE = re.compile("[0-7]{1,6}")
+_MTIME = re.compile("-?[0-9]{1,19}")
+
+
+class Attributes(msgspec.Struct, frozen=True, gc=False):
+    """A mode and a modification time; null if unknown."""
+
+    mode: int | None = None
+    mtime_ns: int | None = None
+
+    @classmethod
+    def from_headers(cls, headers: Mapping[str, str]) -> Attributes:
+        """Any client can write headers, so malformed values count as unknown."""
+        mode, mtime = headers.get("mode", ""), headers.get("mtime_ns", "")
+        return cls(
+            int(mode, 8) & MODE_BITS if _MODE.fullmatch(mode) else None,
+            int(mtime) if _MTIME.fullmatch(mtime) else None,
+        )
+
+    def headers(self) -> dict[str, str]:
+        headers = {} if self.mode is None else {"mode": f"{self.mode:o}"}
+        return headers if self.mtime_ns is None else {**headers, "mtime_ns": str(self.mtime_ns)}
+
+
+class SetAttributes(Command, frozen=True, tag="files.set_attributes"):
+    """Set the mode or modification time of a file or folder, without creating a version.
+
+    Omitted fields are unchanged. Rejected with `not_found`, and with `conflict` if the version differs.
+    """
+
+    since: ClassVar[int] = FILE_ATTRIBUTES_SINCE
+
+    path: Path
+    version: Annotated[int, described("The file's current version; 0 for a folder.", minimum=0)] = 0
+    mode: Annotated[int | None, described("The permission bits.", minimum=0, maximum=MODE_BITS)] = None
+    mtime_ns: Annotated[int | None, described("The modification time, in nanoseconds since 1970.")] = None
+
+    def validate(self) -> None:
+        check_path(self.path)
+        check_number("version", self.version, 0)
+        check_number("mode", self.mode or 0, 0, MODE_BITS)
+        check_number("mtime_ns", self.mtime_ns or 0, -MAX_MTIME_NS, MAX_MTIME_NS)

@@ -1,0 +1,44 @@
+"""Stores and reads the attributes of files and folders."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.levels import FILE_ATTRIBUTES_SINCE
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context
+from raftos.state.domains.files.apply import packed, unpacked
+from raftos.state.domains.files.attribute_types import Attributes, SetAttributes
+from raftos.state.domains.files.tree import find, missing
+from raftos.state.limits import shown
+from raftos.state.tally import STATE_BYTES, enabled_level
+
+_FILE = "SELECT version, headers FROM file_versions WHERE file = ? ORDER BY version DESC LIMIT 1"
+_SET_FILE = "UPDATE file_versions SET headers = ? WHERE file = ? AND version = ?"
+_FOLDER = "SELECT mode, mtime_ns FROM file_folders WHERE id = ?"
+_SET_FOLDER = "UPDATE file_folders SET mode = ifnull(?, mode), mtime_ns = ifnull(?, mtime_ns) WHERE id = ?"
+
+
+def apply_set_attributes(db: sqlite3.Connection, command: SetAttributes, context: Context) -> Result:
+    spot = find(db, command.path)
+    if not spot.exists:
+        return missing(command.path)
+    version, before = (0, b"") if spot.file is None else db.execute(_FILE, (spot.file,)).fetchone()
+    if version != command.version:
+        return Rejected("conflict", f"{shown(command.path)} is at version {version}, not {command.version}")
+    if spot.folder is not None:
+        db.execute(_SET_FOLDER, (command.mode, command.mtime_ns, spot.folder.number))
+        return Ok(Attributes(*db.execute(_FOLDER, (spot.folder.number,)).fetchone()))
+    headers = unpacked(before) | Attributes(command.mode, command.mtime_ns).headers()
+    after = packed(headers)
+    db.execute(_SET_FILE, (after, spot.file, version))
+    context.counts[STATE_BYTES] += len(after) - len(before)
+    return Ok(Attributes.from_headers(headers))
+
+
+def folder_attributes(db: sqlite3.Connection, folder: int) -> Attributes | None:
+    """None if the folder has none."""
+    if enabled_level(db) < FILE_ATTRIBUTES_SINCE:
+        return None
+    row = db.execute(_FOLDER, (folder,)).fetchone()
+    return None if row == (None, None) else Attributes(*row)
