@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import gzip
 import hashlib
 import re
@@ -98,6 +99,7 @@ def test_files_are_read_on_demand_and_not_kept(tmp_path: Path) -> None:
         for path in (*swagger.FILES, "/openapi.json"):
             await api.get(path, **{"accept-encoding": "gzip"})
         await api.get("/livez")
+        gc.collect()
         kept, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
         assert peak > 400 * 1024
