@@ -10,7 +10,6 @@ import asyncio
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from io import BufferedReader
 from pathlib import Path
 from typing import BinaryIO, Literal, TypeVar, overload
@@ -19,12 +18,15 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
+from raftos.client.transfer.attributes import attributes_of
 from raftos.client.transfer.dir_sync import Synced, synchronize
 from raftos.client.transfer.download import Download, Downloaded
+from raftos.client.transfer.excludes import Excludes
 from raftos.client.transfer.handles import AsyncReading, AsyncWriting, Reading, Writing, placed
 from raftos.client.transfer.remote import Found as Found
-from raftos.client.transfer.salvage import drop_lost, resend
+from raftos.client.transfer.salvage import drop_lost
 from raftos.client.transfer.sender import Sender
+from raftos.client.transfer.tree_copy import TreeDownload, TreeUpload
 from raftos.client.transfer.upload import (
     INLINE_BYTES,
     Progress,
@@ -39,6 +41,7 @@ from raftos.rpc.chunks import CHECK, REPLICAS, Checked, CheckFiles, FindReplicas
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     INHERITED,
+    Attributes,
     Copy,
     Entries,
     Entry,
@@ -121,9 +124,11 @@ class AsyncFiles:
         *,
         expect_version: int | None = None,
         progress: Progress | None = None,
+        preserve: bool = False,
     ) -> Uploaded:
         """Upload a file, skipping data that the cluster already has.
 
+        `preserve` also stores the mode and modification time of a local path.
         Raises InvalidInput, Conflict (the file is not at `expect_version`, or the path is a folder),
         LimitReached (a quota), NoSpace, OSError, and like every call Unauthorized and subclasses of
         Unavailable.
@@ -133,6 +138,8 @@ class AsyncFiles:
                 found = content.stat()
                 # Of a pipe, as in `raftos fs put <(pg_dump) /dump`, nobody knows how long it is.
                 source = file_source(file, found.st_size if stat.S_ISREG(found.st_mode) else None)
+                if preserve:
+                    source.attributes = attributes_of(found)
                 return await self._upload(path, source, expect_version, progress)
         return await self._upload(path, _source_of(content), expect_version, progress)
 
@@ -144,7 +151,11 @@ class AsyncFiles:
         )
 
     async def put_many(
-        self, items: Iterable[tuple[str, Content]], *, progress: Progress | None = None
+        self,
+        items: Iterable[tuple[str, Content]],
+        *,
+        progress: Progress | None = None,
+        preserve: bool = False,
     ) -> list[Uploaded | RaftosError]:
         """Upload many files, batching small ones. Returns a result or an error for each.
 
@@ -156,7 +167,7 @@ class AsyncFiles:
         async def put(path: str, content: Content) -> Uploaded:
             size_bytes = _size_of(content)
             async with next(gate for most_bytes, gate in gates if size_bytes <= most_bytes):
-                return await self.put(path, content)
+                return await self.put(path, content, preserve=preserve)
 
         return await _each(items, put, progress)
 
@@ -167,13 +178,19 @@ class AsyncFiles:
         *,
         version: int | None = None,
         progress: Progress | None = None,
+        preserve: bool = False,
     ) -> Downloaded:
         """Download a file to a local path, which is replaced atomically, or to a file object.
 
+        `preserve` gives a local path the stored mode and modification time, if any.
         Raises NotFound, Conflict (a folder), OSError, and subclasses of Unavailable.
         """
         if isinstance(to, str | Path):
-            with placed(Path(to)) as file:
+            attributes = None
+            if preserve:
+                opened = await AsyncReading(self._core, path, version).opened()
+                version, attributes = opened.version, Attributes.from_headers(opened.headers)
+            with placed(Path(to), attributes) as file:
                 return await Download(self._core, path, version, file.write, progress).run()
         return await Download(self._core, path, version, to.write, progress).run()
 
@@ -183,6 +200,7 @@ class AsyncFiles:
         *,
         version: int | None = None,
         progress: Progress | None = None,
+        preserve: bool = False,
     ) -> list[Downloaded | RaftosError]:
         """Download many files to local paths. Returns a result or an error for each.
 
@@ -193,9 +211,26 @@ class AsyncFiles:
         async def get(path: str, to: Path) -> Downloaded:
             async with gate:
                 to.parent.mkdir(parents=True, exist_ok=True)
-                return await self.get(path, to, version=version)
+                return await self.get(path, to, version=version, preserve=preserve)
 
         return await _each(items, get, progress)
+
+    async def put_tree(
+        self, path: str, directory: str | Path, *, progress: Progress | None = None
+    ) -> list[Uploaded | RaftosError]:
+        """Upload a directory with its modes and times. Returns a result or an error for each file."""
+        return await TreeUpload(self, self._core, self._sender, Path(directory), path, progress).copy_all()
+
+    async def get_tree(
+        self, path: str, to: str | Path, *, version: int | None = None, progress: Progress | None = None
+    ) -> list[Downloaded | RaftosError]:
+        """Download a folder with its modes and times. Returns a result or an error for each file.
+
+        A name that this system cannot store gives an error. Raises NotFound, Conflict (a file).
+        """
+        download = TreeDownload(self, self._core, self._sender, Path(to), path, progress)
+        download.version = version
+        return await download.copy_all()
 
     async def cat(self, path: str, *, version: int | None = None) -> bytes:
         """Read a whole file into memory. Raises NotFound, Conflict (a folder)."""
@@ -353,15 +388,27 @@ class AsyncFiles:
         return await self._core.command(Set(path, copies, keep_ms, quota_bytes), _decode_status)
 
     async def sync(
-        self, local: str | Path, remote: str, *, delete: bool = False, progress: Progress | None = None
+        self,
+        local: str | Path,
+        remote: str,
+        *,
+        delete: bool = False,
+        progress: Progress | None = None,
+        down: bool = False,
+        exclude: Sequence[str] = (),
+        dry_run: bool = False,
     ) -> Synced:
-        """Sync a local directory to a remote folder; `delete` removes entries that are only remote.
+        """Sync a local directory to a remote folder, or with `down` the reverse, keeping modes and times.
 
-        Files of the same size are compared by their SHA-256, and contents that the cluster has lost are sent
-        again. Entries that cannot be stored are listed in `skipped`. Raises OSError, Conflict, LimitReached.
+        `delete` removes entries that only the destination has. `exclude` takes rsync patterns, and `dry_run`
+        only lists the changes. Files of the same size are compared by their SHA-256, and contents that the
+        cluster has lost are sent again. Entries that cannot be stored are listed in `skipped`.
+        Raises OSError, NotFound, Conflict, LimitReached.
         """
-        repair = partial(resend, self._core, self._sender)
-        return await synchronize(self, Path(local), remote, repair=repair, delete=delete, progress=progress)
+        copy = (TreeDownload if down else TreeUpload)(
+            self, self._core, self._sender, Path(local), remote, progress
+        )
+        return await synchronize(copy, Excludes(exclude), delete=delete, dry_run=dry_run)
 
 
 class BlockingFiles(Blocking):
@@ -373,6 +420,8 @@ class BlockingFiles(Blocking):
     put_many = blocking(AsyncFiles.put_many)
     get_many = blocking(AsyncFiles.get_many)
     get = blocking(AsyncFiles.get)
+    put_tree = blocking(AsyncFiles.put_tree)
+    get_tree = blocking(AsyncFiles.get_tree)
     cat = blocking(AsyncFiles.cat)
     ls = blocking_pages(AsyncFiles.pages)
     tree = blocking_pages(AsyncFiles.tree_pages)

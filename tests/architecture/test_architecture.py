@@ -37,6 +37,7 @@ FOUNDATION = {
     "levels",
     "errors",
     "home",
+    "portable",
     "textinput",
 }
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
@@ -119,6 +120,7 @@ MAY_IMPORT = {
     "chunks": {"durable", "errors"},
     "config_env": {"config", "errors"},
     "config": {"durable", "textinput", "errors"},
+    "portable": {"errors"},
     "cron": {"errors"},
     "textinput": {"errors"},
     "bundled": {"launcher.api"},

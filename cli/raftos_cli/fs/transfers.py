@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from raftos.client import Client
-    from raftos.client.transfer.dir_sync import Skipped
+    from raftos.client.transfer.dir_sync import Synced
     from raftos.client.transfer.download import Downloaded
     from raftos.client.transfer.upload import Uploaded
 
@@ -40,7 +40,9 @@ version_option = click.option(
     """,
 )
 @click.argument("local", nargs=-1, required=True, metavar="LOCAL... REMOTE")
-@click.option("-r", "--recursive", is_flag=True, help="Include folders and their contents.")
+@click.option(
+    "-r", "--recursive", is_flag=True, help="Include folders, and keep modes and modification times."
+)
 @click.option("--force", is_flag=True, help="Replace the file even if it changed during the upload.")
 @pass_invocation
 def put(run: Invocation, local: tuple[str, ...], recursive: bool, force: bool) -> None:
@@ -56,20 +58,17 @@ def put(run: Invocation, local: tuple[str, ...], recursive: bool, force: bool) -
         into = target.endswith("/") or len(sources) > 1 or is_folder(client, path)
         if len(sources) > 1 or (sources[0] != STDIO and Path(sources[0]).is_dir()):
             stored = None
-            planned, folders, skipped = _planned(sources, path, recursive, into)
-            outcomes = client.files.put_many(planned, progress=progress)
-            for folder in folders:
-                client.files.mkdir(folder)
+            outcomes = _put_all(client, sources, path, recursive, into, progress)
         else:
-            stored = _put_one(client, sources[0], path, into, force, progress)
+            stored = _put_one(client, sources[0], path, into, force, recursive, progress)
     if stored is None:
-        _report(run, [*outcomes, *map(_skip_error, skipped)], _stored)
+        _report(run, outcomes, _stored)
     else:
         run.output.data(stored, lambda: _sentence(stored))
 
 
 def _put_one(
-    client: Client, source: str, path: str, into: bool, force: bool, progress: Progress | None
+    client: Client, source: str, path: str, into: bool, force: bool, preserve: bool, progress: Progress | None
 ) -> Uploaded:
     if into and source == STDIO:
         raise click.UsageError(f"{path} is a folder; specify a file name for stdin")
@@ -77,35 +76,39 @@ def _put_one(
     expect_version = None if force else client.files.version(path)
     # Whoever waits for the buffered one cannot be interrupted.
     content: Any = getattr(sys.stdin.buffer, "raw", sys.stdin.buffer) if source == STDIO else Path(source)
-    return client.files.put(path, content, expect_version=expect_version, progress=progress)
+    return client.files.put(
+        path, content, expect_version=expect_version, progress=progress, preserve=preserve
+    )
 
 
-def _planned(
-    sources: list[str], target: str, recursive: bool, into: bool
-) -> tuple[list[tuple[str, Path]], list[str], list[Skipped]]:
-    """Each file with the path that it gets, the paths of empty folders, and the skipped entries."""
-    from raftos.client.transfer.dir_sync import LocalTree
+def _put_all(
+    client: Client, sources: list[str], target: str, recursive: bool, into: bool, progress: Progress | None
+) -> list[Uploaded | RaftosError]:
+    from raftos.client.transfer.excludes import Excludes
+    from raftos.client.transfer.trees import scan_local
 
-    planned: list[tuple[str, Path]] = []
-    folders: list[str] = []
-    skipped: list[Skipped] = []
+    files: list[tuple[str, Path]] = []
+    folders: list[tuple[str, Path]] = []
     for source in map(Path, sources):
+        if source.is_dir() and not recursive:
+            raise InvalidInput(f"{source} is a directory; add -r to upload it recursively")
         root = target.rstrip("/") + (f"/{source.resolve().name}" if into else "")
-        if source.is_dir():
-            if not recursive:
-                raise InvalidInput(f"{source} is a directory; add -r to upload it recursively")
-            tree = LocalTree(source, root)
-            planned += tree.files.items()
-            folders += sorted(tree.empty_folders)
-            skipped += tree.skipped.values()
-        else:
-            planned.append((root, source))
-    _require_apart([path for path, _ in planned])
-    return planned, folders, skipped
+        (folders if source.is_dir() else files).append((root, source))
+    if len(dict(files + folders)) < len(sources):  # Directories of the same name are merged.
+        inner = [
+            root + name
+            for root, source in folders
+            for name in scan_local(source, Excludes(), follow=True).files()
+        ]
+        _require_apart([root for root, _ in files] + inner)
+    outcomes = client.files.put_many(files, progress=progress, preserve=recursive)
+    for root, source in folders:
+        outcomes += client.files.put_tree(root, source, progress=progress)
+    return outcomes
 
 
-def _skip_error(entry: Skipped) -> RaftosError:
-    return RaftosError(f"skipped {entry.path!r}: {entry.reason}")
+def _skip_error(path: str, reason: str) -> RaftosError:
+    return RaftosError(f"skipped {path!r}: {reason}")
 
 
 def _require_apart(places: Sequence[str | Path]) -> None:
@@ -158,7 +161,9 @@ def _sentence(stored: Uploaded) -> str:
     """,
 )
 @click.argument("remote_", nargs=-1, required=True, metavar="REMOTE... [LOCAL]", shell_complete=remote_paths)
-@click.option("-r", "--recursive", is_flag=True, help="Include folders and their contents.")
+@click.option(
+    "-r", "--recursive", is_flag=True, help="Include folders, and keep modes and modification times."
+)
 @version_option
 @pass_invocation
 def get(run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int | None) -> None:
@@ -174,42 +179,48 @@ def get(run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int
     with run.client() as client, progress_bar() as progress:
         paths = matching(client, tuple(sources), with_deleted=version is not None)
         into = place.is_dir() or target.endswith("/") or len(paths) > 1
-        wanted = [
-            each
-            for path in paths
-            for each in _files_at(client, path, place / (name_of(path) or ".") if into else place, recursive)
-        ]
-        _require_apart([file for _, file in wanted])
+        files, folders, skipped = _destinations(client, paths, place, into, recursive)
         single = None
-        if len(wanted) == 1 and not recursive:
-            [(path, file)] = wanted
+        if len(files) == len(paths) == 1 and not recursive:
+            [(path, file)] = files
             file.parent.mkdir(parents=True, exist_ok=True)
             single = client.files.get(path, file, version=version, progress=progress)
         else:
-            outcomes = client.files.get_many(wanted, version=version, progress=progress)
+            outcomes = client.files.get_many(files, version=version, progress=progress, preserve=recursive)
+            for path, directory in folders:
+                outcomes += client.files.get_tree(path, directory, version=version, progress=progress)
     if single is None:
-        _report(run, outcomes, _come)
+        _report(run, [*outcomes, *skipped], _come)
     else:
         run.output.data(single, lambda: _come([single]))
 
 
-def _files_at(client: Client, path: str, local: Path, recursive: bool) -> list[tuple[str, Path]]:
-    """A file, or all beneath a folder, each with its place here."""
-    if not is_folder(client, path):
-        return [(path, local)]
-    if not recursive:
-        raise InvalidInput(f"{path} is a folder; add -r to download it recursively")
-    local.mkdir(parents=True, exist_ok=True)
-    found = list(client.files.tree(path))
-    above = path.rstrip("/")
-    for each in found:
-        if each.entry.kind == "folder":
-            (local / each.path.removeprefix(f"{above}/")).mkdir(parents=True, exist_ok=True)
-    return [
-        (each.path, local / each.path.removeprefix(f"{above}/"))
-        for each in found
-        if each.entry.kind == "file"
-    ]
+def _destinations(
+    client: Client, paths: list[str], place: Path, into: bool, recursive: bool
+) -> tuple[list[tuple[str, Path]], list[tuple[str, Path]], list[RaftosError]]:
+    """The files and the folders with their local paths, and errors for names that cannot be stored."""
+    from raftos.client.transfer.local_names import LocalNames
+
+    files: list[tuple[str, Path]] = []
+    folders: list[tuple[str, Path]] = []
+    names, skipped = LocalNames(), []
+    for path in paths:
+        name = name_of(path) if into else ""
+        if problem := names.reserve(name):
+            skipped.append(_skip_error(path, problem))
+        else:
+            (folders if is_folder(client, path) else files).append((path, place / name))
+    if folders and not recursive:
+        raise InvalidInput(f"{folders[0][0]} is a folder; add -r to download it recursively")
+    if len(paths) > 1:  # Folders of the same name are merged.
+        inner = [
+            local / each.path.removeprefix(path).lstrip("/")
+            for path, local in folders
+            for each in client.files.tree(path)
+            if each.entry.kind == "file"
+        ]
+        _require_apart([*map(str, [local for _, local in files] + inner)])
+    return files, folders, skipped
 
 
 @click.command(
@@ -241,26 +252,63 @@ def _print(run: Invocation, paths: tuple[str, ...], version: int | None) -> None
     cls=Command,
     examples="""
         raftos fs sync photos /photos
-        raftos fs sync site /www --delete
+        raftos fs sync site /www --delete --exclude .git/ --dry-run
+        raftos fs sync --down /photos photos
     """,
 )
-@click.argument("local", type=click.Path(exists=True, file_okay=False, path_type=Path))
-@click.argument("remote_", metavar="REMOTE", shell_complete=remote_paths)
-@click.option("--delete", is_flag=True, help="Delete files and folders in REMOTE that are not in LOCAL.")
+@click.argument("source", type=click.Path(readable=False))
+@click.argument("destination", shell_complete=remote_paths)
+@click.option("--down", is_flag=True, help="Download: SOURCE is in the cluster, and DESTINATION is local.")
+@click.option("--delete", is_flag=True, help="Delete files and folders that are only in DESTINATION.")
+@click.option(
+    "--exclude",
+    multiple=True,
+    metavar="PATTERN",
+    help="Neither copy nor delete matches, as in rsync. Repeatable.",
+)
+@click.option("-n", "--dry-run", is_flag=True, help="List the changes without making them.")
 @pass_invocation
-def sync(run: Invocation, local: Path, remote_: str, delete: bool) -> None:
-    """Upload changes from the directory LOCAL to the folder REMOTE.
+def sync(
+    run: Invocation,
+    source: str,
+    destination: str,
+    down: bool,
+    delete: bool,
+    exclude: tuple[str, ...],
+    dry_run: bool,
+) -> None:
+    """Copy changes from a local directory to a folder, or with --down the reverse.
 
-    Links to folders, broken links and special files are skipped and reported, with exit code 1. Nothing
-    stored at or beneath their paths is deleted.
+    Modes, modification times and empty directories are kept. Links to folders, broken links, special files
+    and names that this system cannot store are skipped and reported, with exit code 1. Nothing at or beneath
+    their paths is deleted.
     """
+    local, folder = (destination, source) if down else (source, destination)
+    if not local or (down and not folder):
+        raise click.UsageError("a path is empty; use . for the working directory, or / for the root folder")
+    if not down and not Path(local).is_dir():
+        raise click.UsageError(f"{local} is not a local directory; to download, add --down")
     with run.client() as client, progress_bar() as progress:
-        done = client.files.sync(local, remote(remote_), delete=delete, progress=progress)
-    run.output.data(
-        done,
-        lambda: (
-            f"{counted(done.sent, 'file')} sent ({readable_size(done.sent_bytes)}), {done.same} the same, "
-            f"{done.deleted} deleted"
-        ),
+        done = client.files.sync(
+            local,
+            remote(folder),
+            delete=delete,
+            progress=progress,
+            down=down,
+            exclude=exclude,
+            dry_run=dry_run,
+        )
+    run.output.data(done, lambda: _synced(done, down, dry_run))
+    if not done.attributes_kept:
+        run.output.warn("only the files sent keep their modes and times; upgrade all members to 0.3 or later")
+    _fail(run, [_skip_error(each.path, each.reason) for each in done.skipped])
+
+
+def _synced(done: Synced, down: bool, dry_run: bool) -> str:
+    size = "dry run" if dry_run else readable_size(done.sent_bytes)
+    updated = f" ({done.updated} with a new mode or time)" if done.updated else ""
+    summary = (
+        f"{counted(done.sent, 'file')} {'received' if down else 'sent'} ({size}), "
+        f"{done.same} the same{updated}, {done.deleted} deleted"
     )
-    _fail(run, [_skip_error(each) for each in done.skipped])
+    return "\n".join([*(f"{each.action:<6} {each.path}" for each in done.changes), summary])

@@ -202,6 +202,9 @@ def _steps(puts: Iterable[TxnPut]) -> Iterator[list[TxnPut]]:
 
 def _files(folder: Path, prefix: str, items: Sequence[Item]) -> dict[Path, bytes]:
     """The file for each key. Raises InvalidInput for the first key that can be none."""
+    from raftos.client.transfer.local_names import LocalNames
+
+    local_names = LocalNames()
     names = {item.key.removeprefix(prefix): item for item in items}
     for name, item in names.items():
         parts = name.split("/")
@@ -211,6 +214,8 @@ def _files(folder: Path, prefix: str, items: Sequence[Item]) -> dict[Path, bytes
             )
         if any(part in {"", ".", ".."} or len(part.encode()) > 255 for part in parts):
             raise InvalidInput(f"key {item.key!r} is not a valid file name; {USE_JSONL}")
+        if problem := local_names.reserve(name):
+            raise InvalidInput(f"key {item.key!r} is not a valid file name: {problem}; {USE_JSONL}")
         above = ("/".join(parts[:length]) for length in range(1, len(parts)))
         if both := next((each for each in above if each in names), None):
             raise InvalidInput(

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from raftos.client.files import AsyncFiles
 from raftos.client.task_output import WINDOW, gather
+from raftos.client.transfer.local_names import LocalNames
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 
 SHOWN_PROBLEMS = 10
@@ -28,11 +29,15 @@ class Destinations:
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory, self._real = directory, directory.resolve()
+        self._names = LocalNames()
         self._files: dict[Path, str] = {}
         self._folders: dict[Path, str] = {}
         self.problems: list[RaftosError] = []
 
     def choose(self, task: str, name: str) -> Path | None:
+        if problem := LocalNames().reserve(name):  # Before Windows interprets it as a path.
+            self.problems.append(RaftosError(f"{name} was not fetched: {problem}"))
+            return None
         path = Path(name)
         if other := self._owner(path):
             folder = f"task-{task}"
@@ -41,6 +46,9 @@ class Destinations:
             self.problems.append(
                 Conflict(f"tasks {other} and {task} both wrote {name}; the second is {path}")
             )
+        if problem := self._names.reserve(path.as_posix()):
+            self.problems.append(RaftosError(f"{name} was not fetched: {problem}"))
+            return None
         if not Path(os.path.realpath(self._real / path)).is_relative_to(self._real):
             self.problems.append(Conflict(f"{name} was not fetched: a link leads out of {self._directory}"))
             return None

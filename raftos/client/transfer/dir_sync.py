@@ -1,153 +1,180 @@
-"""Synchronizes a local directory to the file store."""
+"""Synchronizes a local directory and a stored folder: compare, then copy and delete the differences.
+
+Nothing is deleted until every file that is not obstructed has been transferred.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Container, Mapping
+from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import file_digest
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
-from raftos.client.transfer.remote import RemoteFiles
-from raftos.client.transfer.upload import Progress
-from raftos.errors import InvalidInput, NotFound, RaftosError, error_for
-from raftos.state.domains.files import Entry
+from raftos.client.transfer.attributes import is_outdated
+from raftos.client.transfer.excludes import Excludes
+from raftos.client.transfer.salvage import has_contents, resend
+from raftos.client.transfer.tree_copy import BATCH, TreeDownload, TreeUpload
+from raftos.client.transfer.trees import batches, is_within
+from raftos.errors import Denied, error_for
 
-Repair = Callable[[Mapping[str, Path]], Awaitable[tuple[int, int]]]
+HASHED_AT_ONCE = 64
+HASHED_AT_ONCE_BYTES = 2**20
+"""Smaller files share one job of the thread pool."""
+SHOWN_ERRORS = 10
+
+Action = Literal["create", "send", "update", "delete"]
 
 
 class Skipped(msgspec.Struct, frozen=True):
-    """A local entry that cannot be stored, by its local path."""
+    """An entry that the destination cannot store, by its path in the source."""
 
     path: str
     reason: str
 
 
+class Change(msgspec.Struct, frozen=True):
+    """A planned change. `path` is relative, and a folder's ends in `/`. `update` sets only attributes."""
+
+    action: Action
+    path: str
+
+
 class Synced(msgspec.Struct, frozen=True):
-    """Counts of sent, unchanged and deleted files, the bytes transferred, and skipped entries."""
+    """Counts of sent, unchanged and deleted files, the bytes transferred, and skipped entries.
+
+    `updated` counts the unchanged files that got another mode or time. Only a dry run lists `changes`.
+    `attributes_kept` is false if the cluster needs an upgrade to store some modes or times.
+    """
 
     sent: int
     same: int
     deleted: int
     sent_bytes: int
     skipped: tuple[Skipped, ...] = ()
-
-
-class LocalTree:
-    """A local folder's entries, by their remote paths under `root`. Blocks; raises InvalidInput, OSError.
-
-    A symbolic link to a file counts as that file. Other links and special files are skipped.
-    """
-
-    def __init__(self, folder: Path, root: str) -> None:
-        if not folder.is_dir():
-            raise InvalidInput(f"{folder} is not a directory; `put` stores one file")
-        self.files: dict[str, Path] = {}
-        self.folders: set[str] = set()
-        self.skipped: dict[str, Skipped] = {}
-        pending = [(root, folder)]
-        while pending:
-            above, folder = pending.pop()
-            self.folders.add(above)
-            with os.scandir(folder) as listing:
-                entries = sorted(map(Path, listing))
-            for entry in entries:
-                path = f"{above}/{entry.name}"
-                if entry.is_file():
-                    self.files[path] = entry
-                elif entry.is_dir() and not entry.is_symlink():
-                    pending.append((path, entry))
-                else:
-                    self.skipped[path] = Skipped(str(entry), _reason(entry))
-
-    @property
-    def empty_folders(self) -> set[str]:
-        """The folders that storing the files does not create."""
-        return self.folders - {path.rpartition("/")[0] for path in (*self.files, *self.folders)} - {""}
-
-
-def _reason(entry: Path) -> str:
-    if entry.is_dir():
-        return "a symbolic link to a folder"
-    return "a broken symbolic link" if entry.is_symlink() and not entry.exists() else "not a regular file"
-
-
-def _is_within(path: str, roots: Container[str]) -> bool:
-    """Whether a path is one of the roots, or beneath one."""
-    while path and path not in roots:
-        path = path.rpartition("/")[0]
-    return bool(path)
+    updated: int = 0
+    changes: tuple[Change, ...] = ()
+    attributes_kept: bool = True
 
 
 async def synchronize(
-    files: RemoteFiles, local: Path, remote: str, *, repair: Repair, delete: bool, progress: Progress | None
+    copy: TreeUpload | TreeDownload, excludes: Excludes, *, delete: bool, dry_run: bool
 ) -> Synced:
-    """As `AsyncFiles.sync`. Deletes only after every file that nothing obstructs has been sent."""
-    here = await asyncio.to_thread(LocalTree, local, remote.rstrip("/"))
-    there: dict[str, Entry] = {}
-    try:
-        there = {found.path: found.entry async for found in files.tree(remote)}
-    except NotFound:
-        await files.mkdir(remote)
-    stored = {path: entry for path, entry in there.items() if entry.kind == "file"}
-    same = {path for path, equal in (await _compare(files, here.files, stored)).items() if equal}
-    extra = {
-        path: entry
-        for path, entry in there.items()
-        if delete
-        and path not in (here.files if entry.kind == "file" else here.folders)
-        and not _is_within(path, here.skipped)
-    }
-    changed = [(path, file) for path, file in here.files.items() if path not in same]
-    repaired, sent_bytes = await repair({path: here.files[path] for path in same})
-    sent_bytes += await _send(files, [each for each in changed if not _is_within(each[0], extra)], progress)
-    await _delete(files, extra)
-    sent_bytes += await _send(files, [each for each in changed if _is_within(each[0], extra)], progress)
-    # Deleting a folder's last file may have removed the folder too.
-    present = set() if extra else there.keys() - stored.keys()
-    await asyncio.gather(*map(files.mkdir, here.empty_folders - present))
-    deleted, skipped = len(extra.keys() & stored.keys()), tuple(here.skipped.values())
-    return Synced(len(changed) + repaired, len(same) - repaired, deleted, sent_bytes, skipped)
+    """As `AsyncFiles.sync`."""
+    await copy.scan_source(excludes)
+    await copy.scan_target(excludes)
+    plan = _Plan(copy, await _equal_files(copy), delete=delete)
+    return plan.preview() if dry_run else await plan.apply()
 
 
-async def _send(files: RemoteFiles, items: list[tuple[str, Path]], progress: Progress | None) -> int:
-    """Send all files that can be sent, then raise the first error, if any; returns the bytes sent."""
-    outcomes = await files.put_many(items, progress=progress)
-    if failed := [outcome for outcome in outcomes if isinstance(outcome, RaftosError)]:
-        others = f" (and {len(failed) - 1} more files that were not sent)" if len(failed) > 1 else ""
-        raise error_for(failed[0].code, failed[0].message + others, failed[0].leader)
-    return sum(each.sent_bytes for each in outcomes if not isinstance(each, RaftosError))
+class _Plan:
+    def __init__(self, copy: TreeUpload | TreeDownload, same: set[str], *, delete: bool) -> None:
+        source, target = copy.source, copy.target
+        self._copy, self._same = copy, same
+        self._missing: list[str] = []
+        self._outdated: list[str] = []
+        for name, node in source.nodes.items():
+            if not (target.has(name, node) if node.is_folder else name in same):
+                self._missing.append(name)
+            elif copy.can_update and is_outdated(target.nodes[name].attributes, node.attributes):
+                self._outdated.append(name)
+        self._extra = [
+            name
+            for name, node in target.nodes.items()
+            if delete
+            and not (source.has(name, node) or name in target.protected or is_within(name, source.skipped))
+        ]
+        self._result = Synced(
+            sent=len(source.files()) - len(same),
+            same=len(same),
+            deleted=sum(not target.nodes[name].is_folder for name in self._extra),
+            sent_bytes=0,
+            skipped=tuple(Skipped(copy.source_path(name), why) for name, why in source.skipped.items()),
+            updated=len(same.intersection(self._outdated)),
+            attributes_kept=copy.can_update,
+        )
+
+    def preview(self) -> Synced:
+        source, target = self._copy.source.nodes, self._copy.target.nodes
+
+        def change(action: Action, name: str) -> Change:
+            if (target if action == "delete" else source)[name].is_folder:
+                return Change("create" if action == "send" else action, f"{name[1:] or '.'}/")
+            return Change(action, name[1:])
+
+        groups: dict[Action, list[str]] = {
+            "delete": self._extra,
+            "send": self._missing,
+            "update": self._outdated,
+        }
+        changes = tuple(change(action, name) for action, names in groups.items() for name in sorted(names))
+        return msgspec.structs.replace(self._result, changes=changes)
+
+    async def apply(self) -> Synced:
+        copy, result = self._copy, self._result
+        repaired, sent_bytes = await self._prepare(copy) if isinstance(copy, TreeUpload) else (0, 0)
+        obstacles = set(map(copy.key, self._extra))
+        blocked = {name for name in self._missing if is_within(copy.key(name), obstacles)}
+        sent_bytes += await self._transfer([name for name in self._missing if name not in blocked])
+        if self._extra and not copy.errors:
+            await copy.delete(self._extra)
+            sent_bytes += await self._transfer(sorted(blocked))
+        await copy.finish([name for name in self._outdated if name in self._same])
+        if errors := copy.errors:
+            more = f"; and {len(errors) - SHOWN_ERRORS} more" if len(errors) > SHOWN_ERRORS else ""
+            message = "; ".join(each.message for each in errors[:SHOWN_ERRORS]) + more
+            raise error_for(errors[0].code, message, errors[0].leader)
+        return msgspec.structs.replace(
+            result, sent=result.sent + repaired, same=result.same - repaired, sent_bytes=sent_bytes
+        )
+
+    async def _transfer(self, names: Sequence[str]) -> int:
+        if isinstance(self._copy, TreeUpload):
+            return sum(each.sent_bytes for each in await self._copy.copy(names))
+        return sum(each.size_bytes for each in await self._copy.copy(names))
+
+    async def _prepare(self, copy: TreeUpload) -> tuple[int, int]:
+        """Create the root, and resend the lost contents of equal files. Returns their count and bytes."""
+        if not copy.target.nodes:
+            await copy.mkdir("")
+        repaired = sent_bytes = 0
+        with suppress(Denied):  # A policy denies access to chunks.
+            for batch in batches(sorted(self._same), BATCH):
+                copies = {copy.remote_path(name): copy.local_path(name) for name in batch}
+                count, size_bytes = await resend(copy.core, copy.sender, copies)
+                repaired, sent_bytes = repaired + count, sent_bytes + size_bytes
+        return repaired, sent_bytes
 
 
-async def _delete(files: RemoteFiles, entries: Mapping[str, Entry]) -> None:
-    """Delete entries one by one, so that files written since the listing survive."""
-    versions = {path: entry.version for path, entry in entries.items() if entry.kind == "file"}
-    await asyncio.gather(*(files.rm(path, expect_version=version) for path, version in versions.items()))
-    for path in sorted(entries.keys() - versions.keys(), reverse=True):
-        with suppress(NotFound):  # It was removed with its last file.
-            await files.rm(path, expect_version=0)
+async def _equal_files(copy: TreeUpload | TreeDownload) -> set[str]:
+    """The files with the same contents on both sides."""
+    source, target = copy.source.nodes, copy.target.nodes
+    stored = target if isinstance(copy, TreeUpload) else source
+    equal, small, large = set[str](), list[str](), list[str]()
+    for name in copy.source.files():
+        if not copy.target.has(name, source[name]) or source[name].size_bytes != target[name].size_bytes:
+            continue
+        if stored[name].sha256:
+            (small if stored[name].size_bytes < HASHED_AT_ONCE_BYTES else large).append(name)
+        elif await has_contents(copy.core, copy.remote_path(name), copy.local_path(name)):
+            equal.add(name)
+
+    def compare(names: Sequence[str]) -> list[str]:
+        return [name for name in names if _sha256_of(copy.local_path(name)) == stored[name].sha256]
+
+    for batch in batches(small, HASHED_AT_ONCE):
+        equal.update(await asyncio.to_thread(compare, batch))
+    for batch in batches(large, os.cpu_count() or 1):
+        equal.update(*await asyncio.gather(*(asyncio.to_thread(compare, [name]) for name in batch)))
+    return equal
 
 
-async def _compare(files: RemoteFiles, here: dict[str, Path], there: dict[str, Entry]) -> dict[str, bool]:
-    """Whether each file that is on both sides is the same."""
-    readers = asyncio.Semaphore(os.cpu_count() or 1)
-
-    async def one(path: str) -> bool:
-        async with readers:
-            digest = await asyncio.to_thread(_sha256_of, here[path], there[path].size_bytes)
-        return bool(digest) and digest == (await files.status(path)).sha256
-
-    both = [path for path in here if path in there]
-    return dict(zip(both, await asyncio.gather(*map(one, both)), strict=True))
-
-
-def _sha256_of(file: Path, size_bytes: int) -> str:
-    """The SHA-256 of a file of this size; empty for one of another, or that cannot be read."""
-    with suppress(OSError):  # The upload hits the same error and continues with other files.
-        if file.stat().st_size == size_bytes:
-            with file.open("rb") as opened:
-                return file_digest(opened, "sha256").hexdigest()
+def _sha256_of(file: Path) -> str:
+    """Empty if the file is unreadable: its transfer reports that."""
+    with suppress(OSError), file.open("rb", buffering=0) as opened:
+        return file_digest(opened, "sha256").hexdigest()
     return ""

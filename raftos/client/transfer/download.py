@@ -110,7 +110,7 @@ class Download:
         try:
             at = 0
             while self._done_bytes < whole.size_bytes:
-                buffer = buffers[at % 2]
+                buffer = buffers[at % len(buffers)]
                 count = await reply.fill_partly(buffer)
                 if writing:
                     await writing

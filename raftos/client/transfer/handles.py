@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -17,13 +18,14 @@ from blake3 import blake3
 
 from raftos.client.blocking import Background
 from raftos.client.core import Core
+from raftos.client.transfer.attributes import restore
 from raftos.client.transfer.bundler import Chunk
 from raftos.client.transfer.chunker import Chunker
 from raftos.client.transfer.download import read_range
 from raftos.client.transfer.sender import Sender
 from raftos.client.transfer.upload import Upload, Uploaded
 from raftos.errors import Conflict, InvalidInput
-from raftos.state.domains.files import CHUNK_BYTES, Open, Opened
+from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -202,7 +204,7 @@ class Writing(io.RawIOBase):
 
 
 @contextmanager
-def placed(target: Path) -> Iterator[BinaryIO]:
+def placed(target: Path, attributes: Attributes | None = None) -> Iterator[BinaryIO]:
     """A new file that takes the place of `target` at the end, if nothing was raised."""
     if target.exists() and not target.is_file():
         if target.is_dir():
@@ -215,12 +217,18 @@ def placed(target: Path) -> Iterator[BinaryIO]:
     # share a folder have the same.
     part = target.with_name(f".raftos-{os.urandom(8).hex()}.part")
     try:
-        with part.open("wb") as file:
-            with suppress(FileNotFoundError, PermissionError):
-                former = target.stat()
-                os.fchmod(file.fileno(), former.st_mode & 0o777)
-                os.fchown(file.fileno(), former.st_uid, former.st_gid)  # Else its owner could not read it.
+        # A file with a stored mode stays private until it has that mode.
+        is_private = attributes is not None and attributes.mode is not None
+        with open(part, "xb", opener=partial(os.open, mode=0o600 if is_private else 0o666)) as file:
+            if sys.platform != "win32":
+                with suppress(FileNotFoundError, PermissionError):
+                    former = target.stat()
+                    if not is_private:
+                        os.fchmod(file.fileno(), former.st_mode & 0o777)
+                    os.fchown(file.fileno(), former.st_uid, former.st_gid)  # Keep it readable for its owner.
             yield file
+        if attributes is not None:
+            restore(part, attributes)
         part.replace(target)
     finally:
         with suppress(FileNotFoundError):

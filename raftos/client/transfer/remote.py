@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Protocol
 
 import msgspec
 
+from raftos.client.transfer.download import Downloaded
 from raftos.client.transfer.upload import Progress, Uploaded
 from raftos.errors import RaftosError
 from raftos.rpc.chunks import Checked
@@ -22,8 +23,6 @@ class Found(msgspec.Struct, frozen=True):
 
 
 class RemoteFiles(Protocol):
-    def tree(self, path: str) -> AsyncIterator[Found]: ...
-
     async def status(self, path: str) -> Status: ...
 
     async def log(self, path: str) -> list[Kept]: ...
@@ -33,7 +32,16 @@ class RemoteFiles(Protocol):
     async def rm(self, path: str, *, expect_version: int) -> Removed: ...
 
     async def put_many(
-        self, items: Iterable[tuple[str, Path]], *, progress: Progress | None
+        self, items: Iterable[tuple[str, Path]], *, progress: Progress | None, preserve: bool
     ) -> list[Uploaded | RaftosError]: ...
+
+    async def get_many(
+        self,
+        items: Iterable[tuple[str, Path]],
+        *,
+        version: int | None,
+        progress: Progress | None,
+        preserve: bool,
+    ) -> list[Downloaded | RaftosError]: ...
 
     async def fsck(self) -> Checked: ...

@@ -14,9 +14,10 @@ from blake3 import blake3
 
 from raftos.client.core import Core
 from raftos.client.transfer.bundler import Chunk
+from raftos.client.transfer.download import Download
 from raftos.client.transfer.remote import RemoteFiles
 from raftos.client.transfer.sender import Sender
-from raftos.errors import Conflict, NotFound, Unavailable
+from raftos.errors import Conflict, Denied, NotFound, Unavailable
 from raftos.rpc.chunks import LACKING, FindLacking, LostVersion
 from raftos.state.domains.files import (
     MAX_CHUNKS,
@@ -61,6 +62,21 @@ async def resend(core: Core, sender: Sender, copies: Mapping[str, Path]) -> tupl
             chunks = [await asyncio.to_thread(_read, copies[each.path], each) for each in batch]
             sent_bytes += await sender.send(chunks, [each.group for each in batch])
     return len(repaired), sent_bytes
+
+
+async def has_contents(core: Core, path: str, file: Path) -> bool:
+    """Compare a stored file that has no SHA-256 with a local file of the same size."""
+    try:
+        try:
+            for extent in await _extents(core, path):
+                await asyncio.to_thread(_read, file, extent)
+        except Denied:  # A policy hides the hashes of chunks.
+            stored = blake3()
+            await Download(core, path, None, stored.update).run()
+            return stored.digest() == (await asyncio.to_thread(blake3().update_mmap, file)).digest()
+    except (Conflict, NotFound, OSError):
+        return False
+    return True
 
 
 async def _lacking(core: Core, paths: Sequence[str]) -> AsyncIterator[_Extent]:

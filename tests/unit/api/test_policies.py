@@ -141,6 +141,20 @@ def test_restricted_sdk_uploads_whole_files(tmp_path):
     run(tmp_path, scenario)
 
 
+def test_restricted_sync_keeps_attributes(tmp_path):
+    (local := tmp_path / "local").mkdir()
+    (local / "f").write_text("f")
+    (local / "f").chmod(0o710)
+
+    async def scenario(api, admin):
+        async with client_of(api, (await restricted_token(admin, write=["files:/own"])).token) as bot:
+            assert [(await bot.files.sync(local, "/own")).sent for _ in range(2)] == [1, 0]
+            await bot.files.sync(tmp_path / "back", "/own", down=True)
+
+    run(tmp_path, scenario)
+    assert (tmp_path / "back/f").stat().st_mode & 0o777 == 0o710
+
+
 def test_s3_works_with_a_grant_below_the_bucket(tmp_path):
     async def scenario(api, admin):
         token = (await restricted_token(admin, write=["files:/bucket/own"])).token

@@ -127,3 +127,53 @@ def test_sync_delete_makes_trees_equal_when_kinds_change(raftos, folder):
     assert raftos("fs", "sync", "site", "/www").exit_code == 4
     assert raftos("fs", "sync", "site", "/www", "--delete").exit_code == 0
     assert raftos("fs", "tree", "/www").stdout.split() == ["emptied/", "img", "index.html/", "y"]
+
+
+def attributes(root):
+    return {
+        each.relative_to(root): (each.stat().st_mode, each.stat().st_mtime_ns)
+        for each in (root, *root.rglob("*"))
+    }
+
+
+@pytest.mark.parametrize(("up", "down"), [("sync", "sync --down"), ("put -r", "get -r")])
+def test_modes_times_and_empty_directories_survive_but_not_setuid(raftos, folder, up, down):
+    site = folder / "site"
+    (site / "empty").mkdir(0o700)
+    (site / "zero").touch(0o600)
+    (site / "img").chmod(0o555)
+    (site / "index.html").chmod(0o6755)
+    os.utime(site / "img/logo", ns=(0, -1_000_000_001))
+    assert raftos("fs", *up.split(), "site", "/www").exit_code == 0
+    assert raftos("fs", *down.split(), "/www", "back").exit_code == 0
+    (site / "index.html").chmod(0o755)
+    assert attributes(folder / "back") == attributes(site)
+    (site / "zero").chmod(0o640)
+    for arguments in (("site", "/www"), ("--down", "/www", "back")):
+        done = json.loads(raftos("fs", "sync", *arguments, "-o", "json").stdout)
+        assert (done["sent"], done["updated"]) == (0, 1)
+        assert json.loads(raftos("fs", "sync", "-n", *arguments, "-o", "json").stdout)["changes"] == []
+    assert attributes(folder / "back") == attributes(site)
+
+
+def test_dry_run_changes_nothing_and_excluded_files_are_not_deleted(raftos, folder):
+    assert "send   img/logo" in raftos("fs", "sync", "-n", "site", "/www").stdout
+    assert names(raftos) == []
+    raftos("fs", "sync", "site", "/www", "--exclude", "img/")
+    (folder / "site/img/x.o").touch()
+    before = attributes(folder)
+    down = ("fs", "sync", "--down", "--delete", "--exclude", "*.o")
+    assert "delete img/logo" in raftos(*down, "-n", "/www", "site").stdout
+    assert [raftos(*down, path, "site").exit_code for path in ("", "/typo", "/www/index.html")] == [2, 3, 4]
+    assert attributes(folder) == before
+    assert raftos(*down, "/www", "site").exit_code == 0
+    assert [each.name for each in (folder / "site/img").iterdir()] == ["x.o"]
+
+
+def test_sync_down_replaces_other_kinds_but_never_follows_links(raftos, folder):
+    raftos("fs", "sync", "site", "/www")
+    (folder / "back/index.html/x").mkdir(parents=True)
+    (folder / "back/img").symlink_to(folder)
+    done = raftos("fs", "sync", "--down", "--delete", "/www", "back")
+    assert (done.exit_code, "/www/img" in done.stderr, (folder / "logo").exists()) == (1, True, False)
+    assert (folder / "back/index.html").read_text() == "site/index.html"

@@ -109,7 +109,7 @@ def test_fsck_names_lost_versions_and_drop_spares_readable_ones(tmp_path):
     run(tmp_path, scenario)
 
 
-def test_drop_lost_with_a_multipart_file(tmp_path):
+def test_sync_and_drop_lost_with_a_multipart_file(tmp_path):
     async def scenario(api, fs):
         await api.member.submit_own(files.Begin(WHOLE, "/d/f"), 1e9)
         for number, content in enumerate([b"one", b"two"], 1):
@@ -119,6 +119,11 @@ def test_drop_lost_with_a_multipart_file(tmp_path):
         begun = await api.files.groups.ask(files.Begun(WHOLE))
         parts = (await api.files.groups.ask(files.Parts(begun.content))).items
         await api.member.submit_own(files.Join(WHOLE, tuple(each.content for each in parts)), 1e9)
+        (local := tmp_path / "local").mkdir()
+        (local / "f").write_text("onetwo")
+        assert ((await fs.sync(local, "/d")).same, await fs.version("/d/f")) == (1, 1)
+        (local / "f").write_text("onetwO")
+        assert (await fs.sync(local, "/d", dry_run=True)).sent == 1
         await fs.cp("/d/f", "/copy")
         await fs.rm("/d", recursive=True)
         await fs.put("/d/f", b"one")

@@ -1,0 +1,59 @@
+"""Exclude patterns with the syntax of rsync's `--exclude`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from raftos.errors import InvalidInput
+
+_PART = re.compile(r"\\.|\*+|\[[!^]?+\]?+(?:\[:\w+:\]|\\.|[^\]])*\]|.", re.DOTALL)
+_MEMBER = re.compile(r"(\[:\w+:\])|\\?(.)(?:-\\?(.))?", re.DOTALL)
+_CLASSES = {
+    "[:alnum:]": "0-9A-Za-z",
+    "[:alpha:]": "A-Za-z",
+    "[:digit:]": "0-9",
+    "[:lower:]": "a-z",
+    "[:space:]": r"\s",
+    "[:upper:]": "A-Z",
+    "[:xdigit:]": "0-9A-Fa-f",
+}
+
+
+class Excludes:
+    """A list of patterns. Raises InvalidInput."""
+
+    def __init__(self, patterns: Sequence[str] = ()) -> None:
+        if isinstance(patterns, str):
+            raise TypeError("exclude must be a list of patterns, not a string")
+        self._rules = [_compile(each) for each in patterns if each]
+
+    def match(self, name: str, *, is_folder: bool) -> bool:
+        """`name` starts with a slash, at the synced directory. Its parents are not checked."""
+        return any(
+            (is_folder or not only_folders) and rule.search(name) for rule, only_folders in self._rules
+        )
+
+
+def _compile(pattern: str) -> tuple[re.Pattern[str], bool]:
+    body = pattern.removesuffix("/***").rstrip("/")
+    start = "^" if body.startswith("/") else "" if body.startswith("**") else "/"
+    # As in rsync, a backslash escapes only in a pattern with a wildcard.
+    parts = map(_translate, _PART.findall(body)) if set("*?[") & set(pattern) else [re.escape(body)]
+    try:
+        return re.compile(start + "".join(parts) + r"\Z", re.DOTALL), body != pattern
+    except (re.error, KeyError) as error:
+        raise InvalidInput(f"the exclude pattern {pattern!r} has an invalid character class") from error
+
+
+def _translate(part: str) -> str:
+    if part.startswith("*"):
+        return "[^/]*" if part == "*" else ".*"
+    if part.startswith("[") and len(part) > 1:
+        negation = "^" if part[1] in "!^" else ""
+        members = (
+            _CLASSES[name] if name else f"{re.escape(low)}-{re.escape(high or low)}"
+            for name, low, high in _MEMBER.findall(part[1 + len(negation) : -1])
+        )
+        return f"(?!/)[{negation}{''.join(members)}]"
+    return "[^/]" if part == "?" else re.escape(part[-1])

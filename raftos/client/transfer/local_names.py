@@ -1,0 +1,49 @@
+"""Checks that stored names are safe as local paths.
+
+A stored name has no empty, `.` or `..` part, but Windows also treats backslashes, colons and device names
+specially. File systems on Windows and macOS are assumed to ignore case, as they do by default.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import unicodedata
+
+_FORBIDDEN = re.compile(r'[\\:*?"<>|\x00-\x1f]')
+_DEVICE = re.compile(r"(CON|PRN|AUX|NUL|CONIN\$|CONOUT\$|(COM|LPT)[0-9¹²³]) *(\..*)?", re.IGNORECASE)
+
+
+class LocalNames:
+    """The names that one download creates in a directory. Their parts are separated by slashes."""
+
+    def __init__(self, platform: str = sys.platform) -> None:
+        self._platform = platform
+        self._taken: dict[str, str] = {}
+
+    def key(self, name: str) -> str:
+        """Names with equal keys are the same local file."""
+        if self._platform == "darwin":
+            return unicodedata.normalize("NFD", name).casefold()
+        return name.upper() if self._platform == "win32" else name
+
+    def reserve(self, name: str) -> str | None:
+        """Reserve a name and its parents, or return the reason why it cannot be stored."""
+        if self._platform not in {"win32", "darwin"}:
+            return None
+        path = ""
+        for part in name.removeprefix("/").split("/"):
+            path += f"/{part}"
+            if self._platform == "win32" and (problem := _windows_problem(part)):
+                return problem
+            if (other := self._taken.setdefault(self.key(path), path)) != path:
+                return f"this system does not distinguish {path[1:]!r} from {other[1:]!r}"
+        return None
+
+
+def _windows_problem(part: str) -> str | None:
+    if found := _FORBIDDEN.search(part):
+        return f"Windows does not allow {found[0]!r} in a name"
+    if part.endswith((".", " ")):
+        return "Windows does not allow a name to end with a period or a space"
+    return f"{part!r} is a device on Windows" if _DEVICE.fullmatch(part) else None
