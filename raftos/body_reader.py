@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
+OVERFLOW_BYTES = 64 * 1024
 PATIENCE_S = 30.0
 """How long nothing may come before the other side counts as gone. There is no limit in all."""
 
@@ -28,6 +29,7 @@ class Inflow(asyncio.BufferedProtocol):
         """Nobody has taken so much yet."""
         self._target = memoryview(b"")
         self._at = 0
+        self._overflow: memoryview | None = None
         self._full: asyncio.Future[None] | None = None
 
     async def fill(self, buffer: memoryview, patience_s: float = PATIENCE_S) -> int:
@@ -90,9 +92,17 @@ class Inflow(asyncio.BufferedProtocol):
     # What asyncio calls.
 
     def get_buffer(self, _sizehint: int) -> memoryview:
-        return self._target[self._at :]
+        if self._at < len(self._target):
+            self._overflow = None
+            return self._target[self._at :]
+        # Windows' proactor loop delivers all that it has read, even after `pause_reading`.
+        self._overflow = memoryview(bytearray(OVERFLOW_BYTES))
+        return self._overflow
 
     def buffer_updated(self, nbytes: int) -> None:
+        if self._overflow is not None:
+            self._first = memoryview(bytes(self._first) + self._overflow[:nbytes])
+            return
         self._at += nbytes
         if self._at == len(self._target) and self._transport is not None:
             self._transport.pause_reading()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 
 import msgspec
@@ -20,7 +21,7 @@ def write_file(file: Path, content: bytes) -> None:
     draft = file.with_name(file.name + DRAFT)
     draft.unlink(missing_ok=True)
     try:
-        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as opened:
+        with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as opened:
             opened.write(content)
             opened.flush()
             os.fsync(opened.fileno())
@@ -49,6 +50,8 @@ def make_folder(folder: Path) -> None:
 
 def sync_folder(folder: Path) -> None:
     """Make created, renamed and removed names durable. Raises OSError."""
+    if sys.platform == "win32":  # A directory cannot be opened there.
+        return
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

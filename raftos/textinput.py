@@ -12,6 +12,7 @@ import io
 import os
 import re
 import select
+import sys
 from collections.abc import Iterator
 from typing import IO
 
@@ -131,6 +132,8 @@ def _peek(stream: IO[bytes]) -> bytes:
 
 def _is_blocking(stream: IO[bytes]) -> bool:
     """A parent process may have left stdin non-blocking; then an empty read is not the end."""
+    if sys.platform == "win32":
+        return True
     try:
         return os.get_blocking(stream.fileno())
     except OSError:  # It has no descriptor.

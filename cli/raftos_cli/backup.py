@@ -12,6 +12,7 @@ import click
 
 from raftos.backup.results import Backup, DamagedBackup, RestoredContents, no_progress
 from raftos.errors import InvalidInput, RaftosError
+from raftos.portable import require_linux
 from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
@@ -218,7 +219,6 @@ def restore(
     """
     from raftos.backup.restore import export_state
     from raftos.client.backup import write_state_file
-    from raftos_cli.dev.restore import restore_backup
 
     if bool(nodes or data_dir or detach) + bool(state_file) + contents_only > 1:
         raise click.UsageError("choose one of --state-file, --contents-only and the local cluster's options")
@@ -238,6 +238,9 @@ def restore(
         run.output.data({"id": chosen.id, "file": str(state_file)}, lambda: None)
         run.output.say(f"Wrote the state to {state_file}. Once the members run with it, use --contents-only.")
         return
+    require_linux("restoring into a local cluster")
+    from raftos_cli.dev.restore import restore_backup
+
     # The file has no name, so a killed restore leaves no decrypted state behind.
     with tempfile.TemporaryFile() as state:
         export_state(repository, chosen.id, state)

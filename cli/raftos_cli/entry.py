@@ -33,7 +33,11 @@ def main() -> None:
 
     With PYTHONUNBUFFERED, as containers have it, Python drops what a pipe does not take at once.
     """
-    if isinstance(sys.stdout.buffer, io.FileIO):
+    if sys.platform == "win32":  # Pipes would use the ANSI code page, which cannot encode every name.
+        for stream in (sys.stdout, sys.stderr):
+            if isinstance(stream, io.TextIOWrapper):
+                stream.reconfigure(encoding="utf-8", errors=stream.errors, newline="\n")
+    elif isinstance(sys.stdout.buffer, io.FileIO):
         whole = Whole(sys.stdout.fileno(), "wb", closefd=False)
         sys.stdout = io.TextIOWrapper(whole, sys.stdout.encoding, sys.stdout.errors, write_through=True)
     try:

@@ -11,6 +11,7 @@ import os
 import stat
 import sys
 from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from io import UnsupportedOperation
 
 import click
@@ -19,8 +20,10 @@ from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation, Pair, Text, pass_invocation
 from raftos_cli.common.names import machines
 from raftos_cli.common.passthrough import Wrapping, words_of
+from raftos_cli.common.stdin import unread_bytes
 from raftos_cli.common.streams import FAILED, write_piece
 
+POLL_S = 0.01
 READ_BYTES = 64 * 1024
 
 
@@ -93,6 +96,14 @@ async def _input(run: Invocation) -> AsyncIterator[bytes]:
         return
     if run.shell is not None:
         return  # The pipe carries the shell's next commands.
+    if sys.platform == "win32":  # Its event loop cannot wait for an inherited pipe.
+        with suppress(BrokenPipeError):
+            while True:
+                if unread_bytes():
+                    yield os.read(sys.stdin.fileno(), READ_BYTES)
+                else:
+                    await asyncio.sleep(POLL_S)
+        return
     reader = asyncio.StreamReader()
     transport, _ = await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(reader), sys.stdin

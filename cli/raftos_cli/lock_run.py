@@ -29,19 +29,20 @@ import subprocess
 import sys
 from asyncio.subprocess import Process
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Self
 
 from raftos.client.aio import AsyncClient
 from raftos.client.lock import AsyncLock
 from raftos.errors import Conflict, RaftosError
+from raftos.portable import IS_WINDOWS, available_signals
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.wait_notice import waiting
 
 FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127
 GRACE_S = 5.0
-FROM_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
-FORWARDED = (*FROM_TERMINAL, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+FROM_TERMINAL = available_signals("SIGINT", "SIGQUIT", "SIGBREAK")
+FORWARDED = (*FROM_TERMINAL, *available_signals("SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2"))
 
 
 def hold(
@@ -101,7 +102,7 @@ def run_once(run: Invocation, words: Sequence[str], name: str, *, ttl_s: float, 
         return FAILED
     environment = os.environ | {"RAFTOS_LOCK_NAME": name, "RAFTOS_LOCK_TOKEN": str(mark.token)}
     try:
-        if run.shell is not None:
+        if run.shell is not None or IS_WINDOWS:
             return _exit_code(subprocess.run(words, env=environment, check=False).returncode)
         sys.stdout.flush()
         os.execvpe(words[0], list(words), environment)  # noqa: S606 - there is no shell in between
@@ -168,17 +169,20 @@ class _Signals:
     def __init__(self) -> None:
         self._command: Process | None = None
         self._early: list[signal.Signals] = []
+        self._handlers = ExitStack()
 
     def __enter__(self) -> Self:
         loop = asyncio.get_running_loop()
         for number in FORWARDED:
-            loop.add_signal_handler(number, self._came, number)
+            if IS_WINDOWS:  # The console sends them to the command too.
+                self._handlers.callback(signal.signal, number, signal.signal(number, lambda *_: None))
+            else:
+                loop.add_signal_handler(number, self._came, number)
+                self._handlers.callback(loop.remove_signal_handler, number)
         return self
 
     def __exit__(self, *_: object) -> None:
-        loop = asyncio.get_running_loop()
-        for number in FORWARDED:
-            loop.remove_signal_handler(number)
+        self._handlers.close()
 
     def go_to(self, command: Process) -> None:
         self._command = command
@@ -195,6 +199,8 @@ class _Signals:
 
 def _is_foreground() -> bool:
     """Whether a terminal sends its signals to this process, and so to the command as well."""
+    if sys.platform == "win32":
+        return True
     try:
         terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY)
     except OSError:

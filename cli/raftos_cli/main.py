@@ -15,12 +15,14 @@ import errno
 import os
 import sys
 from collections.abc import Sequence
+from functools import partial
 from itertools import pairwise
 from typing import Any, NoReturn
 
 import click
 
 from raftos.errors import ErrorBody, InvalidInput, RaftosError
+from raftos.portable import IS_LINUX, require_linux
 from raftos_cli.common.base import Group, Invocation
 from raftos_cli.common.hints import hint_for, hint_for_usage
 from raftos_cli.common.output import AS_JSON, report_error
@@ -97,6 +99,8 @@ SECTIONS = {
 }
 """Heading in `raftos --help` -> command -> the module that defines it."""
 FILES = {name: module for files in SECTIONS.values() for name, module in files.items()}
+LINUX_ONLY = {*SECTIONS["Cluster Setup Commands"], "encryption", "gateway", "recover"}
+"""Their modules cannot be imported on every system."""
 
 
 class Root(Group):
@@ -134,6 +138,16 @@ class Root(Group):
         except Exception as error:  # noqa: BLE001 - the last line of defence: a bug, shown whole
             return _bug(error, as_json=as_json)
         return code if isinstance(code, int) else 0
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if IS_LINUX or cmd_name not in LINUX_ONLY:
+            return super().get_command(ctx, cmd_name)
+        return click.Command(
+            cmd_name,
+            context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
+            callback=partial(require_linux, f"`raftos {cmd_name}`"),
+            help="Available only on Linux.",
+        )
 
     def sections(self, ctx: click.Context) -> dict[str, list[str]]:
         return {title: list(files) for title, files in SECTIONS.items()}

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from raftos.errors import RaftosError
+from raftos.portable import require_linux
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import cell
@@ -119,6 +120,7 @@ def restore(
     from raftos_cli.common.offline import run_offline
 
     run.output.say(CONTENTS_NEXT)
+    require_linux("`raftos snapshot restore`")
     if config is not None:
         if nodes or data_dir or detach:
             raise click.UsageError(

@@ -19,6 +19,7 @@ from raftos.consensus.snapshots.files import write_to
 from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Decoder, Header
 from raftos.errors import InvalidInput
 from raftos.levels import FIRST_LEVEL, SECRETS_SINCE, unreadable
+from raftos.portable import IS_LINUX
 from raftos.state.domains.files.losses import versions_with
 from raftos.state.domains.secrets.domain import wrapped_keys
 from raftos.state.tally import SCHEDULING, enabled_level
@@ -58,15 +59,18 @@ class Catalog:
 
 @contextmanager
 def open_catalog(snapshot: IO[bytes]) -> Iterator[Catalog]:
-    """Extract and check a snapshot. The copy has no name, so a killed process leaves nothing behind."""
+    """Extract and check a snapshot. On Linux the copy has no name, so a kill leaves nothing behind."""
     snapshot.seek(0)
     decoder = Decoder(snapshot)
     if why := unreadable(decoder.header.state_format):
         raise InvalidInput(f"the state {why}")
     with ExitStack() as stack:
-        with tempfile.NamedTemporaryFile(prefix="raftos-backup-") as named:
-            file = stack.enter_context(Path(named.name).open("r+b"))
-            db = stack.enter_context(closing(sqlite3.connect(named.name, isolation_level=None)))
+        directory = tempfile.TemporaryDirectory(prefix="raftos-backup-")
+        path = Path(stack.enter_context(directory), "state")
+        file = stack.enter_context(path.open("w+b"))
+        db = stack.enter_context(closing(sqlite3.connect(path, isolation_level=None)))
+        if IS_LINUX:
+            directory.cleanup()
         file.writelines(decoder.chunks())
         # Bytes 18 and 19 of SQLite's header select WAL mode, which needs named files beside the database.
         file.seek(18)

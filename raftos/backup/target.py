@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -13,6 +12,7 @@ from typing import Protocol
 from raftos.backup.results import TargetError
 from raftos.durable import DRAFT, make_folder, sync_folder, write_file
 from raftos.errors import Conflict, NotFound
+from raftos.portable import lock_file
 
 CONFIG, PACKS, BACKUPS, LOCK = "raftos-backup.json", "packs", "backups", "lock"
 
@@ -88,7 +88,7 @@ class DirectoryTarget:
         try:
             with self._errors("lock"):
                 try:
-                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    lock_file(descriptor)
                 except BlockingIOError:
                     raise locked_error(self) from None
                 for folder in (PACKS, BACKUPS):  # Left by a writer that was killed.

@@ -9,6 +9,7 @@ nobody can say which items the other process has taken out of it.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -32,7 +33,8 @@ def _tell_all() -> None:
         forked(each)
 
 
-os.register_at_fork(after_in_child=_tell_all)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_tell_all)
 
 
 def let_go(epoll: int) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
@@ -21,12 +22,15 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-import uvloop
-
 from raftos.client import at_fork
 from raftos.errors import InvalidInput
 
 Params = ParamSpec("Params")
+if sys.platform == "win32":
+    from asyncio import new_event_loop
+else:
+    from uvloop import new_event_loop
+
 Value = TypeVar("Value")
 Work = Coroutine[Any, Any, Value]
 
@@ -76,7 +80,7 @@ class _Worker:
         self._farewell = farewell
         self._gate = threading.Lock()
         self._open = True
-        self._loop: uvloop.Loop | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         at_fork.tell(self, _Worker._forked)
 
@@ -96,8 +100,8 @@ class _Worker:
                 raise InvalidInput("this client is closed; open a new one")
             return asyncio.run_coroutine_threadsafe(work, self._loop or self._begin())
 
-    def _begin(self) -> uvloop.Loop:
-        self._loop = loop = uvloop.new_event_loop()
+    def _begin(self) -> asyncio.AbstractEventLoop:
+        self._loop = loop = new_event_loop()
         self._thread = threading.Thread(
             target=_serve, args=(loop, self._farewell), name="raftos-client", daemon=True
         )

@@ -24,7 +24,6 @@ An empty variable counts as one that is not set.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -38,6 +37,7 @@ from raftos.client import secret_auth
 from raftos.durable import write_json
 from raftos.errors import InvalidInput
 from raftos.home import home
+from raftos.portable import lock_file, unlock_file
 from raftos.security import keys
 from raftos.textinput import MAX_SECRET_BYTES, read_text
 
@@ -278,10 +278,10 @@ def _change(change: Callable[[Contexts], Contexts], *, waits: bool = True) -> No
 
 @contextmanager
 def _locked(*, waits: bool) -> Iterator[None]:
-    with (home() / "contexts.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX if waits else fcntl.LOCK_EX | fcntl.LOCK_NB)
+    with (home() / "contexts.lock").open("a") as lock:
+        lock_file(lock.fileno(), wait=waits)
         try:
             yield
         finally:
             # Closing is not enough: a process that was forked meanwhile has the file open as well.
-            fcntl.flock(lock, fcntl.LOCK_UN)
+            unlock_file(lock.fileno())

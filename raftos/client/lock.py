@@ -39,6 +39,7 @@ import getpass
 import os
 import secrets
 import socket
+import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Self
@@ -455,7 +456,9 @@ def _holder(owner: str | None, pid: int | None) -> Holder:
 def _user() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # A container may run as a user that has no name.
+    except (KeyError, OSError, ImportError):  # A container may run as a user that has no name.
+        if sys.platform == "win32":
+            return "unknown"
         return str(os.getuid())
 
 

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from contextlib import suppress
 
 import msgspec
@@ -37,6 +36,7 @@ from raftos.errors import (
     RaftosError,
     Unavailable,
 )
+from raftos.portable import uptime_s
 
 LEASE_SHARE = 0.99
 """How much of a time-to-live its holder relies on: clocks do not run equally fast."""
@@ -62,7 +62,7 @@ class Lease(msgspec.Struct, frozen=True):
 
 def now_s() -> float:
     """Monotonic, and going on while the machine sleeps, as the rest of the cluster does."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return uptime_s()
 
 
 def lease_end_s(sent_s: float, ttl_s: float) -> float:

@@ -11,6 +11,8 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.errors import InvalidInput
+from raftos.portable import IS_WINDOWS
 from raftos.rpc.machines import (
     EXECUTE,
     MAX_WAIT_MS,
@@ -155,6 +157,10 @@ class Ran(msgspec.Struct, frozen=True):
 
 def absolute_cwd(cwd: str | None) -> str | None:
     """Resolve a working directory here; a node would resolve it against its own state directory."""
+    if cwd and IS_WINDOWS:
+        if not cwd.startswith("/"):
+            raise InvalidInput(f"the working directory {cwd!r} must be an absolute path on the Linux node")
+        return cwd
     return cwd and str(Path(cwd).absolute())
 
 

@@ -16,9 +16,12 @@ from __future__ import annotations
 
 import os
 import ssl
+import sys
+import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
+from pathlib import Path
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -187,7 +190,12 @@ class Certificates:
 
 
 def load_chain(context: ssl.SSLContext, chain: str) -> None:
-    """Python takes a chain from files only; this one is never on a disk."""
+    """Python takes a chain from files only; on Linux, this one is never on a disk."""
+    if sys.platform != "linux":
+        with tempfile.TemporaryDirectory() as directory:
+            (path := Path(directory, "chain.pem")).write_text(chain, "ascii")
+            context.load_cert_chain(path)
+        return
     file = os.memfd_create("certificate")
     try:
         with open(file, "w", encoding="ascii", closefd=False) as opened:

@@ -65,6 +65,8 @@ async def _chat(run: Invocation, room: str | None, name: str | None) -> int:
 
 def _leaves_the_terminal_tidy(chat: Chat) -> None:
     """Whoever ends this process from outside gets a usable terminal back."""
+    if sys.platform == "win32":
+        return
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGHUP):
         loop.add_signal_handler(number, chat.exit, None, 128 + number)

@@ -127,6 +127,8 @@ def echo(text: str) -> None:
 
 def check_reader() -> None:
     """Raise BrokenPipeError if whoever read stdout has gone: found out before there is more to write."""
+    if sys.platform == "win32":  # It can poll only sockets; the next write fails instead.
+        return
     poll = select.poll()
     try:
         poll.register(sys.stdout, 0)

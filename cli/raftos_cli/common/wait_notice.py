@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import signal
 import socket
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -49,6 +50,9 @@ SHORTEST_S = 0.001
 @contextmanager
 def waiting(run: Invocation, limit_s: float) -> Iterator[None]:
     """Have that look if the block takes so long. Raises Unreachable within it."""
+    if sys.platform == "win32":  # It has no timer signal.
+        yield
+        return
     if limit_s <= PATIENCE_S or threading.current_thread() is not threading.main_thread():
         yield
         return

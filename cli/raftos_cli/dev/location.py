@@ -12,7 +12,6 @@ development cluster, else `dev`. No cluster takes over the context of another on
 
 from __future__ import annotations
 
-import fcntl
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -23,6 +22,7 @@ from raftos.client import contexts
 from raftos.durable import write_file
 from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.home import home
+from raftos.portable import lock_file
 from raftos_cli.common.base import Invocation
 
 if TYPE_CHECKING:
@@ -80,10 +80,10 @@ class Place:
             make_private_folder(folder)
         with (self.folder / "lock").open("w") as lock:
             try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                lock_file(lock.fileno())
             except BlockingIOError:
                 run.output.say("Waiting for another `raftos dev` command to finish ...")
-                fcntl.flock(lock, fcntl.LOCK_EX)
+                lock_file(lock.fileno(), wait=True)
             yield
 
     def refuse_others(self, directory: Path) -> None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import click
 
 from raftos.errors import ErrorBody
+from raftos.portable import available_signals
 from raftos.textinput import read_lines
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.output import report_error
@@ -117,7 +118,7 @@ def _misread(run: Invocation, error: ValueError) -> int:
 @contextmanager
 def _own_signals() -> Iterator[None]:
     """Let a command treat signals as it likes; afterwards they are the shell's again."""
-    kept = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    kept = {number: signal.getsignal(number) for number in available_signals("SIGINT", "SIGTERM", "SIGHUP")}
     try:
         yield
     finally:

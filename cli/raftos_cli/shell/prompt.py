@@ -117,7 +117,8 @@ def _history() -> History:
         click.echo(f"Cannot save the history: {error.strerror}: {file}", err=True)
         return InMemoryHistory()
     try:
-        os.fchmod(descriptor, 0o600)
+        if sys.platform != "win32":
+            os.fchmod(descriptor, 0o600)
     finally:
         os.close(descriptor)
     return PrivateHistory(str(file))

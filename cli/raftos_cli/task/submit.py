@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import fcntl
 import sys
-import termios
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +11,7 @@ import click
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation, pass_invocation
 from raftos_cli.common.passthrough import Wrapping, words_of
+from raftos_cli.common.stdin import unread_bytes
 from raftos_cli.common.streams import FAILED
 from raftos_cli.task.items import placeholder_warnings
 from raftos_cli.task.options import TEMPLATE_OPTIONS, submit_arguments, submit_options
@@ -100,7 +99,7 @@ def _warn_of_input(run: Invocation) -> bool:
     if run.shell is not None or sys.stdin is None or sys.stdin.isatty():
         return False
     try:
-        has_data = any(fcntl.ioctl(sys.stdin, termios.FIONREAD, bytes(4)))
+        has_data = unread_bytes() > 0
     except OSError:  # Neither a pipe nor a file, such as /dev/null.
         return False
     if has_data:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import os
+import posixpath
 from collections.abc import Iterator, Sequence
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 import msgspec
 
@@ -13,6 +14,7 @@ from raftos.bundled import catalog
 from raftos.client.job.script import read_script
 from raftos.errors import InvalidInput, TooLarge
 from raftos.launcher import layout
+from raftos.portable import IS_WINDOWS
 from raftos.state.domains.tasks.spec import Spec
 
 MAX_INPUTS = 100_000
@@ -112,7 +114,8 @@ class Package:
         file = self.bundled.file if self.bundled else self._absolute(given)
         if not file.exists():
             raise InvalidInput(f"the script {given} does not exist; `raftos run --list` shows bundled jobs")
-        name = file.name if self.bundled else str(self._name_of(self._absolute(self._translate(str(file)))))
+        in_task = self._name_of(self._absolute(self._translate(str(file))))
+        name = file.name if self.bundled else in_task.as_posix()
         if "{}" in name or self.sources.pop(name, file) != file:
             raise InvalidInput(f"the script {given} has the name of an input, or {{}} in its name; rename it")
         script = read_script(file)
@@ -125,22 +128,31 @@ class Package:
         return [*script.interpreter, f"./{name}"]
 
     def _translate(self, word: str) -> str:
-        if word.startswith(("/", "../")):
+        if word.startswith(("/", "../")) or self._is_windows_path(word):
             path = self._absolute(word)
             for root in (path, *path.parents):
                 if root in self._roots:
-                    return str(self._roots[root] / path.relative_to(root))
+                    return (self._roots[root] / path.relative_to(root)).as_posix()
         return word
+
+    def _is_windows_path(self, word: str) -> bool:
+        """Other words with a backslash, such as regular expressions, must stay as they are."""
+        if not IS_WINDOWS or not {"\\", ":"} & set(word):
+            return False
+        path = self._absolute(word)
+        return os.path.lexists(path.parent if "{}" in path.name and "\\" in word else path)
 
     def _distribute_inputs(self) -> None:
         """Give each input to the items that name it or one of its directories, or else to all tasks."""
         spellings: dict[str, set[str]] = {}
         for item in self.items or ():
-            spellings.setdefault(os.path.normpath(item), set()).add(item)
+            spellings.setdefault(posixpath.normpath(item), set()).add(item)
         own: dict[str, layout.FileTable] = {}
         for name, path in self.sources.items():
             entry = ("", False) if path.is_dir() else (self._add(path), bool(path.stat().st_mode & 0o100))
-            owners = [item for each in (name, *Path(name).parents) for item in spellings.get(str(each), ())]
+            owners = [
+                item for each in (name, *PurePosixPath(name).parents) for item in spellings.get(str(each), ())
+            ]
             for table in [own.setdefault(item, {}) for item in owners] or [self._manifest["files"]]:
                 table[name] = entry
         shards: list[dict[str, layout.FileTable]] = [{} for _ in range(0, len(own), ITEMS_PER_SHARD)]
@@ -166,7 +178,7 @@ def _walk(name: Path, path: Path) -> Iterator[tuple[str, Path]]:
         raise InvalidInput(f"the input {path} is a broken link or a special file")
     entries = [] if path.is_file() else list(path.iterdir())
     if not entries:
-        yield str(name), path
+        yield name.as_posix(), path
     for entry in entries:
         if entry.is_symlink() and entry.is_dir():
             raise InvalidInput(f"{entry} is a link to a directory; name the inputs beside it separately")

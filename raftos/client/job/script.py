@@ -91,7 +91,7 @@ def _lock(block: bytes, file: Path) -> bytes:
 
 
 def _resolve(script: Path, original: Path) -> None:
-    path = f"{Path(sys.executable).parent}:{os.environ.get('PATH', os.defpath)}"
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
     if (uv := shutil.which("uv", path=path)) is None:
         raise InvalidInput(f"{original} has dependencies, which need uv: pip install 'raftos-cluster[jobs]'")
     try:

@@ -12,10 +12,10 @@ Only a regular file is replaced: a device, say, would be gone, and what was save
 
 from __future__ import annotations
 
-import fcntl
 import io
 import os
 import stat
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from raftos import durable
 from raftos.errors import Conflict, InvalidInput
+from raftos.portable import lock_file
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -58,7 +59,11 @@ def begun(target: Path) -> Iterator[BinaryIO]:
         try:
             yield opened
         finally:  # Also cancelling: no half file stays.
-            if _leads_to(part, opened.fileno()):
+            if sys.platform == "win32":
+                with suppress(OSError):  # After `put_in_place` it is gone, or another writer has it open.
+                    opened.raw.close()
+                    part.unlink()
+            elif _leads_to(part, opened.fileno()):
                 part.unlink()
 
 
@@ -74,6 +79,8 @@ def put_in_place(opened: BinaryIO, target: Path) -> None:
     part = part_of(target)
     if not _leads_to(part, opened.fileno()):
         raise Conflict(f"{part} was removed or replaced meanwhile; {target} is unchanged, try again")
+    if sys.platform == "win32":  # An open file cannot be renamed.
+        opened.close()
     part.replace(target)
 
 
@@ -120,24 +127,35 @@ def _locked(part: Path, target: Path) -> int:
 
 def _remove_left(part: Path, target: Path) -> None:
     _require_regular(part, follow=False)
+    if sys.platform == "win32":  # An open file cannot be deleted, which serves as the lock.
+        try:
+            part.unlink(missing_ok=True)
+        except PermissionError:
+            raise _in_progress(target) from None
+        return
     try:
         left = os.open(part, os.O_WRONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
     except FileNotFoundError:
         return
     try:
         if not _lock(left):
-            raise Conflict(
-                f"another save to {target} is in progress; wait for it to finish, or save to another file"
-            )
+            raise _in_progress(target)
         if _leads_to(part, left):
             part.unlink()
     finally:
         os.close(left)
 
 
+def _in_progress(target: Path) -> Conflict:
+    return Conflict(
+        f"another save to {target} is in progress; wait for it to finish, or save to another file"
+    )
+
+
 def _lock(descriptor: int) -> bool:
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if sys.platform != "win32":
+            lock_file(descriptor)
     except BlockingIOError:
         return False
     except OSError:  # A file system without locks: what is renamed by mistake is still found out.
