@@ -36,6 +36,10 @@ def store(cluster: Raftos, file: Path, size_bytes: int) -> None:
     """Store random bytes and wait for all replicas, so that repair does not count as backup."""
     cluster.cli("fs", "put", str(made(file, size_bytes)), f"/data/{file.name}")
     file.unlink()
+    wait_for_replicas(cluster)
+
+
+def wait_for_replicas(cluster: Raftos) -> None:
     for _ in range(REPLICATION_S):
         with suppress(RuntimeError):
             cluster.cli("fs", "fsck")

@@ -71,6 +71,12 @@ PARTS = {
         modules=(("tox", "run", "-e", "jobs", "--"),),
         packages=("libgomp1", "openssl", "python3"),
     ),
+    "portable": Part(
+        "the client under Wine, its types for macOS and Windows, and `fs sync` compared with rsync",
+        ("tests/portable", "tests/cluster/test_rsync.py"),
+        packages=("binutils", "rsync", "wine", "wine64"),
+        workers=0,
+    ),
     "compat": Part("released versions, built from git history, with this one", ("tests/compat",)),
     "kills": Part(
         "members that are killed, paused or too few, one after another or all at once",

@@ -11,7 +11,6 @@ import os
 import stat
 import sys
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
 from io import UnsupportedOperation
 
 import click
@@ -20,10 +19,9 @@ from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation, Pair, Text, pass_invocation
 from raftos_cli.common.names import machines
 from raftos_cli.common.passthrough import Wrapping, words_of
-from raftos_cli.common.stdin import unread_bytes
+from raftos_cli.common.stdin import read_on_thread
 from raftos_cli.common.streams import FAILED, write_piece
 
-POLL_S = 0.01
 READ_BYTES = 64 * 1024
 
 
@@ -97,12 +95,8 @@ async def _input(run: Invocation) -> AsyncIterator[bytes]:
     if run.shell is not None:
         return  # The pipe carries the shell's next commands.
     if sys.platform == "win32":  # Its event loop cannot wait for an inherited pipe.
-        with suppress(BrokenPipeError):
-            while True:
-                if unread_bytes():
-                    yield os.read(sys.stdin.fileno(), READ_BYTES)
-                else:
-                    await asyncio.sleep(POLL_S)
+        while data := await read_on_thread(READ_BYTES):
+            yield data
         return
     reader = asyncio.StreamReader()
     transport, _ = await asyncio.get_running_loop().connect_read_pipe(

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import BinaryIO, NamedTuple, Protocol
+from typing import BinaryIO, NamedTuple, Protocol, cast
 
 from raftos.backup.catalog import Catalog, open_catalog
 from raftos.backup.index import ChunkIndex, open_index
@@ -88,7 +88,7 @@ def _copy(
     missing: list[str] = []
     with tempfile.TemporaryFile() as snapshot:
         for _ in range(MAX_SNAPSHOTS):
-            source.save_snapshot(snapshot)
+            source.save_snapshot(cast("BinaryIO", snapshot))
             created_s = time.time()
             with open_catalog(snapshot) as catalog:
                 wanted = catalog.store_key_ids if repository.cipher.encrypts else set()

@@ -18,21 +18,31 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from raftos.client import at_fork
 from raftos.errors import InvalidInput
 
-Params = ParamSpec("Params")
 if sys.platform == "win32":
     from asyncio import new_event_loop
 else:
     from uvloop import new_event_loop
 
+INTERRUPT_S = 0.1
+
+Params = ParamSpec("Params")
 Value = TypeVar("Value")
 Work = Coroutine[Any, Any, Value]
+
+
+def result_of(future: Future[Value]) -> Value:
+    """Wait for a result. On Windows, Ctrl-C does not interrupt a wait, so it takes effect between two."""
+    if sys.platform == "win32":
+        while not future.done():
+            wait([future], INTERRUPT_S)
+    return future.result()
 
 
 def unlock(future: Future[Any]) -> None:
@@ -59,7 +69,7 @@ class Background:
         """The result of the coroutine, awaited on the loop. Raises InvalidInput where that cannot be."""
         future = self.start(work)
         try:
-            return future.result()
+            return result_of(future)
         finally:
             unlock(future)
             future.cancel()  # Matters only if the wait was interrupted, as by Ctrl-C.

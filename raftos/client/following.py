@@ -23,7 +23,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAli
 import msgspec
 
 from raftos.client import at_fork
-from raftos.client.blocking import Background, Blocking, unlock
+from raftos.client.blocking import Background, Blocking, result_of, unlock
 from raftos.client.core import Core
 from raftos.errors import InvalidInput, RaftosError
 
@@ -306,7 +306,7 @@ class Following(Followed[Value]):
             with suppress(CancelledError):
                 coming.exception()  # Waits until it is done.
             self._coming = None
-            news = coming.result()
+            news = result_of(coming)
         finally:
             unlock(coming)
         self._arrivals.add(news)

@@ -6,6 +6,7 @@
 
 The command line runs these as processes of their own, because it knows nothing of consensus. What was found
 or done goes to stdout as one JSON object, sentences go to stderr, the exit code is the error's.
+`snapshot inspect` also runs on Windows and macOS, so modules that need Linux are imported on use.
 
 **Restoring** fills the empty data directory of one initial member of a new cluster. The state in the file is
 given to the new cluster, and becomes the newest snapshot of the member, which its daemon starts from:
@@ -35,10 +36,8 @@ from raftos.consensus.journal.storage import FileStorage
 from raftos.consensus.quorum_recovery import make_sole_voter
 from raftos.consensus.startup import first_configuration
 from raftos.durable import DRAFT, sync_folder
-from raftos.encryption.storage import unlock_node
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
-from raftos.node.directory import DataDirectory
 from raftos.state.snapshot import adopt, refuse_unfit
 
 WORDS = ("snapshot", "recover")
@@ -129,6 +128,8 @@ def _parser() -> argparse.ArgumentParser:
 
 def _config(file: Path) -> Config:
     """The configuration in a file, with its data unlocked. Raises InvalidInput, StartupError."""
+    from raftos.encryption.storage import unlock_node
+
     try:
         config = load(file)
     except StartupError as error:
@@ -181,6 +182,8 @@ def _members_in(configuration: bytes) -> list[dict[str, str]]:
 
 def restore(file: Path, config: Config) -> Restored:
     """Let a member of a new cluster begin with the state in a snapshot. Raises RaftosError."""
+    from raftos.node.directory import DataDirectory
+
     if config.joined:
         raise InvalidInput(
             "a snapshot is restored on the initial members of a new cluster; this one joined later"
@@ -249,6 +252,8 @@ def recover(
     config: Config, answer: str | None, ask: Callable[[], str] = sys.stdin.readline
 ) -> RecoveredMember:
     """Make a stopped member the only voter, once its cluster's name was given. Raises RaftosError."""
+    from raftos.node.directory import DataDirectory
+
     if not (Path(config.data_dir) / "identity.json").exists():
         raise InvalidInput(f"{config.data_dir} holds no member's data, so there is nothing to recover")
     with DataDirectory(config) as directory:

@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 from contextlib import contextmanager
+from random import Random
 
 import pytest
 from msgspec import structs
@@ -173,6 +174,18 @@ def test_joining_a_first_release_cluster_is_refused(releases, home):
             assert done.returncode == Conflict.exit_code, done.stderr
             assert b"first release" in done.stderr
         assert [each.id for each in client.members.show().items] == [member.id]
+
+
+def test_second_release_reads_variable_chunks(releases, home):
+    content = Random(1).randbytes(13_000_000)
+    script = (
+        "import sys; from raftos import Client; files = (client := Client()).files; file = files.open('/a');"
+        "file.seek(5_000_000); sys.stdout.buffer.write(files.cat('/a') + file.read())"
+    )
+    with running(CURRENT, home, "--nodes", "1"), Client() as client:
+        client.files.put("/a", content[1:])
+        assert client.files.put("/a", content).sent_bytes < len(content) / 3
+        assert releases[SECOND].run("python", "-c", script, home=home).stdout == content + content[5_000_000:]
 
 
 def test_new_sdk_works_with_a_second_release_cluster(releases, home):

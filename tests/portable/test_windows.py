@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.daemons import running_cluster
-from tests.portable.wine import Wine
+from tests.portable.wine import CLI, Wine
 from tests.trees import read, write
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(500)]
@@ -74,9 +74,23 @@ def test_unsafe_names_are_reported_and_the_others_arrive(windows, cluster, comma
     assert read(".") == {"target/GOOD": "GOOD"}
 
 
+def test_sdk_over_tls(windows, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
+    monkeypatch.setitem(windows.environment, "RAFTOS_HOME", f"Z:{tmp_path}/home")
+    with running_cluster(tmp_path, 1) as secure:
+        secure.start()
+        assert secure.members[0].endpoint.startswith("https:")
+        test_sdk(windows)
+
+
 def test_tasks(windows, cluster):
     assert windows.cli("task submit --wait --cwd /usr -- pwd") == "/usr\n"
-    assert windows.cli(f"exec {cluster.members[0].name} -- echo ran") == "ran\n"
+    assert windows.cli(f"exec {cluster.members[0].name} -- cat", stdin="piped\n") == "piped\n"
+
+
+def test_exec_ends_while_its_input_is_open(windows, cluster):
+    parent = "import subprocess as s, sys; s.Popen([sys.executable, *sys.argv[1:]], stdin=s.PIPE).wait(60)"
+    assert windows.python("-c", parent, *CLI, "exec", cluster.members[0].name, "--", "echo", "ran") == "ran\n"
 
 
 def test_jobs_and_flows(windows):

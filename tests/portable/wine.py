@@ -2,8 +2,8 @@
 
 import os
 import subprocess
-import sys
 import tomllib
+import venv
 
 from packaging.requirements import Requirement
 
@@ -32,17 +32,20 @@ class Wine:
         output(program("micromamba"), *create, "-p", self._python, "python=3.11")
         project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
         packages = self._python / "Lib/site-packages"
-        # pip evaluates markers for Linux. PySyncObj has no wheel, and only members use it.
+        # pip evaluates markers for Linux.
         wanted = [
             each.name
             for each in map(Requirement, project["dependencies"])
             if each.name != "pysyncobj"
             and (not each.marker or each.marker.evaluate({"sys_platform": "win32"}))
         ]
+        venv.create(installer := self._python.with_name("installer"), with_pip=True, symlinks=True)
+        pip, pins = installer / "bin/pip", ("--constraint", ROOT / "requirements/dev.txt")
+        output(pip, "wheel", "--use-pep517", *pins, "-w", installer, "pysyncobj")  # PyPI has only its source.
         output(
-            sys.executable, "-m", "pip", "install", "--no-compile", "--only-binary=:all:",
+            pip, "install", "--find-links", installer, "--no-compile", "--only-binary=:all:",
             "--platform=win_amd64", "--python-version=3.11", "--target", packages,
-            "--constraint", ROOT / "requirements/dev.txt", "colorama", *wanted,
+            *pins, "colorama", *wanted,
         )  # fmt: skip
         (metadata := packages / f"raftos_cluster-{project['version']}.dist-info").mkdir()
         (metadata / "METADATA").write_text(f"Name: {project['name']}\nVersion: {project['version']}\n")
@@ -61,7 +64,7 @@ class Wine:
 
     def start(self):
         """Start Wine's services now, so that they do not inherit the pipes of a command."""
-        os.makedirs(self.environment["WINEPREFIX"], exist_ok=True)  # noqa: PTH103
+        self._python.with_name("prefix").mkdir(exist_ok=True)
         for command in (["wineserver", "-p60"], [self._wine, "wineboot"]):
             subprocess.run(command, env=self.environment, check=True, timeout=200)
 

@@ -28,6 +28,7 @@ import msgspec
 from raftos.client.contexts import Target, resolve
 from raftos.client.core import Core
 from raftos.errors import StartupError, Unavailable
+from raftos.portable import require_linux
 from raftos.rpc.agents import SYNC, About, Assigned, Ended
 from raftos.state.domains import tasks
 from raftos_cli.bench.fake_agents import SILENCE_S, Actor
@@ -57,6 +58,7 @@ class Figures(msgspec.Struct, frozen=True):
 
 def dry(count: int, nodes: int) -> Figures:
     """Measure the leader of a cluster made for it. Raises StartupError where that does not start."""
+    require_linux("--dry")
     with tempfile.TemporaryDirectory(prefix="raftos-bench-") as home:
         environment = {**os.environ, "RAFTOS_HOME": home}
         _raftos(environment, "dev", "start", "--detach")

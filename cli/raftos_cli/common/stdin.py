@@ -1,4 +1,4 @@
-"""Inspects standard input without blocking."""
+"""Inspects and reads standard input without blocking."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 
 
 def unread_bytes() -> int:
-    """The bytes waiting. Raises OSError for a device, and on Windows BrokenPipeError at the end."""
+    """The bytes waiting. Raises OSError for a device."""
     if sys.platform == "win32":
         import _winapi
         import msvcrt
@@ -21,3 +21,22 @@ def unread_bytes() -> int:
     import termios
 
     return int.from_bytes(fcntl.ioctl(sys.stdin, termios.FIONREAD, bytes(4)), sys.byteorder)
+
+
+async def read_on_thread(size_bytes: int) -> bytes:
+    """Read once. Unlike `asyncio.to_thread`, a read that never ends does not keep the process alive."""
+    import asyncio
+    from concurrent.futures import Future
+    from threading import Thread
+
+    result: Future[bytes] = Future()
+    result.set_running_or_notify_cancel()
+
+    def read() -> None:
+        try:
+            result.set_result(os.read(sys.stdin.fileno(), size_bytes))
+        except OSError as error:
+            result.set_exception(error)
+
+    Thread(target=read, daemon=True).start()
+    return await asyncio.wrap_future(result)

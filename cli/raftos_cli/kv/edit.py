@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import InvalidInput, NotFound, RaftosError
+from raftos.portable import IS_WINDOWS
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 from raftos_cli.common.names import keys
 
@@ -80,11 +81,12 @@ def _draft(key: str, value: bytes) -> Path:
 
 def _edited(file: Path, before: bytes) -> bytes:
     """What the editor leaves in the file. Raises RaftosError if it fails, and then removes the file."""
-    editor = os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi"
+    editor = os.environ.get("VISUAL") or os.environ.get("EDITOR") or ("notepad" if IS_WINDOWS else "vi")
     # Ctrl-C is the editor's affair; a handler, unlike SIG_IGN, is not handed on to it.
     interrupted = signal.signal(signal.SIGINT, lambda *_: None)
     try:
-        code = subprocess.run([*shlex.split(editor), str(file)], check=False).returncode
+        command = f'{editor} "{file}"' if IS_WINDOWS else [*shlex.split(editor), str(file)]
+        code = subprocess.run(command, check=False).returncode
         after = file.read_bytes()
     except (OSError, ValueError) as error:
         file.unlink(missing_ok=True)

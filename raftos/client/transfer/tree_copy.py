@@ -26,7 +26,7 @@ from raftos.state.domains.files import Attributes
 BATCH = 2_000
 """Entries in progress at a time, which bounds memory."""
 
-Result = TypeVar("Result", Uploaded, Downloaded)
+Result = TypeVar("Result", bound=Uploaded | Downloaded)
 
 
 class TreeCopy(ABC, Generic[Result]):

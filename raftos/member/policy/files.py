@@ -87,7 +87,9 @@ def list_folder(db: sqlite3.Connection, who: Identity, query: files.List) -> fil
 def walk_folder(db: sqlite3.Connection, who: Identity, query: files.Walk) -> files.FoundFiles:
     require_visible(who, query.path)
     base = query.path.removesuffix("/") + "/"
-    return walk_visible(db, query, lambda name: _is_visible(who.grants, base + name))
+    page = walk_visible(db, query, lambda name: _is_visible(who.grants, base + name))
+    is_readable = who.grants.allows("read", "files", query.path)
+    return page if is_readable else msgspec.structs.replace(page, attributes=None)
 
 
 def list_uploads(db: sqlite3.Connection, who: Identity, query: files.Uploads) -> files.BegunFiles:
