@@ -36,8 +36,7 @@ class Wine:
         wanted = [
             each.name
             for each in map(Requirement, project["dependencies"])
-            if each.name != "pysyncobj"
-            and (not each.marker or each.marker.evaluate({"sys_platform": "win32"}))
+            if not each.marker or each.marker.evaluate({"sys_platform": "win32"})
         ]
         venv.create(installer := self._python.with_name("installer"), with_pip=True, symlinks=True)
         pip, pins = installer / "bin/pip", ("--constraint", ROOT / "requirements/dev.txt")
