@@ -23,7 +23,7 @@ from prometheus_client import Metric
 from raftos.consensus.base import Consensus
 from raftos.errors import UNDECODABLE, Denied, InvalidInput, NoQuorum, RaftosError, Unavailable
 from raftos.member.reports import Machines
-from raftos.rpc.agents import MAX_HELD, MAX_WAIT_MS, Sync, Told
+from raftos.rpc.agents import MAX_HELD, MAX_WAIT_MS, Errand, Sync, Told
 from raftos.rpc.base import Identity
 from raftos.state.domains.tasks import task_of
 from raftos.state.limits import check_count, check_name, check_number
@@ -41,6 +41,12 @@ MOST_UNDER_WAY = 2
 MOST_TOGETHER = 500
 """Syncs in one message."""
 MAX_ID_BYTES = 256
+CALL_EXPIRY_S = 0.5
+"""A call that is still wanted after this long has been sent again."""
+MAX_QUEUED_CALLS = 256
+MAX_QUEUED_BYTES = 8 << 20
+INTERACTIVE_S = 5.0
+"""After a call, an agent's heartbeats skip batching for this long: more calls are likely."""
 
 Answer = Callable[[Sequence[Sync], str], Awaitable[list[Told]]]
 """`answer(syncs, member_id)` is the leader's: one for each sync. Raises Unavailable if it does not lead."""
@@ -51,17 +57,35 @@ _decode_told = msgspec.msgpack.Decoder(list[Told]).decode
 _decode_news = msgspec.msgpack.Decoder(list[tuple[str, Told]]).decode
 
 
+class CallQueue:
+    """The calls for one agent that wait for its next heartbeat. Callers resend those that are dropped."""
+
+    def __init__(self) -> None:
+        self.calls: dict[str, tuple[float, Errand]] = {}
+        self.removal: asyncio.TimerHandle | None = None
+
+    def put(self, call: Errand, now_s: float) -> None:
+        queued_bytes = sum(len(each.body) for _, each in self.calls.values())
+        if len(self.calls) < MAX_QUEUED_CALLS and queued_bytes < MAX_QUEUED_BYTES:
+            self.calls[call.id] = now_s + CALL_EXPIRY_S, call
+
+    def take(self, now_s: float) -> tuple[Errand, ...]:
+        calls, self.calls = self.calls, {}
+        return tuple(call for expiry_s, call in calls.values() if now_s < expiry_s)
+
+
 class Waiting(msgspec.Struct, eq=False):
     """A sync on its way: the leader's answer, and what has happened since."""
 
     sync: Sync
     answered: asyncio.Future[Told]
     news: asyncio.Future[Told]
+    is_interactive: bool = False
 
     def gather_s(self) -> float:
         """How long it may wait for others on the way to the leader."""
         sync = self.sync
-        if sync.ends or sync.starts or sync.about or not sync.wait_ms:
+        if self.is_interactive or sync.ends or sync.starts or sync.about or not sync.wait_ms:
             return 0.0
         return HOLDING_GATHER_S if sync.held else GATHER_S
 
@@ -79,6 +103,7 @@ class AgentRelay:
         """The scheduler's metrics for nodes and tasks."""
         self._waiting: dict[str, Waiting] = {}
         """The last sync of each agent here, by the agent's id."""
+        self._queues: dict[str, CallQueue] = {}
         self._next: list[Waiting] = []
         self._under_way: set[asyncio.Task[None]] = set()
         self._soon: asyncio.TimerHandle | None = None
@@ -102,7 +127,7 @@ class AgentRelay:
         check_sync(sync)
         loop = asyncio.get_running_loop()
         answer_at = loop.time() + sync.wait_ms / 1000  # Time spent waiting for a leader counts.
-        waiting = Waiting(sync, loop.create_future(), loop.create_future())
+        waiting = Waiting(sync, loop.create_future(), loop.create_future(), sync.agent in self._queues)
         self._release(sync.agent, Told())
         self._waiting[sync.agent] = waiting
         self._next.append(waiting)
@@ -115,10 +140,13 @@ class AgentRelay:
         finally:
             if waiting.answered.cancelled() and self._waiting.get(sync.agent) is waiting:
                 del self._waiting[sync.agent]
-        if sync.wait_ms and not told.brings_news():
+        queue = self._queues.get(sync.agent)
+        if sync.wait_ms and not told.brings_news() and not (queue and queue.calls):
             await asyncio.wait([waiting.news], timeout=max(0.0, answer_at - loop.time()))
         if self._waiting.get(sync.agent) is waiting:
             del self._waiting[sync.agent]
+        if queue := self._queues.get(sync.agent):
+            told = msgspec.structs.replace(told, errands=queue.take(loop.time()))
         return merged(told, waiting.news.result()) if waiting.news.done() else told
 
     def _release(self, agent_id: str, news: Told) -> None:
@@ -213,7 +241,16 @@ class AgentRelay:
     def notify(self, news: list[tuple[str, Told]]) -> None:
         """Bring agents, by their ids, what happened; who does not wait here hears it with the next sync."""
         for agent_id, told in news:
+            for call in told.errands:
+                self._enqueue(agent_id, call)
             self._release(agent_id, told)
+
+    def _enqueue(self, agent_id: str, call: Errand) -> None:
+        loop, queue = asyncio.get_running_loop(), self._queues.setdefault(agent_id, CallQueue())
+        queue.put(call, loop.time())
+        if queue.removal is not None:
+            queue.removal.cancel()
+        queue.removal = loop.call_later(INTERACTIVE_S, self._queues.pop, agent_id)
 
     def close(self) -> None:
         if self._soon is not None:
@@ -242,5 +279,4 @@ def merged(told: Told, news: Told) -> Told:
         assigned=told.assigned + news.assigned,
         granted=told.granted + news.granted,
         stop=told.stop + news.stop,
-        errands=told.errands + news.errands,
     )
