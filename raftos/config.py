@@ -108,6 +108,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Existing system accounts for the tasks of these raftos users."""
     task_env: dict[str, str] = {}
     """Default environment variables of tasks, such as a proxy or a package index."""
+    task_memory_bytes: int = 0
+    """The memory limit of tasks that reserve no memory; 0: none."""
+    task_max_processes: int = 0
+    """The limit on a task's processes and threads; 0: none, and 4,096 for sessions."""
+    containers: bool = False
+    """Run admins' tasks that have an image, with podman as root."""
     task_address: str | None = None
     """The host at which other nodes reach this node's tasks; detected by default."""
     resources: dict[str, int] = {}
@@ -207,6 +213,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     task_home_dir: str | None = None
     task_accounts: dict[str, str] = {}
     task_env: dict[str, str] = {}
+    task_memory_bytes: int = 0
+    task_max_processes: int = 0
+    containers: bool = False
     task_address: str | None = None
     resources: dict[str, int] = {}
     labels: dict[str, str] = {}

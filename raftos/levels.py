@@ -83,6 +83,12 @@ SECRETS_SINCE = 4
 TRIGGERS_SINCE = 4
 """From this level on there are triggers."""
 
+CONTAINERS_SINCE = 4
+"""From this level on a task can run in a container."""
+
+SESSIONS_SINCE = 4
+"""From this level on there are interactive sessions."""
+
 SERVICES_SINCE = 4
 """From this level on there are services."""
 

@@ -93,6 +93,28 @@ PARTS = {
     "triggers": Part(
         "triggers through leader kills, and `raftos apply`", ("tests/cluster/test_triggers.py",)
     ),
+    "sessions": Part(
+        "sessions with their limits and apps, and containers",
+        (
+            "tests/cluster/test_sessions.py",
+            "tests/cluster/test_session_apps.py",
+            "tests/cluster/test_containers.py",
+        ),
+        packages=(
+            "busybox-static",
+            "chromium",
+            "netavark",
+            "novnc",
+            "podman",
+            "python3",
+            "runc",
+            "tigervnc-standalone-server",
+            "tigervnc-tools",
+            "tmux",
+            "xterm",
+        ),
+        workers=0,  # JupyterLab is installed from the package index.
+    ),
     "discovery": Part(
         "services with dig, HAProxy, Prometheus and Redis, and mutual TLS",
         ("tests/cluster/test_discovery.py", "tests/cluster/test_mutual_tls.py"),
@@ -140,7 +162,7 @@ PARTS = {
         "restarts of the shipped units under systemd and cgroup v2, in QEMU",
         ("tests/deploy/test_systemd.py",),
         # The test downloads and unpacks the kernel and BusyBox itself.
-        packages=("python3", "qemu-system-x86", "systemd"),
+        packages=("python3", "qemu-system-x86", "systemd", "tmux"),
         workers=0,
     ),
     "simulator": Part(

@@ -54,6 +54,7 @@ SECTIONS = {
         "flow": "raftos_cli.job.flow",
         "task": "raftos_cli.task.commands",
         "service": "raftos_cli.service.commands",
+        "session": "raftos_cli.session.commands",
         "trigger": "raftos_cli.trigger.commands",
         "apply": "raftos_cli.apply.command",
         "gateway": "raftos_cli.gateway.commands",

@@ -33,6 +33,7 @@ from raftos.agent.accounts import Accounts
 from raftos.agent.address import find_address
 from raftos.agent.attempts import GRACE_S, Allocation, Attempts, attempt_of
 from raftos.agent.certificates import TLS_SUFFIX, InstanceCertificates
+from raftos.agent.containers import ContainerEngine
 from raftos.agent.environment import environment
 from raftos.agent.exec import SESSION
 from raftos.agent.gpu_sampler import GpuSampler
@@ -40,6 +41,8 @@ from raftos.agent.instances import InstanceMonitor
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.output_store import OutputStore
 from raftos.agent.ports import PortReservations
+from raftos.agent.session import tmux
+from raftos.agent.session.monitor import SessionMonitor
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
@@ -79,6 +82,7 @@ ADDRESS_WAIT_S = 0.5
 MOST_SYNCS = 4
 """So many may be under way."""
 TIME_LIMIT_CODE = 124
+KILLED_CODE = 137
 MEMORY_LIMIT = "memory_limit"
 """A label: the `kernel` limits the memory of tasks, or it is `measured` every second."""
 PORTS = range(10_000, 20_000)
@@ -108,6 +112,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     accounts: Accounts = Accounts()
     task_env: dict[str, str] = {}
     jobs: JobRuntime | None = None
+    containers: ContainerEngine | None = None
+    capabilities: dict[str, str] = {}
+    """Detected labels, which are added where the configured ones leave room."""
+    memory_bytes: int | None = None
+    """The limit of tasks that reserve no memory."""
+    max_processes: int | None = None
     advertised: str = ""
     """The host at which other nodes reach its tasks; empty to detect the address."""
 
@@ -129,6 +139,7 @@ class Agent:
         self._load = load
         self._gpus = GpuSampler()
         self.supervisor = SupervisorClient(folder, self._heard, kind=kind, stand_in=_stand_in(settings))
+        self.sessions = SessionMonitor(self.supervisor, self._gpus)
         self.output_store = OutputStore(folder / "output")
         self.on_errands: Callable[[Sequence[Errand]], None] | None = None
         """Takes requests for a machine that does not listen."""
@@ -198,6 +209,9 @@ class Agent:
             await asyncio.to_thread(self.output_store.find, self._attempts.is_running)
             self._spawn(self._renew_overdue_leases(), self._chores)
             self._spawn(self._gpus.run(), self._chores)
+            self._spawn(self.sessions.run(), self._chores)
+            if self._settings.containers:
+                self._spawn(self._settings.containers.sweep(self._attempts.is_running), self._chores)
             self._spawn(self._instances.sample_cpu(), self._chores)
             self._spawn(self._certificates.keep_renewing(), self._chores)
             self._spawn(self._follow_address(), self._chores)
@@ -296,7 +310,7 @@ class Agent:
         elif isinstance(error, Unauthorized):
             self._rejected_s = self._rejected_s or boot_s()
             if boot_s() - self._rejected_s >= REVOKED_S:  # Their leases would never end.
-                for run in self._instances.monitors:
+                for run in (*self._instances.monitors, *self.sessions.running):
                     self.stop(run, GRACE_S)
         self._note_trouble(error.message)
 
@@ -326,7 +340,8 @@ class Agent:
         level = self.supervisor.level if self._cluster_level >= AGENT_LEVELS_SINCE else msgspec.UNSET
         address = self._address if self._address and self._cluster_level >= GROUPS_SINCE else msgspec.UNSET
         labels = {**self._memory_limit, **about.labels}
-        for name, value in self._settings.jobs.labels().items() if self._settings.jobs else ():
+        job_labels = self._settings.jobs.labels() if self._settings.jobs else {}
+        for name, value in (job_labels | self._settings.capabilities).items():
             if len(labels) < MAX_NAMES:
                 labels.setdefault(name, value)
         return msgspec.structs.replace(about, labels=labels, level=level, address=address)
@@ -353,7 +368,10 @@ class Agent:
         spec, needs = assigned.spec, taken.needs
         account = self._settings.accounts.choose(assigned.origin, self._settings.user)
         taken = msgspec.structs.replace(
-            taken, account=account, folder=spec.cwd or str(self._settings.work / run)
+            taken,
+            account=account,
+            folder="/" if spec.image else spec.cwd or str(self._settings.work / run),
+            password=secrets.token_urlsafe(24) if taken.session else "",
         )
         variables = environment(
             assigned,
@@ -363,13 +381,15 @@ class Agent:
             address=self._address,
             endpoints=self._endpoints,
         )
-        launch = self.supervisor.start
+        launch, mounts = self.supervisor.start, []
         if assigned.service and assigned.service.tls:
             variables[DIRECTORY_VARIABLE] = str(self._certificates.folder(run))
-            launch = self._certificates.start
+            launch, mounts = self._certificates.start, [variables[DIRECTORY_VARIABLE]]
         argv = [word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv]
-        argv, defaults = self._settings.jobs.prepare(argv) if self._settings.jobs else (argv, {})
-        launch(Order(
+        argv, defaults = (
+            self._settings.jobs.prepare(argv) if self._settings.jobs and not spec.image else (argv, {})
+        )
+        order = Order(
             run=run,
             argv=argv,
             environment={**defaults, **self._settings.task_env, **variables, **spec.env},
@@ -379,12 +399,20 @@ class Agent:
             output=str(self.supervisor.folder / "output" / run),
             until_s=until_s,
             time_limit_s=None if spec.time_limit_ms is None else spec.time_limit_ms / 1000,
-            memory_bytes=needs.get("memory"),
+            memory_bytes=needs.get("memory") or self._settings.memory_bytes,
+            max_processes=self._settings.max_processes,
             cpu_weight=max(1, min(10_000, needs["cpu"] * 100 // CORE)),
             open_files=SERVICE_OPEN_FILES if assigned.service else None,
             note=msgspec.to_builtins(taken),
             output_limit_bytes=spec.output_limit_bytes or (LARGE_OUTPUT_BYTES if spec.large_output else None),
-        ))  # fmt: skip
+        )  # fmt: skip
+        if spec.image is None:
+            launch(tmux.server_order(order, taken) if taken.session else order)
+        elif self._settings.containers:
+            launch(self._settings.containers.wrap(order, spec.image, mounts))
+        else:
+            refusal = Ended(run, End("not_started", None, "the node's setting `containers` is off"))
+            asyncio.get_running_loop().call_soon(self._heard, refusal)
 
     def cover(self, leases: dict[str, float]) -> None:
         self._certificates.cover(leases)
@@ -407,12 +435,15 @@ class Agent:
             taken = msgspec.convert(event.note, Allocation)
             self._attempts.found(event.run, taken)
             self._instances.watch(event.run, taken)
+            self.sessions.watch(event.run, taken)
             if taken.service and taken.service.tls:
                 self._certificates.watch(event, taken.service.tls)
             return
         self._instances.forget(event.run)
         self._certificates.forget(event.run)
-        self._attempts.ended(event.run, ended_of(event))
+        self._attempts.ended(event.run, ended_of(event, self.sessions.forget(event.run)))
+        if self._settings.containers and event.note and msgspec.convert(event.note, Allocation).is_container:
+            self._settings.containers.sweep_due.set()
         self._attempts.begin(boot_s())
         self._due.set()
         if event.end.output_bytes:
@@ -454,7 +485,7 @@ async def first_of(helper: asyncio.Task[None], awaited: Coroutine[Any, Any, Any]
         helper.result()
 
 
-def ended_of(event: Ended) -> agents.Ended:
+def ended_of(event: Ended, own_reason: str = "") -> agents.Ended:
     """The end of a command, as the cluster is told it."""
     end, attempt = event.end, attempt_of(event.run)
     code, reason = _outcome(end)
@@ -462,7 +493,7 @@ def ended_of(event: Ended) -> agents.Ended:
         attempt.task,
         attempt.attempt,
         exit_code=code,
-        reason=reason.encode()[:MAX_REASON_BYTES].decode(errors="ignore"),
+        reason=(own_reason or reason).encode()[:MAX_REASON_BYTES].decode(errors="ignore"),
         started=not end.is_broken,
         result="" if end.result is None else msgspec.json.encode(end.result).decode(),
         usage=Usage(
@@ -479,12 +510,14 @@ def _outcome(end: End) -> tuple[int | None, str]:
     match end.reason:
         case "lease":
             return None, "the node lost contact with the cluster"
+        case "unenforced":
+            return None, "its node could not enforce its limits"
         case "time_limit":
             return TIME_LIMIT_CODE, "it reached its time limit"
         case _ if end.exit_code == 0 and end.result_error:
             return 0, f"{RESULT_DROPPED}: {end.result_error}"
         case "memory_limit":
-            return end.exit_code, "it used more memory than it requested"
+            return end.exit_code or KILLED_CODE, "it used more memory than it requested"
         case "exited" if end.exit_code == 0:
             return 0, ""
         case _:

@@ -24,7 +24,7 @@ import msgspec
 from raftos.agent.accounts import Account
 from raftos.rpc.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
 from raftos.state.domains.tasks import CORE
-from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 
 GRACE_S = 10.0
 """From SIGTERM to SIGKILL, for a task that was cancelled."""
@@ -51,6 +51,10 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
     account: Account | None = None
     folder: str | None = None
     """Its working directory. Commands that join the attempt, such as health checks, use both."""
+    session: SessionOptions | None = None
+    password: str = ""
+    """Of a session's app."""
+    is_container: bool = False
 
 
 class Executor(Protocol):
@@ -207,6 +211,8 @@ class Attempts:
                 {"cpu": CORE, **spec.needs},
                 lease_s=LEASE_SHARE * (spec.lost_after_ms or 0) / 1000,
                 service=assigned.service,
+                session=assigned.session,
+                is_container=spec.image is not None,
             )
             attempt = Attempt(assigned.task, assigned.attempt)
             self._held[run] = Held(

@@ -13,10 +13,9 @@ from pathlib import Path
 
 import psutil
 
-from raftos.agent.supervisor.procfs import read
+from raftos.agent.supervisor.procfs import cgroups, read
 from raftos.state.domains.tasks import CORE
 
-_OCTAL = re.compile(r"\\([0-7]{3})")
 _GPU = re.compile(r"nvidia([0-9]+)")
 
 
@@ -37,7 +36,7 @@ def gpus() -> list[int]:
 
 
 def _cpu_limits(process: Path) -> Iterator[int]:
-    for group in _cgroups(process, "cpu"):
+    for group in cgroups(process, "cpu"):
         limit = read(f"{group}/cpu.max") or " ".join(
             read(f"{group}/cpu.cfs_{name}_us") for name in ("quota", "period")
         )
@@ -47,25 +46,7 @@ def _cpu_limits(process: Path) -> Iterator[int]:
 
 
 def _memory_limits(process: Path) -> Iterator[int]:
-    for group in _cgroups(process, "memory"):
+    for group in cgroups(process, "memory"):
         for name in ("memory.max", "memory.limit_in_bytes"):
             if (limit := read(f"{group}/{name}").strip()).isdigit():
                 yield int(limit)
-
-
-def _cgroups(process: Path, controller: str) -> Iterator[Path]:
-    """The directories of a process's cgroup and of its visible ancestors; see proc_pid_mountinfo(5)."""
-    paths: dict[str, Path] = {}
-    for line in read(f"{process}/cgroup").splitlines():
-        _, controllers, path = line.split(":", 2)
-        if not controllers or controller in controllers.split(","):
-            paths["cgroup" if controllers else "cgroup2"] = Path(path)
-    for line in read(f"{process}/mountinfo").splitlines():
-        before, _, after = line.partition(" - ")
-        kind = after.partition(" ")[0]
-        if kind not in paths or (kind == "cgroup" and controller not in after.split()[-1].split(",")):
-            continue
-        # A container may mount only its own part of the hierarchy.
-        root, mount = (_OCTAL.sub(lambda code: chr(int(code[1], 8)), each) for each in before.split()[3:5])
-        own = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else Path()
-        yield from (mount / group for group in (own, *own.parents))

@@ -85,7 +85,7 @@ class InstanceMonitor:
                         pids = {
                             pid: run for pid, run in (await self._supervisor.pids()).items() if run in healthy
                         }
-                    used = await asyncio.to_thread(_cpu_ms, pids)
+                    used = await asyncio.to_thread(cpu_ms, pids)
             elapsed_s = time.monotonic() - before_s
             self._cpu = {
                 run: round((used[run] - before[run]) / elapsed_s)
@@ -138,7 +138,7 @@ def _local(address: str) -> str:
     return "127.0.0.1"
 
 
-def _cpu_ms(pids: dict[int, str]) -> dict[str, int]:
+def cpu_ms(pids: dict[int, str]) -> dict[str, int]:
     """The CPU time of each run's processes and of their children that have exited."""
     totals: Counter[str] = Counter()
     for pid, run in pids.items():

@@ -1,4 +1,4 @@
-"""Routes log, exec and process requests to the node that they concern.
+"""Routes log, exec, session and process requests to the node that they concern.
 
 Whoever is asked answers for its own machine, and passes everything else on to the agent that has the answer,
 as a client of that one. A request that was passed on is never passed on again, so an address that is out of
@@ -19,13 +19,16 @@ from raftos.agent.attempts import attempt_of, run_of
 from raftos.agent.exec import SESSION, Sessions
 from raftos.agent.output import GAP, STDOUT, Piece
 from raftos.agent.processes import ORDER, Processes
+from raftos.agent.session.runtime import SessionRuntime
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.errors import Denied, InvalidInput, NodeDown, NotFound, RaftosError, Unavailable
+from raftos.errors import Conflict, Denied, InvalidInput, NodeDown, NotFound, RaftosError, Unavailable
 from raftos.rpc import machines as verbs
-from raftos.rpc.base import Given, Identity, Verb
+from raftos.rpc import sessions as streams
+from raftos.rpc.base import Given, Identity, Served, Verb
 from raftos.state.command import Query
 from raftos.state.domains import agents, tasks
+from raftos.state.domains.sessions import SessionDetail, ShowSession
 
 ATTEMPT_S = 2.0
 """The time another machine has; a little less than whoever asked waits."""
@@ -41,6 +44,7 @@ RunErrand = Callable[[str, str, bytes, float], Awaitable[bytes]]
 """`errand(agent_id, verb, request, timeout_s)`, request and answer as msgpack."""
 Answer = TypeVar("Answer")
 Asked = TypeVar("Asked", bound=verbs.Relayable)
+Streamed = TypeVar("Streamed", bound=streams.StreamRequest)
 
 
 class NodeRouter:
@@ -66,7 +70,12 @@ class NodeRouter:
         self._sessions = Sessions(agent.supervisor, agent.user)
         self._processes = Processes(name)
         self._others: dict[str, Core] = {}
+        agent.sessions.show = self._session
         self.served = (
+            self._for_owner(streams.CONNECT, SessionRuntime.connect),
+            self._for_owner(streams.READ, SessionRuntime.read),
+            self._for_owner(streams.WRITE, SessionRuntime.write),
+            self._for_owner(streams.DISCONNECT, SessionRuntime.disconnect),
             verbs.LOGS.by(self._logs),
             verbs.EXECUTE.by(self._execute),
             verbs.WRITE.by(self._write),
@@ -215,6 +224,34 @@ class NodeRouter:
             return await self._ask(wanted.node, verbs.STOP, wanted)
         self._sessions.stop(wanted.session)
         return verbs.Session(self._name, wanted.session)
+
+    # Sessions.
+
+    async def _session(self, session_id: str) -> SessionDetail:
+        return await self._query(ShowSession(session_id), SessionDetail)
+
+    def _for_owner(
+        self, verb: Verb[Streamed, Given], local: Callable[[SessionRuntime, Streamed], Awaitable[Given]]
+    ) -> Served:
+        """The first member checks the owner on every call, because a relayed call comes from that member."""
+
+        async def handle(request: Streamed, who: Identity, _deadline: float) -> Given:
+            if not (request.relayed and who.is_holder):
+                if who.is_delegated:
+                    raise Denied(
+                        "a JWT or task credential cannot connect to a session; use a login's own token"
+                    )
+                session = await self._session(request.id)
+                if session.principal != who.principal:
+                    raise Denied(f"only its owner, {session.owner!r}, can connect to session {session.id}")
+                if session.node is None or session.state in {"pending", "closed"}:
+                    raise Conflict(f"session {session.id} is {session.state}")
+                request = msgspec.structs.replace(request, id=session.id)
+                if session.node != self._name:
+                    return await self._ask(session.node, verb, request)
+            return await local(self._agent.sessions.find(request.id), request)
+
+        return verb.by(handle)
 
     # Processes.
 

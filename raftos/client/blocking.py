@@ -34,6 +34,7 @@ INTERRUPT_S = 0.1
 
 Params = ParamSpec("Params")
 Value = TypeVar("Value")
+Handle = TypeVar("Handle")
 Work = Coroutine[Any, Any, Value]
 
 
@@ -158,6 +159,18 @@ def blocking(
     @functools.wraps(verb)
     def call(self: Blocking, /, *args: Params.args, **kwargs: Params.kwargs) -> Value:
         return self._background.run(verb(self._verbs, *args, **kwargs))
+
+    return call
+
+
+def blocking_handle(
+    verb: Callable[Concatenate[Any, Params], Work[Value]], wrap: Callable[[Background, Value], Handle]
+) -> Callable[Concatenate[Blocking, Params], Handle]:
+    """Like `blocking`, for a result that has asynchronous methods itself."""
+
+    @functools.wraps(verb)
+    def call(self: Blocking, /, *args: Params.args, **kwargs: Params.kwargs) -> Handle:
+        return wrap(self._background, self._background.run(verb(self._verbs, *args, **kwargs)))
 
     return call
 

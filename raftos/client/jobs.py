@@ -148,7 +148,7 @@ class AsyncJobs:
 
     async def _root_of(self, job: str) -> str:
         argv = (await self._tasks.show(job)).argv
-        if argv[0] != layout.PROGRAM or len(argv) < 2:
+        if len(argv) < 2 or argv[0] != layout.PROGRAM:
             raise InvalidInput(f"task {job} is not a job, so it has no stored outputs")
         return layout.root_of(argv[1])
 

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from raftos.client.quota import AsyncQuota, BlockingQuota
     from raftos.client.secrets import AsyncSecrets, BlockingSecrets
     from raftos.client.services import AsyncServices, BlockingServices
+    from raftos.client.sessions import AsyncSessions, BlockingSessions
     from raftos.client.snapshot import AsyncSnapshot, BlockingSnapshot
     from raftos.client.tasks import AsyncTasks, BlockingTasks
     from raftos.client.triggers import AsyncTriggers, BlockingTriggers
@@ -151,6 +152,13 @@ class AsyncNouns:
         from raftos.client.services import AsyncServices
 
         return AsyncServices(self._core)
+
+    @cached_property
+    def sessions(self) -> AsyncSessions:
+        """Shells, notebooks and desktops with a reserved share of a node."""
+        from raftos.client.sessions import AsyncSessions
+
+        return AsyncSessions(self._core)
 
     @cached_property
     def triggers(self) -> AsyncTriggers:
@@ -297,6 +305,13 @@ class BlockingNouns(Blocking):
         from raftos.client.services import BlockingServices
 
         return BlockingServices(self._background, self._verbs.services)
+
+    @cached_property
+    def sessions(self) -> BlockingSessions:
+        """Shells, notebooks and desktops with a reserved share of a node."""
+        from raftos.client.sessions import BlockingSessions
+
+        return BlockingSessions(self._background, self._verbs.sessions)
 
     @cached_property
     def triggers(self) -> BlockingTriggers:

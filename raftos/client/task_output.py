@@ -165,7 +165,9 @@ class OutputReader:
 def _is_silent_job(task: TaskDetail) -> bool:
     """Whether a job printed nothing. Other tasks may run on older agents, which do not count output."""
     return (
-        task.argv[0] == PROGRAM and task.state == "succeeded" and not (task.usage and task.usage.output_bytes)
+        task.argv[:1] == (PROGRAM,)
+        and task.state == "succeeded"
+        and not (task.usage and task.usage.output_bytes)
     )
 
 

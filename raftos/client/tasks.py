@@ -94,6 +94,7 @@ class AsyncTasks:
         large_output: bool = False,
         access: Access | None = None,
         secrets: Sequence[str] = (),
+        image: str | None = None,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -102,6 +103,7 @@ class AsyncTasks:
         submission. A relative `cwd` is resolved at the client. With `access`, each attempt gets a token with
         at most that role, so `Client()` works inside the task. `count` defaults to `together`.
         Each of `secrets`, `NAME` or `NAME=VARIABLE`, sets an environment variable to that secret.
+        With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
 
         A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
         the cluster (else NotEnabled) and the node. `large_output` raises it to 1 GiB only where supported.
@@ -119,7 +121,7 @@ class AsyncTasks:
             tuple(argv), env=dict(env or {}), secrets=secret_variables(secrets), access=access,
             cwd=absolute_cwd(cwd), needs=dict(needs or {}), where=dict(where or {}), ports=tuple(ports),
             time_limit_ms=_ms(time_limit_s), retries=retries, losses=losses, lost_after_ms=_ms(lost_after_s),
-            output_limit_bytes=output_limit_bytes, large_output=large_output,
+            output_limit_bytes=output_limit_bytes, large_output=large_output, image=image,
         )  # fmt: skip
         parts = _parts(count, items, together or 1)
         command = Submit(spec, *parts[0], len(parts) > 1, key, priority, parallel, together, tuple(after))

@@ -64,6 +64,7 @@ class TriggerOptions(TypedDict, total=False):
     where: Mapping[str, str]
     cwd: str
     access: Access
+    image: str
     retries: int
     losses: int
     time_limit_s: float

@@ -56,7 +56,7 @@ def with_origin(command: Command, who: Identity, level: int) -> Command:
 def _owns(db: sqlite3.Connection, who: Identity, submission: Kept) -> bool:
     if submission.origin is None:
         return submission.owner == who.name and who.attempt is None
-    if who.by_jwt and agent_level(submission.spec) < PRINCIPALS_SINCE:
+    if who.by_jwt and submission.session is None and agent_level(submission.spec) < PRINCIPALS_SINCE:
         return principals.belongs_to(db, submission.origin, who.principal)
     return principals.is_owner(db, origin_of(who), submission.origin)
 

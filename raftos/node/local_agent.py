@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import pwd
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from importlib.metadata import version
@@ -20,21 +21,22 @@ import msgspec
 from raftos.agent import capacity
 from raftos.agent.accounts import UID_RANGE, Accounts, can_switch_to
 from raftos.agent.agent import Agent, Settings
+from raftos.agent.containers import ContainerEngine
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import NodeRouter, RunErrand
+from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.config import AgentConfig, Config, task_directories
 from raftos.encryption import fscrypt
 from raftos.errors import StartupError
 from raftos.rpc.agents import About, Load
-from raftos.state.domains.agents import ENCRYPTED, ISOLATED
+from raftos.state.domains.agents import CONTAINERS, ENCRYPTED, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
 
 UNPRIVILEGED = "nobody"
-PRIVATE_UIDS = "private_uids"
-"""The label, `yes`, of a node that gives each principal its own uid."""
 MIN_UID_BASE, MAX_UID_BASE = 1_000, 2**31 - UID_RANGE
+MAX_PROCESSES = 2**22
 SYNC_S = 3.5
 """How long one sync is tried, at one member after the other."""
 
@@ -88,6 +90,10 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
     for name, value in config.task_env.items():
         if not name or "=" in name or "\0" in name + value:
             raise StartupError(f"task_env: the variable {name!r} has an invalid name or a NUL character")
+    if config.task_memory_bytes < 0 or not 0 <= config.task_max_processes <= MAX_PROCESSES:
+        raise StartupError(
+            f"task_memory_bytes must be at least 0, and task_max_processes 0 to {MAX_PROCESSES}"
+        )
     return Settings(
         id=config.member_id,
         about=About(
@@ -101,11 +107,35 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         user=user,
         work=work,
         task_env=config.task_env,
+        memory_bytes=config.task_memory_bytes or None,
+        max_processes=config.task_max_processes or None,
+        containers=_container_engine(config.member_id) if config.containers else None,
+        capabilities=_capabilities(config),
         jobs=JobRuntime(user, work, config.task_env),
         access=access,
         accounts=_accounts(config, isolated=user is not None),
         advertised=config.task_address or urlsplit(endpoint).hostname or "",
     )
+
+
+def _container_engine(node_id: str) -> ContainerEngine:
+    if (podman := shutil.which("podman")) is None:
+        raise StartupError("the setting `containers` needs podman; install it (apt install podman)")
+    if os.geteuid() != 0 or containment.writable_cgroup() is None:
+        raise StartupError(
+            "the setting `containers` needs a daemon that runs as root and can write to cgroup v2"
+        )
+    return ContainerEngine(podman, node_id)
+
+
+def _capabilities(config: Config | AgentConfig) -> dict[str, str]:
+    limits = containment.delegated_controllers(containment.writable_cgroup()).union(
+        cgroup_v1.writable_groups()
+    )
+    programs = {TMUX: shutil.which("tmux"), CONTAINERS: config.containers}
+    return {ENFORCES: ",".join(sorted(limits)) or "none"} | {
+        name: "yes" for name in programs if programs[name]
+    }
 
 
 def _accounts(config: Config | AgentConfig, *, isolated: bool) -> Accounts:

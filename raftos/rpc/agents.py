@@ -47,7 +47,7 @@ from raftos.state.command import described
 from raftos.state.domains.access import Origin
 from raftos.state.domains.agents import Address, Level
 from raftos.state.domains.tasks import Spec, Usage
-from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.features import since
 
 MAX_GPUS = 64
@@ -181,6 +181,7 @@ class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     owner: str = ""
     origin: Origin | None = None
     service: InstanceOptions | None = None
+    session: SessionOptions | None = None
     rank: Annotated[int | None, described("Its position in its group, from 0.")] = None
     environment: Annotated[
         dict[str, str],

@@ -19,6 +19,7 @@ from raftos.rpc import (
     machines,
     secrets,
     services,
+    sessions,
     snapshot,
 )
 from raftos.rpc.base import Verb
@@ -36,4 +37,5 @@ SERVICES: dict[str, tuple[Verb[Any, Any], ...]] = {
     "definitions": definitions.VERBS,
     "secrets": secrets.VERBS,
     "services": services.VERBS,
+    "sessions": sessions.VERBS,
 }

@@ -26,7 +26,7 @@ _ADDED: dict[Role, str] = {
         usage.report usage.budgets
         kv.get kv.list chat.rooms chat.history chat.markers chat.search
         tasks.show tasks.list tasks.logs tasks.submissions tasks.summary tasks.reservations
-        triggers.list triggers.show
+        triggers.list triggers.show sessions.list sessions.show
         services.list services.show services.instances services.catalog services.prometheus services.traefik
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
@@ -41,6 +41,7 @@ _ADDED: dict[Role, str] = {
         tasks.submit tasks.extend tasks.cancel tasks.retry tasks.definition
         triggers.put triggers.pause triggers.resume triggers.fire triggers.remove
         definitions.compare
+        sessions.open sessions.extend sessions.connect sessions.read sessions.write sessions.disconnect
         services.put services.scale services.rollback services.stop services.remove services.sign_client
         chunks.group chunks.lacking chunks.store
         files.claim files.claim_many files.abandon files.commit files.commit_many
@@ -70,7 +71,7 @@ NEEDED: dict[str, Role] = {name: role for role, names in _ADDED.items() for name
 _LADDER: tuple[Role, ...] = ("viewer", "user", "operator", "admin")
 
 
-_AGENTS_READ = {"batch", "status", "tasks.show"}
+_AGENTS_READ = {"batch", "status", "tasks.show", "sessions.show"}
 """An agent follows the members there are, and looks up the tasks whose output it is asked for.
 
 Two questions at once go out as a batch, in which each is judged for itself.
@@ -102,6 +103,7 @@ AUDITED = frozenset(
 """The names of all that becomes an entry of the audit."""
 
 LASTING = {
+    "sessions.open", "sessions.extend",
     "triggers.put",
     "services.put", "services.chown", "services.register", "services.deregister", "services.sign_client",
     "ledger.open", "ledger.chown", "ledger.transfer", "ledger.hold", "ledger.settle", "ledger.release",
@@ -115,6 +117,7 @@ LASTING = {
 SIGNED = {"chat.post": "sender", "chat.edit": "sender", "chat.redact": "sender", "chat.mark": "reader"}
 """By command, the field in which everybody below an `operator` speaks under the name of the token."""
 OWNED = {
+    "sessions.open": "owner",
     "tasks.submit": "owner",
     "services.put": "owner",
     "services.register": "owner",

@@ -319,6 +319,7 @@ class HeartbeatTracker:
                 origin=work.origin if level >= PRINCIPALS_SINCE else None,
                 rank=rank,
                 service=work.service,
+                session=work.session,
                 environment=work.environment if level >= PRINCIPALS_SINCE else {},
             )
 

@@ -93,6 +93,8 @@ def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
     yield _gauge(
         "tasks", "Unfinished tasks.", "state", (((state,), count) for state, count in states.items())
     )
+    sessions = sum(queue.demand.session for queue in cache.queues.values())
+    yield _gauge("sessions", "Pending and running sessions.", "", [((), sessions)])
     ended = CounterMetricFamily("raftos_tasks_ended", "Tasks that ended under this leader.", labels=["state"])
     for state in ("succeeded", "failed", "cancelled"):
         ended.add_metric([state], cache.ended[state])

@@ -29,7 +29,7 @@ from collections.abc import Iterable
 from itertools import chain, groupby, islice
 
 from raftos.scheduler.cache import NUMBER_BITS, LineKey, Node, Queue, SchedulerCache
-from raftos.state.domains.tasks import CORE, Assignment, Demand
+from raftos.state.domains.tasks import Assignment, Demand, amount_of
 
 MOST_PLACED = 1_000
 """Tasks in one round: more would make the others of that log entry wait."""
@@ -420,10 +420,3 @@ def obstacle(cache: SchedulerCache, demand: Demand) -> str:
 def _excess(node: Node, demand: Demand) -> tuple[float, str]:
     """How far the machine is from enough of what it lacks most, and the name of that."""
     return max((amount / (node.capacity.get(name, 0) or 0.5), name) for name, amount in demand.needs.items())
-
-
-def amount_of(name: str, amount: int) -> str:
-    """A need as people say it."""
-    if name == "cpu":
-        return f"{amount / CORE:g} cores"
-    return f"{amount / 2**20:g} MiB of memory" if name == "memory" else f"{amount} {name}"

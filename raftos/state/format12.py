@@ -132,6 +132,14 @@ FILES = (
     "ALTER TABLE file_folders ADD COLUMN mtime_ns INTEGER",
 )
 
+# Sessions
+
+SESSIONS = (
+    "ALTER TABLE submissions ADD COLUMN session_ms INTEGER",
+    "ALTER TABLE submissions ADD COLUMN session_reason TEXT",
+    "CREATE INDEX submissions_sessions ON submissions (id) WHERE session_ms IS NOT NULL",
+)
+
 # The whole step
 
 ACTIONS = (
@@ -140,6 +148,7 @@ ACTIONS = (
     *SECRETS,
     *TRIGGERS,
     *SERVICES,
+    *SESSIONS,
     *LEDGER,
     *USAGE,
     *FILES,

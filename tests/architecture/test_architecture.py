@@ -181,6 +181,7 @@ DOMAIN_USES = {
     "ledger": {"access"},
     "usage": {"access", "ledger", "tasks"},
     "tasks": {"access", "agents"},
+    "sessions": {"access", "agents", "tasks"},
     "services": {"access", "agents", "tasks"},
     "triggers": {"access", "services", "tasks"},
 }

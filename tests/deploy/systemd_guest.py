@@ -94,6 +94,19 @@ def exceed_limit(client, task, name):
     assert "memory" in client.tasks.show(task).reason
 
 
+def check_session(client):
+    session = client.sessions.open(needs={"cpu": 500, "memory": 64 * MIB}).id
+    with client.sessions.attach(session) as terminal:
+        terminal.write(f"ln -s $$ {SHARED}/session\n".encode())
+        group = cgroup(wait_for("the session's shell", (SHARED / "session").readlink))
+    limits = [(group / f"{name}.max").read_text().strip() for name in ("cpu", "memory", "pids")]
+    assert limits == ["50000 100000", str(64 * MIB), "4096"], limits
+    with client.sessions.attach(session) as terminal:
+        terminal.write(b"head -c 100M /dev/zero >/dev/shm/session\n")
+        wait_for("the session to close", lambda: client.sessions.show(session).state == "closed")
+    assert "memory" in client.sessions.show(session).reason
+
+
 def main():
     assert "--unit=test.service" in Path("/proc/1/cmdline").read_text(), "run only by test_systemd.py"
     client = install()
@@ -120,6 +133,7 @@ def main():
     start_task(client, "idle")
     assert "219/CGROUP" not in run("journalctl", "--unit", AGENT)
 
+    check_session(client)
     node = client.machines.show("worker")
     assert node.capacity == {"cpu": 900, "memory": 500 * MIB}, node
     print(PASSED)

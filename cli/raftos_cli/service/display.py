@@ -103,7 +103,7 @@ def print_service(service: ServiceDetail, lines: Sequence[str]) -> None:
             [
                 f"{each.version}{'*' if each.version == service.version else ''}",
                 _age(each.created_ms),
-                shlex.join(each.spec.argv),
+                (f"[{each.spec.image}] " if each.spec.image else "") + shlex.join(each.spec.argv),
             ]
             for each in service.versions
         ]

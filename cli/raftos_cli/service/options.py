@@ -75,6 +75,7 @@ _OPTIONS = (
         "env",
         "secret",
         "access",
+        "image",
         "cwd",
         "output_limit",
         "time_limit",

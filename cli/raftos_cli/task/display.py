@@ -95,6 +95,7 @@ def description(found: TaskDetail) -> str:
         "where": " ".join(f"{name}={value}" for name, value in found.where.items()) or None,
         "ports": " ".join(f"{name}={port}" for name, port in found.ports.items()) or None,
         "environment": " ".join(found.env) or None,
+        "image": found.image or None,
         "secrets": " ".join(f"{name}={variable}" for variable, name in found.secrets.items()) or None,
         "result": None if found.result is None else sanitize_json(msgspec.json.encode(found.result).decode()),
         "used": _usage_text(found),

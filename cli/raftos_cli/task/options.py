@@ -149,6 +149,7 @@ _OPTIONS = (
         type=click.Choice(["viewer", "user"]),
         help="Give the task a token with at most this role, in RAFTOS_TOKEN.",
     ),
+    click.option("--image", type=Text(), metavar="IMAGE", help="Run in a podman container; admins only."),
     click.option("--cwd", metavar="DIR", help="Working directory.  [default: a private directory]"),
     click.option(
         "--output-limit",
@@ -222,6 +223,7 @@ def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
         "env": dict(options["env"]),
         "secrets": options["secret"],
         "access": options["access"],
+        "image": options["image"],
         "cwd": options["cwd"],
         "needs": needs,
         "where": where,

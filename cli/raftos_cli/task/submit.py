@@ -44,7 +44,7 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
     `$RAFTOS_RESULT` names a file: the JSON that CMD writes there becomes the task's result.
     """
     words = words_of(ctx)
-    if not words:
+    if not (words or options["image"]):
         raise click.UsageError("Write the command after --, like: raftos task submit -- /opt/job.sh", ctx)
     arguments = submit_arguments(options)
     if arguments["items"] and not options["placeholders"]:

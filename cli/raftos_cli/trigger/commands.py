@@ -51,7 +51,7 @@ name_argument = click.argument("name", type=Text(), shell_complete=trigger_names
 @click.pass_context
 def add(ctx: click.Context, run: Invocation, /, name: str, replace: bool, **options: Any) -> None:
     """Create the trigger NAME, which submits CMD as a task. Exits 4 if it exists."""
-    if not (words_of(ctx) or options["script"]):
+    if not (words_of(ctx) or options["script"] or options["image"]):
         raise click.UsageError("Write the command after --, or give --script.", ctx)
     arguments = trigger_arguments(options)
     with run.client() as client:

@@ -41,6 +41,7 @@ def print_trigger(trigger: TriggerDetail) -> None:
         "overlap": trigger.overlap,
         "catch-up": trigger.source.cron and trigger.source.catch_up,
         "command": shlex.join(trigger.spec.argv),
+        "image": trigger.spec.image or "",
         "variables": ", ".join([*trigger.env, *trigger.spec.secrets]),
         "runs": f"{trigger.fired} submitted, {trigger.queued} queued, {trigger.skipped} skipped",
     }

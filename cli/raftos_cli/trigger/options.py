@@ -33,7 +33,7 @@ _OPTIONS = (
     ),
     job_options,
     task_options("count", "priority", "cpu", "memory", "gpu", "resource", "label", "node", "env", "secret"),
-    task_options("access", "cwd", "output_limit", "time_limit", "retries", "losses", "lost_after"),
+    task_options("access", "image", "cwd", "output_limit", "time_limit", "retries", "losses", "lost_after"),
 )
 
 

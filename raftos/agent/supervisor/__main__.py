@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import Any
 
 from raftos.agent.supervisor import procfs
+from raftos.agent.supervisor.cgroup_v1 import V1Containment, writable_groups
 from raftos.agent.supervisor.commands import lost
 from raftos.agent.supervisor.containment import MARK, Cgroups, Containment, Tree, open_cgroups
 from raftos.agent.supervisor.loop import Supervisor
@@ -66,6 +67,8 @@ def main(folder: str, kind: str) -> int:
     containment: Containment = (open_cgroups(Path()) if kind == Cgroups.kind else None) or Tree()
     record = Record(Path("record"))
     clean_up(record)
+    if kind == Cgroups.kind and (own := writable_groups()):
+        containment = V1Containment(containment, own, Path())
     Path(SOCKET).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listener.bind(SOCKET)

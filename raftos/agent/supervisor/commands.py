@@ -99,11 +99,18 @@ class Commands:
         if order.scratch is not None:
             make_scratch(order.scratch, of)
             own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
-        group = self.containment.group(order.run, mark)
+        group = self.containment.group(order.run, mark, order.limits)
         reads: list[int] = []
         given = streams or [self._nothing]
         with ExitStack() as on_failure, ExitStack() as always:
             on_failure.callback(group.remove)
+            argv = order.argv
+            if order.container_env is not None:
+                argv = [*argv[:2], f"--cgroup-parent={group.container_parent()}", *argv[2:]]
+                variables = always.enter_context(os.fdopen(os.memfd_create("environment"), "wb"))
+                variables.write(order.container_env.encode())
+                variables.seek(0)
+                given = [variables.fileno()]
             for _ in () if streams else (STDOUT, STDERR):
                 read, write = os.pipe()
                 on_failure.callback(os.close, read)
@@ -116,7 +123,7 @@ class Commands:
             began_s = boot_s()  # A short command may end before `launch` returns.
             with self._reserve.released():
                 pid = launch(
-                    order.argv,
+                    argv,
                     environment(of, own),
                     order.place,
                     group,
@@ -135,7 +142,8 @@ class Commands:
             os.set_blocking(read, False)
             run.open_streams.add(read)
             self._watch(read, partial(self._copy, run, stream, read))
-        run.apply_limits()
+        if not run.apply_limits() and run.order.enforced:
+            run.stop("unenforced", boot_s(), 0.0)
         process = procfs.seen(run.pid)
         ticks = None if process is None else process.started_ticks
         self._record.remember({"run": name, "pid": run.pid, "ticks": ticks})

@@ -17,13 +17,14 @@ and the kernel admits no process to a cgroup that has controllers enabled for it
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.procfs import read, write
@@ -32,8 +33,26 @@ MARK = "RAFTOS_TASK_MARK"
 """The variable by which processes are known that left their session; random for each command."""
 LEAF = "daemon"
 """The group for the processes of a delegated one: with controllers for its children that holds none."""
-CONTROLLERS = ("cpu", "memory")
+CONTROLLERS = ("cpu", "memory", "pids")
+CPU_PERIOD_US = 100_000
 EMPTY_WITHIN_S = 0.5
+
+
+class Limits(NamedTuple):
+    """The hard limits are named after their controllers: millicores, bytes, and processes or threads."""
+
+    cpu: int | None = None
+    memory: int | None = None
+    pids: int | None = None
+    cpu_weight: int | None = None
+
+    @property
+    def controllers(self) -> set[str]:
+        return {name for name in CONTROLLERS if getattr(self, name) is not None}
+
+    @property
+    def cpu_quota_us(self) -> int:
+        return (self.cpu or 0) * CPU_PERIOD_US // 1000
 
 
 class Group(Protocol):
@@ -46,8 +65,11 @@ class Group(Protocol):
     def entered(self) -> AbstractContextManager[None]:
         """Make the keeper a member meanwhile: whatever it starts is one for good. Raises OSError."""
 
-    def limit(self, memory_bytes: int | None, cpu_weight: int | None) -> None:
-        """Set limits, once the keeper has left. Raises OSError."""
+    def limit(self, limits: Limits) -> frozenset[str]:
+        """Set limits once the supervisor has left; return the controllers in effect. Raises OSError."""
+
+    def container_parent(self) -> str:
+        """Prepare for a container, before `entered`; return podman's `--cgroup-parent`. Raises OSError."""
 
     def pids(self) -> list[int]: ...
 
@@ -69,7 +91,7 @@ class Containment(Protocol):
     spared: set[int]
     """Children of the keeper that are no command's."""
 
-    def group(self, run: str, mark: str) -> Group:
+    def group(self, run: str, mark: str, limits: Limits) -> Group:
         """A group for a command that is about to start. Raises OSError."""
 
     def suspend_limits(self) -> None:
@@ -89,7 +111,7 @@ class Cgroup:
     """A group; `home` is the keeper's own one."""
 
     def __init__(self, path: str, home: Path, controllers: frozenset[str]) -> None:
-        self._path = path
+        self._path = self._entry = path
         self._home = home
         self._controllers = controllers
         self.first: int | None = None
@@ -97,42 +119,50 @@ class Cgroup:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        write(f"{self._path}/cgroup.procs", "0")
+        write(f"{self._entry}/cgroup.procs", "0")
         try:
             yield
         finally:
             write(f"{self._home}/cgroup.procs", "0")
 
-    def limit(self, memory_bytes: int | None, cpu_weight: int | None) -> None:
-        if memory_bytes is not None and "memory" in self._controllers:
+    def limit(self, limits: Limits) -> frozenset[str]:
+        if limits.memory is not None and "memory" in self._controllers:
             write(f"{self._path}/memory.oom.group", "1")
             with suppress(OSError):  # Without swap there is no such file.
                 write(f"{self._path}/memory.swap.max", "0")
-            write(f"{self._path}/memory.max", str(memory_bytes))
-        if cpu_weight is not None and "cpu" in self._controllers:
-            write(f"{self._path}/cpu.weight", str(cpu_weight))
+            write(f"{self._path}/memory.max", str(limits.memory))
+        if limits.cpu_weight is not None and "cpu" in self._controllers:
+            write(f"{self._path}/cpu.weight", str(limits.cpu_weight))
+        if limits.cpu is not None and "cpu" in self._controllers:
+            write(f"{self._path}/cpu.max", f"{limits.cpu_quota_us} {CPU_PERIOD_US}")
+        if limits.pids is not None and "pids" in self._controllers:
+            write(f"{self._path}/pids.max", str(limits.pids))
+        return self._controllers
+
+    def container_parent(self) -> str:
+        # A cgroup with processes cannot enable controllers for its children, so podman gets a leaf.
+        self._entry = f"{self._path}/engine"
+        os.mkdir(self._entry)
+        return self._path.removeprefix(str(_mount()))
 
     def pids(self) -> list[int]:
-        return [int(pid) for pid in read(f"{self._path}/cgroup.procs").split()]
+        groups = [self._path] if self._entry == self._path else subtree(self._path)
+        return [int(pid) for group in groups for pid in read(f"{group}/cgroup.procs").split()]
 
     def kill(self) -> None:
         kill_group(self._path)
 
     def cpu_s(self) -> float | None:
-        used_us = _fields(f"{self._path}/cpu.stat").get("usage_usec")
+        used_us = counters(f"{self._path}/cpu.stat").get("usage_usec")
         return None if used_us is None else used_us / 1e6
 
     def hit_memory_limit(self) -> bool:
-        return "memory" in self._controllers and _fields(f"{self._path}/memory.events").get("oom_kill", 0) > 0
+        return (
+            "memory" in self._controllers and counters(f"{self._path}/memory.events").get("oom_kill", 0) > 0
+        )
 
     def remove(self) -> bool:
-        try:
-            os.rmdir(self._path)
-        except FileNotFoundError:
-            return True
-        except OSError:
-            return False
-        return True
+        return remove_group(self._path)
 
 
 class Cgroups:
@@ -145,15 +175,16 @@ class Cgroups:
         self.spared: set[int] = set()
         self.limits_memory = "memory" in controllers
 
-    def group(self, run: str, mark: str) -> Group:
+    def group(self, run: str, mark: str, limits: Limits) -> Group:
         path = f"{self._base}/{run}"
         os.makedirs(path)
         return Cgroup(path, self._home, self._controllers)
 
     def suspend_limits(self) -> None:
         if self._controllers:
-            disabled = " ".join(f"-{name}" for name in self._controllers)
-            for group in (self._base, self._base.parent):
+            # A container runtime enables more controllers, at every level.
+            for group in (*subtree(str(self._base)), self._base.parent):
+                disabled = " ".join(f"-{name}" for name in read(f"{group}/cgroup.subtree_control").split())
                 with suppress(OSError):  # Another agent in the same unit may still use them.
                     write(f"{group}/cgroup.subtree_control", disabled)
             self._controllers = frozenset()
@@ -175,12 +206,29 @@ class Cgroups:
             self._base.rmdir()
 
 
+def subtree(path: str) -> list[str]:
+    """A cgroup and its descendants, children first."""
+    return [group for group, _, _ in os.walk(path, topdown=False)]
+
+
+def remove_group(path: str) -> bool:
+    """Remove a cgroup and its descendants; False if a process is still in one."""
+    try:
+        os.rmdir(path)
+    except OSError:
+        with suppress(OSError):
+            for group in subtree(path):
+                os.rmdir(group)
+        return not os.path.exists(path)
+    return True
+
+
 def kill_group(path: str) -> None:
     """End a group and those beneath it at one stroke; before Linux 5.14 one process after another."""
     try:
         write(f"{path}/cgroup.kill", "1")
     except OSError:
-        groups = [path, *(str(each) for each in Path(path).iterdir() if each.is_dir())]
+        groups = subtree(path)
         for _ in range(100):  # Those that are killed may have had children since the list was read.
             pids = [int(pid) for group in groups for pid in read(f"{group}/cgroup.procs").split()]
             if not pids:
@@ -190,19 +238,35 @@ def kill_group(path: str) -> None:
                     os.kill(pid, signal.SIGKILL)
 
 
+def writable_cgroup() -> Path | None:
+    """The daemon's cgroup v2, if it may create children there."""
+    if (mount := _mount()) is None:
+        return None
+    own = _own_group(mount)
+    own = own.parent if own.name == LEAF else own
+    return own if os.access(own, os.W_OK) else None
+
+
+def delegated_controllers(own: Path | None) -> set[str]:
+    if own is None or not _is_delegated(own):
+        return set()
+    return set(CONTROLLERS).intersection(read(f"{own}/cgroup.controllers").split())
+
+
+def base_name(folder: Path) -> str:
+    named = folder.stat()
+    return f"raftos-{named.st_dev:x}-{named.st_ino:x}"
+
+
 def open_cgroups(folder: Path) -> Cgroups | None:
     """The groups of the agent with this folder, without anybody an earlier keeper left there.
 
     None if cgroup v2 is missing or not ours to write.
     """
-    mount = _mount()
-    if mount is None:
+    mount, own = _mount(), writable_cgroup()
+    if mount is None or own is None:
         return None
-    own = _own_group(mount)
-    if own.name == LEAF:
-        own = own.parent
-    named = folder.stat()
-    base = own / f"raftos-{named.st_dev:x}-{named.st_ino:x}"
+    base = own / base_name(folder)
     try:
         Cgroups(base, own, frozenset()).clean_up()
         base.mkdir(exist_ok=True)
@@ -244,8 +308,7 @@ def _may_enter(group: Path) -> bool:
 
 def _enable(own: Path, base: Path) -> frozenset[str]:
     """The controllers that limit our groups: those of our own group, if it was delegated."""
-    there = [name for name in CONTROLLERS if name in read(f"{own}/cgroup.controllers").split()]
-    if not there or not _is_delegated(own):
+    if not (there := delegated_controllers(own)):
         return frozenset()
     wanted = " ".join(f"+{name}" for name in there)
     leaf = own / LEAF
@@ -286,8 +349,11 @@ class Branch:
     def entered(self) -> AbstractContextManager[None]:
         return nullcontext()
 
-    def limit(self, memory_bytes: int | None, cpu_weight: int | None) -> None:
-        """Do nothing: the keeper measures."""
+    def limit(self, limits: Limits) -> frozenset[str]:
+        return frozenset()
+
+    def container_parent(self) -> str:
+        raise OSError(errno.ENOTSUP, "containers need a writable cgroup v2 hierarchy")
 
     def pids(self) -> list[int]:
         first = [] if self.first is None else [self.first]
@@ -324,7 +390,7 @@ class Tree:
         self._marks: dict[int, str | None] = {}
         """Of the orphans seen so far."""
 
-    def group(self, run: str, mark: str) -> Group:
+    def group(self, run: str, mark: str, limits: Limits) -> Group:
         branch = self._branches[mark] = Branch(self, mark)
         return branch
 
@@ -355,6 +421,6 @@ class Tree:
         """Do nothing: only the record knows which processes were of an earlier keeper."""
 
 
-def _fields(file: str) -> dict[str, int]:
+def counters(file: str) -> dict[str, int]:
     """A file of lines like `usage_usec 1234`."""
     return {name: int(value) for name, value in (line.split() for line in read(file).splitlines())}

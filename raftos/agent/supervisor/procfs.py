@@ -7,12 +7,14 @@ boot, names one process for ever: `end_exactly` signals that one or none.
 from __future__ import annotations
 
 import os
+import re
 import signal
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+_OCTAL = re.compile(r"\\([0-7]{3})")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -115,3 +117,21 @@ def write(path: str, text: str) -> None:
         os.write(descriptor, text.encode())
     finally:
         os.close(descriptor)
+
+
+def cgroups(process: Path, controller: str) -> Iterator[Path]:
+    """The directories of a process's cgroup and of its visible ancestors; see proc_pid_mountinfo(5)."""
+    paths: dict[str, Path] = {}
+    for line in read(f"{process}/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers or controller in controllers.split(","):
+            paths["cgroup" if controllers else "cgroup2"] = Path(path)
+    for line in read(f"{process}/mountinfo").splitlines():
+        before, _, after = line.partition(" - ")
+        kind = after.partition(" ")[0]
+        if kind not in paths or (kind == "cgroup" and controller not in after.split()[-1].split(",")):
+            continue
+        # A container may mount only its own part of the hierarchy.
+        root, mount = (_OCTAL.sub(lambda code: chr(int(code[1], 8)), each) for each in before.split()[3:5])
+        own = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else Path()
+        yield from (mount / group for group in (own, *own.parents))

@@ -26,9 +26,9 @@ from typing import Any, Literal, NamedTuple
 
 from raftos.agent.output import STDERR, Writer
 from raftos.agent.supervisor import procfs
-from raftos.agent.supervisor.containment import Group
+from raftos.agent.supervisor.containment import Group, Limits
 from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_not_found
-from raftos.levels import PRINCIPALS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import PRINCIPALS_SINCE, SESSIONS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 
 GRACE_S = 10.0
 """From SIGTERM to SIGKILL."""
@@ -44,7 +44,9 @@ LAST_WORDS_BYTES = 4_096
 MAX_RESULT_LEVELS = 100
 RESULT = ".raftos-result"
 
-Reason = Literal["exited", "stopped", "time_limit", "memory_limit", "lease", "lost", "not_started"]
+Reason = Literal[
+    "exited", "stopped", "time_limit", "memory_limit", "lease", "lost", "not_started", "unenforced"
+]
 
 
 class Order(NamedTuple):
@@ -71,10 +73,23 @@ class Order(NamedTuple):
     home: str | None = None
     open_files: int | None = None
     """The soft limit, if not the usual one."""
+    cpu_limit: int | None = None
+    """A hard limit, in thousandths of a core."""
+    max_processes: int | None = None
+    enforced: bool = False
+    """Kill the command unless the kernel enforces all its limits."""
+    container_env: str | None = None
+    """If set, `argv` starts with `podman run`, which gets a cgroup and reads this text from stdin."""
+
+    @property
+    def limits(self) -> Limits:
+        return Limits(self.cpu_limit, self.memory_bytes, self.max_processes, self.cpu_weight)
 
     @property
     def level(self) -> int:
         """The lowest level of a keeper that honours every field; an older one ignores unknown fields."""
+        if self.enforced or self.container_env is not None:
+            return SESSIONS_SINCE
         if self.uid is not None:
             return PRINCIPALS_SINCE
         return TASKS_SINCE if self.output_limit_bytes is None else TASK_OUTPUT_SINCE
@@ -168,18 +183,23 @@ class Run:
             return now_s + RETRY_S
         return min(due_s for due_s in (self._warn_s, self._limit_s, self._kill_s) if due_s > now_s)
 
-    def apply_limits(self) -> None:
+    def apply_limits(self) -> bool:
+        """Returns whether the kernel enforces all of them."""
         try:
-            self.group.limit(self.order.memory_bytes, self.order.cpu_weight)
+            return self.order.limits.controllers <= self.group.limit(self.order.limits)
         except OSError:
             self.group.limits_memory = False
+            return False
 
     def measure(self, now_s: float) -> None:
-        """Note its memory, and end it above its limit unless the kernel does."""
+        """Note its memory, and kill it above its limit."""
         held = sum(map(procfs.private_bytes, self.group.pids()))
         self.usage.measure(held, now_s, self.began_s)
         limit = self.order.memory_bytes
-        if limit is not None and held > limit and not self.group.limits_memory and self.state == "running":
+        if limit is None or self.state != "running":
+            return
+        # With cgroup v1, the kernel kills only one process of the group.
+        if self.group.hit_memory_limit() or (held > limit and not self.group.limits_memory):
             self._reason = self._reason or "memory_limit"
             self.group.kill()
 
@@ -191,6 +211,7 @@ class Run:
         self._status = status
         self.usage.end(waited, self.group.cpu_s(), now_s - self.began_s)
         if self.group.hit_memory_limit():
+            self.usage.peak_bytes = max(self.usage.peak_bytes, self.order.memory_bytes or 0)
             self._reason = self._reason or "memory_limit"
         self.state = "closing"
         self.closing_s = now_s

@@ -71,6 +71,8 @@ class Package:
 
     def spec(self, folder: str, base: Spec) -> Spec:
         """`base`, changed to run this job once its contents are in `folder`. Raises InvalidInput."""
+        if base.image is not None:
+            raise InvalidInput("scripts and inputs cannot be used in a container; omit --image")
         if base.cwd is not None:
             raise InvalidInput("a job runs in a private directory with its inputs; omit --cwd")
         if base.access == "viewer":

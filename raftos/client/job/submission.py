@@ -16,7 +16,13 @@ def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) ->
     """All arguments of `tasks.submit` for a job staged in `folder`. Raises InvalidInput."""
     given = {name: value for name, value in options.items() if value is not None}
     template = {name: given.pop(name) for name in ("quote", "placeholders", "replace") if name in given}
-    base = Spec((), cwd=given.get("cwd"), where=dict(given.get("where", {})), access=given.get("access"))
+    base = Spec(
+        (),
+        cwd=given.get("cwd"),
+        where=dict(given.get("where", {})),
+        access=given.get("access"),
+        image=given.get("image"),
+    )
     spec = package.spec(folder, base)
     launcher, command = spec.argv[:2], spec.argv[2:]
     if package.items is not None:

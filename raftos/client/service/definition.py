@@ -60,6 +60,7 @@ class ServiceOptions(TypedDict, total=False):
     unset_labels: Sequence[str]
     cwd: str
     access: Access
+    image: str
     time_limit_s: float
     lost_after_s: float
     output_limit_bytes: int
@@ -126,7 +127,7 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         needs={**spec.needs, **given.get("needs", {})},
         where={**where, **given.get("where", {})},
         cwd=absolute_cwd(given.get("cwd")) or spec.cwd,
-        **_among(given, "access", "time_limit_ms", "lost_after_ms", "output_limit_bytes"),
+        **_among(given, "access", "image", "time_limit_ms", "lost_after_ms", "output_limit_bytes"),
     )
     return replace(
         base,

@@ -117,6 +117,11 @@ _TABLE: dict[str, Rule] = {
     "triggers.show": needs("read", "trigger", "name"),
     "triggers.list": Rule(answer=triggers.list_triggers),
     "definitions.compare": PUBLIC,  # The rule of the compared command applies.
+    # Sessions
+    "sessions.open": Rule(tasks.check_submitter),
+    "sessions.extend sessions.connect sessions.write": Rule(tasks.check_submitter, tasks.check_owner),
+    "sessions.show sessions.read sessions.disconnect": Rule(lookup=tasks.check_owner),
+    "sessions.list": Rule(answer=tasks.list_sessions),
     # Tasks
     "tasks.submit": Rule(tasks.check_submitter, tasks.check_references),
     "tasks.extend tasks.retry": Rule(tasks.check_submitter, tasks.check_owner),

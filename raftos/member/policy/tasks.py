@@ -9,6 +9,8 @@ from raftos.errors import Denied, NotFound
 from raftos.rpc.base import Identity
 from raftos.state.domains import tasks
 from raftos.state.domains.access import principals
+from raftos.state.domains.sessions import ListSessions, SessionPage
+from raftos.state.domains.sessions import queries as sessions
 from raftos.state.domains.tasks import queries, summaries
 from raftos.state.domains.tasks.spec import NUMBER_BITS, check_id
 from raftos.state.limits import MOST_COLUMN, shown
@@ -16,7 +18,7 @@ from raftos.state.limits import MOST_COLUMN, shown
 _OWNER = "SELECT principal FROM submissions WHERE id = ?"
 
 
-def check_submitter(who: Identity, _command: tasks.Submit | tasks.Extend | tasks.Retry) -> None:
+def check_submitter(who: Identity, _request: object) -> None:
     who.grants.require("write", "tasks")
 
 
@@ -41,6 +43,10 @@ def list_submissions(
     db: sqlite3.Connection, who: Identity, query: summaries.ListSubmissions
 ) -> summaries.SubmissionPage:
     return summaries.list_submissions(db, query, _number(db, who.principal))
+
+
+def list_sessions(db: sqlite3.Connection, who: Identity, query: ListSessions) -> SessionPage:
+    return sessions.list_sessions(db, query, _number(db, who.principal))
 
 
 def summarize(db: sqlite3.Connection, who: Identity, query: summaries.Summarize) -> summaries.TaskSummary:

@@ -21,6 +21,7 @@ from raftos.state.domains.members import domain as members
 from raftos.state.domains.quota import domain as quota
 from raftos.state.domains.secrets import domain as secrets
 from raftos.state.domains.services import domain as services
+from raftos.state.domains.sessions import domain as sessions
 from raftos.state.domains.tasks import domain as tasks
 from raftos.state.domains.triggers import domain as triggers
 from raftos.state.domains.usage import domain as usage
@@ -35,6 +36,7 @@ DOMAINS: tuple[Domain, ...] = (
     tasks.DOMAIN,
     services.DOMAIN,
     triggers.DOMAIN,
+    sessions.DOMAIN,
     access.DOMAIN,
     audit.DOMAIN,
     files.DOMAIN,

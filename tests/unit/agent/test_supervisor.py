@@ -240,6 +240,12 @@ async def test_a_command_ends_above_its_memory_limit(tmp_path: Path) -> None:
         assert end.peak_bytes >= 50_000_000
 
 
+async def test_enforced_command_is_killed_without_kernel_limits(tmp_path: Path) -> None:
+    async with kept(tmp_path, kind="tree") as machine:
+        end = await machine.end(machine.start("sleep", "60", cpu_limit=500, enforced=True))
+        assert end.reason == "unenforced"
+
+
 async def test_a_command_that_is_stopped_has_its_grace(tmp_path: Path) -> None:
     """SIGTERM first, and what ignores it is killed after the grace; without any at once."""
     async with kept(tmp_path) as machine:

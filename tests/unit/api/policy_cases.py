@@ -192,6 +192,11 @@ CASES = [
     # Tasks
     *(absent(f"tasks.{verb}", id=TASK) for verb in ("show", "definition", "logs", "cancel", "retry")),
     absent("tasks.logs", id=TASK, node="n1", attempt=1, relayed=True),
+    absent("sessions.show", id=TASK),
+    absent("sessions.extend", id=TASK, duration_ms=1000),
+    *(absent(f"sessions.{verb}", id=TASK, stream="s") for verb in ("connect", "read", "write", "disconnect")),
+    filtered("sessions.list"),
+    Case("sessions.open", {"needs": {"gpu": 99}}, 409),
     absent("tasks.extend", id=TASK, count=1),
     absent("tasks.submit", spec=SPEC, after=[TASK]),
     denied("tasks.submit", spec=SPEC, key="hidden"),

@@ -102,10 +102,11 @@ async def credentials(api, admin, hidden_task):
     return tokens
 
 
-async def sweep_http(api, headers, ids):
+async def sweep_http(api, headers, ids, *, delegated=False):
     beyond_role = [cases.denied(name) for name in sorted(set(roles.NEEDED) - roles.MAY["user"])]
     items = []
-    for name, template, status in [*CASES, *beyond_role, cases.filtered("metrics")]:
+    for name, template, usual in [*CASES, *beyond_role, cases.filtered("metrics")]:
+        status = 403 if delegated and name in roles.LASTING else usual
         text = json.dumps(template)
         for placeholder, value in ids.items():
             text = text.replace(json.dumps(placeholder), json.dumps(value))
@@ -178,8 +179,9 @@ def test_no_credential_reaches_a_marker_on_any_route(tmp_path):
         browser = await api.post("/v1/login", {"user": "ann", "password": "secret", "cookie": True})
         session = {**bearer(browser.json["token"]), "cookie": browser.headers["set-cookie"].partition(";")[0]}
         revision = api.machine.revision
+        delegates = [bearer(tokens[kind]) for kind in ("jwt", "task")]
         for headers in [*map(bearer, tokens.values()), session]:
-            await sweep_http(api, headers, ids)
+            await sweep_http(api, headers, ids, delegated=headers in delegates)
             await sweep_events(api, headers, ids[cases.TASK])
         for kind in ("token", "login", "derived"):  # JWTs and task credentials have no S3 keys.
             await sweep_s3(api, tokens[kind])

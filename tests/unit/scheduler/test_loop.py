@@ -12,8 +12,9 @@ from typing import Any
 import msgspec
 
 from raftos.agent.load_sampler import LoadSampler
+from raftos.member import agent_relay
 from raftos.node.background import Background
-from raftos.rpc.agents import About, Assigned, Sync, Told
+from raftos.rpc.agents import About, Assigned, Errand, Sync, Told
 from raftos.rpc.base import HOLDER
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
@@ -163,5 +164,20 @@ def test_a_task_that_fits_nowhere_says_which_node_comes_nearest(tmp_path: Path) 
             await until(lambda: state_of(api, name).waits_for == "64 cores; a1 is closest with 2 cores")
             async with acting(api, "a2", beside=True, cores=64):
                 await until(lambda: state_of(api, name).state == "succeeded")
+
+    run(tmp_path, scenario)
+
+
+def test_calls_wait_for_the_agents_next_heartbeat(tmp_path, monkeypatch):
+    monkeypatch.setattr(agent_relay, "CALL_EXPIRY_S", 60)
+    monkeypatch.setattr(agent_relay, "INTERACTIVE_S", 60)
+    calls = tuple(Errand(str(n), "processes", b"", "") for n in range(agent_relay.MAX_QUEUED_CALLS + 1))
+
+    async def scenario(api):
+        async with acting(api):
+            relay = api.member.agent_relay
+            relay.notify([("a", Told(errands=(calls[0], *calls)))])
+            for expected in (calls[:-1], ()):
+                assert (await relay.sync(Sync(agent="a"), HOLDER, time.monotonic() + 30)).errands == expected
 
     run(tmp_path, scenario)

@@ -14,6 +14,7 @@ import { Node } from "./pages/node.js";
 import { Overview, verdict } from "./pages/overview.js";
 import { Services } from "./pages/services.js";
 import { Tasks } from "./pages/tasks.js";
+import { Sessions } from "./pages/sessions.js";
 import { Triggers } from "./pages/triggers.js";
 
 // One line a page. `g` and its first letter go there; its domains have no page made from the API's description.
@@ -21,6 +22,7 @@ const PAGES = {
   overview: { title: "Overview", view: Overview },
   nodes: { title: "Nodes", view: Node, hidden: true, domains: ["members", "agents"] },
   tasks: { title: "Tasks", view: Tasks, domains: ["tasks"] },
+  sessions: { title: "Sessions", view: Sessions, hidden: true, domains: ["sessions"] },
   triggers: { title: "Triggers", view: Triggers, hidden: true, domains: ["triggers", "definitions"] },
   flows: { title: "Flows", view: Flows, hidden: true },
   services: { title: "Services", view: Services, domains: ["services"] },

@@ -91,14 +91,20 @@ def lower_role(one: UserRole, other: UserRole) -> UserRole:
     return min(one, other, key=USER_ROLES.index)
 
 
-def launch_refusal(db: sqlite3.Connection, origin: Origin) -> str:
+def launch_refusal(db: sqlite3.Connection, origin: Origin, image: str | None = None) -> str:
     """Why the principal cannot launch tasks now; empty if it can. The text is stored, so it never changes."""
     role = role_of(db, origin)
     if role is None:
         return "its owner was revoked or has expired"
     if origin.principal != CLUSTER_PRINCIPAL and db.execute(_EXHAUSTED, (origin.principal,)).fetchone():
         return "its owner's budget is exhausted"
-    return "its owner now has the role viewer" if role == "viewer" else ""
+    return "its owner now has the role viewer" if role == "viewer" else image_refusal(db, origin, image)
+
+
+def image_refusal(db: sqlite3.Connection, origin: Origin, image: str | None) -> str:
+    if image is not None and needs_isolation(db, origin):
+        return "containers run as root, so their owner must be an admin, without a JWT or task credential"
+    return ""
 
 
 def needs_isolation(db: sqlite3.Connection, origin: Origin) -> bool:

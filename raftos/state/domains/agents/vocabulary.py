@@ -37,6 +37,13 @@ MAX_NAMES = 64
 
 ENCRYPTED = "disk_encrypted"
 """The label, `yes`, of a node whose data directory is encrypted with fscrypt."""
+PRIVATE_UIDS = "private_uids"
+"""The label, `yes`, of a node that gives each principal its own uid."""
+CONTAINERS = "containers"
+TMUX = "tmux"
+ENFORCES = "enforces"
+"""The label that lists the limits which a node's kernel enforces; at most ALL_LIMITS."""
+ALL_LIMITS = "cpu,memory,pids"
 ISOLATED = "isolated"
 """The label, `yes`, of a machine whose tasks run as another user than its daemon. Elsewhere a task could read
 the daemon's files, the cluster's secret among them: so only an admin's tasks run there."""

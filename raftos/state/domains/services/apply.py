@@ -135,6 +135,8 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
     record = _editable_or_new(db, command, command.settings, context)
     if isinstance(record, Rejected):
         return record
+    if reason := principals.image_refusal(db, record.origin, command.spec.image):
+        return Rejected("denied", f"the service cannot run: {reason}")
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `raftos service update`"
         return Rejected("conflict", f"the service {command.name} {why}")

@@ -134,7 +134,9 @@ def _summary(db: sqlite3.Connection, record: ServiceRecord, instances: list[Serv
     updated = sum(each.version in {None, record.version} for each in healthy)
     if record.stopped or (record.settings.mode == "replicas" and not desired):
         state = "removing" if record.removing else "stopped"
-    elif not is_external and principals.launch_refusal(db, record.origin):
+    elif (current := records.template_of(db, record.name, record.version)) and principals.launch_refusal(
+        db, record.origin, current.spec.image
+    ):
         state = "suspended"
     elif record.rollout.state == "running" or updated < len(healthy):
         state = "updating"

@@ -17,7 +17,7 @@ from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
-from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
     ASSIGNED,
     KEPT,
@@ -79,7 +79,12 @@ UPDATE submissions SET count = count + ?1, open = open + ?1, growing = ?2,
 
 
 def apply_submit(
-    db: sqlite3.Connection, command: Submit, context: Context, *, service: InstanceOptions | None = None
+    db: sqlite3.Connection,
+    command: Submit,
+    context: Context,
+    *,
+    service: InstanceOptions | None = None,
+    session: SessionOptions | None = None,
 ) -> Result:
     if command.key is not None and (known := db.execute(_BY_KEY, (command.key,)).fetchone()):
         return Ok(Submitted(str(known[0]), known[1]))
@@ -93,7 +98,7 @@ def apply_submit(
         if found[0]:
             del waits_for[each]
     origin = None if command.origin is msgspec.UNSET else command.origin
-    if refusal := _refuse_more(count, context) or refuse_owner(db, origin):
+    if refusal := _refuse_more(count, context) or refuse_owner(db, origin, command.spec):
         return refusal
     spec, number, now = command.spec, context.revision, context.time_ms
     if origin is not None:
@@ -110,6 +115,7 @@ def apply_submit(
         is_array,
         origin,
         service,
+        session,
     )
     blob = encode(kept)
     row = (
@@ -153,7 +159,8 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
         return Rejected(
             "limit_reached", f"an array has at most {MAX_ARRAY} tasks; submit the rest as another one"
         )
-    if refusal := _refuse_more(count, context) or refuse_owner(db, decode_kept(blob).origin):
+    kept = decode_kept(blob)
+    if refusal := _refuse_more(count, context) or refuse_owner(db, kept.origin, kept.spec):
         return refusal
     db.execute(_GROW, (count, command.more, context.time_ms, number))
     if not count:
@@ -161,7 +168,7 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
             context.emit(TasksEnded(command.id, [], "succeeded", 0))
         return Ok(Submitted(command.id, before))
     _add_tasks(db, number, before + 1, count, command.items, context)
-    context.emit(TasksSubmitted(str(number), before + 1, count, bool(waits), demand_of(decode_kept(blob))))
+    context.emit(TasksSubmitted(str(number), before + 1, count, bool(waits), demand_of(kept)))
     return Ok(Submitted(command.id, before + count))
 
 

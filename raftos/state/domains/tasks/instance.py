@@ -1,4 +1,4 @@
-"""What a node needs to know about a task that is an instance of a service."""
+"""What a node needs to know about a task that is an instance of a service, or a session."""
 
 from __future__ import annotations
 
@@ -7,6 +7,17 @@ from typing import Annotated, Literal
 import msgspec
 
 from raftos.state.command import described
+
+App = Literal["shell", "jupyter", "desktop"]
+APP_PORT = "app"
+
+
+class SessionOptions(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a session runs, and how its node limits it."""
+
+    app: App = "shell"
+    idle_ms: int = 0
+    unenforced: bool = False
 
 
 class HealthCheck(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

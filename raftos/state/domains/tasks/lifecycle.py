@@ -29,11 +29,12 @@ from typing import Literal
 
 import msgspec
 
-from raftos.levels import GROUPS_SINCE, SERVICES_SINCE
+from raftos.levels import GROUPS_SINCE, SERVICES_SINCE, SESSIONS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
-from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.agents import CONTAINERS
+from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import (
     CORE,
@@ -93,6 +94,7 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
     array: bool = False
     origin: Origin | None = None
     service: InstanceOptions | None = None
+    session: SessionOptions | None = None
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -105,13 +107,14 @@ def demand_of(kept: Kept) -> Demand:
     return Demand(
         kept.priority,
         {"cpu": CORE, **spec.needs},
-        spec.where,
+        spec.where if spec.image is None else {**spec.where, CONTAINERS: "yes"},
         kept.parallel,
         kept.together,
         spec.lost_after_ms,
         bool(spec.ports),
-        max(agent_level(spec), SERVICES_SINCE if kept.service else 0),
+        max(agent_level(spec), SERVICES_SINCE if kept.service else 0, SESSIONS_SINCE if kept.session else 0),
         secrets=bool(spec.secrets),
+        session=kept.session is not None,
     )
 
 
@@ -121,9 +124,9 @@ def missing(name: str) -> Rejected:
     )
 
 
-def refuse_owner(db: sqlite3.Connection, origin: Origin | None) -> Rejected | None:
+def refuse_owner(db: sqlite3.Connection, origin: Origin | None, spec: Spec) -> Rejected | None:
     """The refusal of new tasks whose owner may not launch any."""
-    reason = "" if origin is None else principals.launch_refusal(db, origin)
+    reason = "" if origin is None else principals.launch_refusal(db, origin, spec.image)
     return Rejected("denied", f"the task cannot run: {reason}") if reason else None
 
 
@@ -424,7 +427,9 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         return Rejected(
             "conflict", f"{command.id} belongs to the service {kept.service.name}, which replaces it"
         )
-    if refusal := refuse_owner(db, kept.origin):
+    if kept.session is not None:
+        return Rejected("conflict", f"{command.id} is a session; open a new one")
+    if refusal := refuse_owner(db, kept.origin, kept.spec):
         return refusal
     over = db.execute(_OVER, (first, last, MAX_BULK)).fetchall()
     if not over:

@@ -67,7 +67,7 @@ def cancel_forbidden(db: sqlite3.Connection, node: str, tasks: Iterable[int], co
 def _refusal(db: sqlite3.Connection, blob: bytes, node: str) -> str:
     kept = decode_kept(blob)
     assert kept.origin is not None
-    if reason := principals.launch_refusal(db, kept.origin):
+    if reason := principals.launch_refusal(db, kept.origin, kept.spec.image):
         return reason
     if kept.spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, kept.origin):
         agent = found(db, node)

@@ -15,7 +15,7 @@ from raftos.state.clock import wall_of
 from raftos.state.command import Command
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import groups, owners
-from raftos.state.domains.tasks.instance import InstanceOptions
+from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
     ASSIGNED,
     CANCELLED,
@@ -211,6 +211,7 @@ def _wanted(kept: Kept) -> dict[str, Any]:
     return {
         "argv": kept.spec.argv,
         "secrets": kept.spec.secrets,
+        "image": kept.spec.image or msgspec.UNSET,
         "env": sorted(kept.spec.env),
         "needs": demand_of(kept).needs,
         "where": kept.spec.where,
@@ -368,6 +369,7 @@ class Work(msgspec.Struct, frozen=True):
     origin: Origin | None = None
     head: Head | None = None
     service: InstanceOptions | None = None
+    session: SessionOptions | None = None
     environment: dict[str, str] = {}
     """Filled in by the leader (`scheduler/environment.py`)."""
 
@@ -388,7 +390,16 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
             together = kept.together or 1
             head = _head(db, task - rank_of(task, together)) if together > 1 else None
             found[number] = Work(
-                token, kept.spec, text, count, together, kept.owner, kept.origin, head, kept.service
+                token,
+                kept.spec,
+                text,
+                count,
+                together,
+                kept.owner,
+                kept.origin,
+                head,
+                kept.service,
+                kept.session,
             )
     return found
 

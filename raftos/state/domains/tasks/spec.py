@@ -16,7 +16,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import PRINCIPALS_SINCE, SECRETS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import CONTAINERS_SINCE, PRINCIPALS_SINCE, SECRETS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, described
 from raftos.state.features import required_level, since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
@@ -113,7 +113,11 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
     argv: Annotated[
         tuple[str, ...],
-        described("The command and its arguments; `{}` in them is replaced by the task's item.", minItems=1),
+        described(
+            "The command and its arguments; `{}` in them is replaced by the task's item. "
+            "It may be empty only with `image`.",
+            examples=[["hostname"]],
+        ),
     ]
     env: Annotated[
         dict[str, str], described("Added to the environment. The values are never shown, nor in events.")
@@ -166,6 +170,18 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("Environment variables, each with the name of the secret that gives its value."),
         since(SECRETS_SINCE),
     ] = {}
+    image: Annotated[
+        str | None,
+        described("Run the command in a container of this image; admins only."),
+        since(CONTAINERS_SINCE),
+    ] = None
+
+
+def amount_of(name: str, amount: int) -> str:
+    """A need as people say it."""
+    if name == "cpu":
+        return f"{amount / CORE:g} cores"
+    return f"{amount / 2**20:g} MiB of memory" if name == "memory" else f"{amount} {name}"
 
 
 def port_variable(name: str, kind: str = "PORT") -> str:
@@ -186,7 +202,9 @@ def agent_level(spec: Spec) -> int:
 
 
 def check_spec(spec: Spec) -> None:
-    if not spec.argv or not spec.argv[0]:
+    if spec.image is not None:
+        _check_image(spec.image, spec)
+    elif not spec.argv or not spec.argv[0]:
         raise InvalidInput("there is no command; name a program and its arguments")
     size_bytes = sum(map(len, (*spec.argv, *spec.env, *spec.env.values(), spec.cwd or "")))
     if size_bytes > MAX_SPEC_BYTES:
@@ -230,6 +248,13 @@ def _check_argument(what: str, text: str) -> None:
     """Arguments may have line ends, but no NUL, which ends them for the system."""
     if "\0" in text:
         raise InvalidInput(f"the {what} contains a NUL character; leave it out")
+
+
+def _check_image(image: str, spec: Spec) -> None:
+    if not re.fullmatch("[A-Za-z0-9][A-Za-z0-9._:/@-]{0,511}", image):
+        raise InvalidInput(f"{shown(image)} is not an image name, like docker.io/library/redis:7")
+    if spec.needs.get("gpu"):
+        raise InvalidInput("GPUs are not passed into containers; omit the image or the GPUs")
 
 
 def _check_secrets(spec: Spec) -> None:

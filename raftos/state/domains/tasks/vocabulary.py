@@ -449,6 +449,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     created_ms: int
     since_ms: int
     secrets: dict[str, str] = {}
+    image: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -474,6 +475,7 @@ class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
     level: int = TASKS_SINCE
     """The feature level that a node needs."""
     secrets: bool = False
+    session: bool = False
 
 
 class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):

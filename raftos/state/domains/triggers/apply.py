@@ -82,6 +82,8 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
     record = _new(db, command, context) if is_new else editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
+    if reason := principals.image_refusal(db, record.origin, command.spec.image):
+        return Rejected("denied", f"the trigger cannot run: {reason}")
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `trigger add --replace`"
         return Rejected("conflict", f"the trigger {command.name} {why}")

@@ -94,7 +94,7 @@ def blocking_run(db: sqlite3.Connection, record: TriggerRecord) -> int | None:
 
 def suspension(db: sqlite3.Connection, record: TriggerRecord) -> str:
     """Why the owner cannot run the trigger now; empty if it can."""
-    if reason := principals.launch_refusal(db, record.origin):
+    if reason := principals.launch_refusal(db, record.origin, spec_of(db, record.name).image):
         return reason
     grants = grants_of(db, record.origin.principal)
     if grants.allows("write", "tasks", "") and grants.allows("write", "trigger", record.name):

@@ -47,7 +47,7 @@ export function Tasks({ rest: [chosen, action] }) {
   };
   const list = html`
     <section class="card list">
-      <header><h1>Tasks</h1><a class="quiet" href="#/flows">Flows</a><a class="quiet" href="#/triggers">Triggers</a>${may("user") && html`<a class="button" href="#/tasks/"><${Icon} name="plus" />Run</a>`}</header>
+      <header class="wrap"><h1>Tasks</h1><a class="quiet" href="#/flows">Flows</a><a class="quiet" href="#/triggers">Triggers</a><a class="quiet" href="#/sessions">Sessions</a>${may("user") && html`<a class="button" href="#/tasks/"><${Icon} name="plus" />Run</a>`}</header>
       <label class="find"><${Icon} name="search" /><input id="find" type="search" placeholder="Command, id or owner …" aria-label="Filter tasks" onInput=${filter} /></label>
       <select aria-label="Filter by state" value=${state} onChange=${(event) => { stateFilter.value = event.target.value; setCursors([]); }}>
         <option value="">All</option>${STATES.map((each) => html`<option value=${each}>${each}</option>`)}

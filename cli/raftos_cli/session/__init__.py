@@ -1,0 +1,1 @@
+"""`raftos session`."""

@@ -1,0 +1,244 @@
+"""`raftos session`: shells, notebooks and desktops with a reserved share of a node."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
+from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.names import from_cluster
+from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.sizes import readable_size
+from raftos_cli.task.options import demands, task_options
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+    from raftos.state.domains.sessions import SessionDetail
+
+NOTICE_S = 2.0
+TITLES = ("ID", "STATE", "OWNER", "NODE", "APP", "CPU", "MEMORY", "GPU", "CLOSES")
+
+session = Group(
+    "session",
+    help="Work in a shell, notebook or desktop on a node.",
+    examples="""
+        raftos session open --cpu 4 --memory 8GiB --for 4h
+        raftos session attach 812
+    """,
+)
+
+
+@from_cluster
+def session_ids(client: Client, _typed: str) -> list[str]:
+    return [each.id for each in client.sessions.list(stale=True)]
+
+
+id_argument = click.argument("session_id", metavar="ID", type=Text(), shell_complete=session_ids)
+browser_option = click.option("--no-browser", is_flag=True, help="Only print the URL of an app.")
+
+
+@session.command("open", examples="raftos session open --app jupyter --gpu 1 --idle 30m")
+@task_options("cpu", "memory", "gpu", "resource", "label", "node", "port", "env")
+@click.option(
+    "--for",
+    "duration_s",
+    type=Duration(),
+    default="4h",
+    metavar="DURATION",
+    help="Close it after this long.  [default: 4h]",
+)
+@click.option(
+    "--idle", type=Duration(), metavar="DURATION", help="Close it after this long without activity."
+)
+@click.option(
+    "--app", type=click.Choice(["jupyter", "desktop"]), help="Start an app and open it in the browser."
+)
+@click.option("--unenforced", is_flag=True, help="Allow nodes without kernel limits or private uids.")
+@click.option("-d", "--detach", is_flag=True, help="Print the id and return; the default without a terminal.")
+@browser_option
+@pass_invocation
+def open_session(run: Invocation, /, **options: Any) -> None:
+    """Open a session and attach to it. It has one core and 1 GiB by default."""
+    needs, where = demands(options)
+    with run.client() as client:
+        unenforced = options["unenforced"]
+        if not unenforced and (unenforced := _is_dev_without_limits(run, client)):
+            run.output.warn("this development cluster cannot enforce the session's limits")
+        opened = client.sessions.open(
+            needs=needs,
+            where=where,
+            env=dict(options["env"]),
+            ports=options["port"],
+            app=options["app"] or "shell",
+            duration_s=options["duration_s"],
+            idle_s=options["idle"] or 0,
+            unenforced=unenforced,
+        )
+        run.output.record(opened, opened.id, lambda: opened.id)
+        if options["detach"] or not _has_terminal():
+            return
+        if options["app"]:
+            _forward(run, client, opened.id, "app", 0, browser=not options["no_browser"])
+        else:
+            _attach(run, client, opened.id)
+
+
+@session.command("attach", examples="raftos session attach 812")
+@id_argument
+@pass_invocation
+def attach(run: Invocation, session_id: str) -> None:
+    """Connect this terminal to your session. Ctrl-B D detaches."""
+    if not _has_terminal():
+        raise InvalidInput("attach needs a terminal; in a script, use `raftos task submit`")
+    with run.client() as client:
+        _attach(run, client, session_id)
+
+
+@session.command("forward", examples="raftos session forward 812 web --local-port 8080")
+@id_argument
+@click.argument("port", metavar="[PORT_NAME]", type=Text(), default="app")
+@click.option(
+    "--local-port",
+    type=WholeNumber(1, 65_535),
+    metavar="N",
+    help="Listen on this port.  [default: a free one]",
+)
+@browser_option
+@pass_invocation
+def forward(run: Invocation, session_id: str, port: str, local_port: int | None, no_browser: bool) -> None:
+    """Forward a local port to your session's app, or to a named port."""
+    with run.client() as client:
+        _forward(run, client, session_id, port, local_port or 0, browser=not no_browser and _has_terminal())
+
+
+@session.command("ls", examples="raftos session ls --all")
+@click.option("-a", "--all", "closed", is_flag=True, help="Include recently closed sessions.")
+@pass_invocation
+def ls(run: Invocation, closed: bool) -> None:
+    """List sessions."""
+    with run.client() as client:
+        items = client.sessions.list(closed=closed)
+    run.output.data({"items": items}, lambda: print_table(list(map(Column, TITLES)), list(map(_row, items))))
+
+
+@session.command("show", examples="raftos session show 812")
+@id_argument
+@pass_invocation
+def show(run: Invocation, session_id: str) -> None:
+    """Show a session, and why it waits or was closed."""
+    with run.client() as client:
+        found = client.sessions.show(session_id)
+    facts = dict(zip(map(str.lower, TITLES), _row(found), strict=True))
+    facts["ports"] = ", ".join(f"{name}={port}" for name, port in found.ports.items())
+    facts["limits"] = "not guaranteed" if found.unenforced else "enforced"
+    facts["reason"] = found.reason or ("its owner's budget is exhausted" if found.over_budget else "")
+    run.output.record(
+        found, found.id, lambda: "\n".join(f"{name:<8}{value}" for name, value in facts.items() if value)
+    )
+
+
+@session.command("extend", examples="raftos session extend 812 --for 2h")
+@id_argument
+@click.option(
+    "--for",
+    "duration_s",
+    type=Duration(),
+    default="1h",
+    metavar="DURATION",
+    help="The time to add.  [default: 1h]",
+)
+@pass_invocation
+def extend(run: Invocation, session_id: str, duration_s: float) -> None:
+    """Give your session more time."""
+    with run.client() as client:
+        found = client.sessions.extend(session_id, duration_s)
+    run.output.record(found, found.id, lambda: f"{found.id}: closes {_closes(found) or 'later'}")
+
+
+@session.command("close", examples="raftos session close 812")
+@id_argument
+@pass_invocation
+def close(run: Invocation, session_id: str) -> None:
+    """Close a session and kill all its processes."""
+    with run.client() as client:
+        found = client.sessions.close(session_id)
+    run.output.record(found, found.id, lambda: f"{found.id}: {found.state}")
+
+
+def _closes(found: SessionDetail) -> str | None:
+    return time.strftime("%b %d %H:%M", time.localtime(found.closes_ms / 1000)) if found.closes_ms else None
+
+
+def _row(found: SessionDetail) -> Sequence[Any]:
+    share = f"{found.needs['cpu'] / 1000:g}", readable_size(found.needs["memory"]), found.needs.get("gpu")
+    return found.id, found.state, found.owner, found.node, found.app, *share, _closes(found)
+
+
+def _has_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty() and sys.stdout.isatty()
+
+
+def _is_dev_without_limits(run: Invocation, client: Client) -> bool:
+    from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
+    from raftos_cli.dev.location import Place
+
+    try:
+        local = {member.endpoint for member in Place.of(run).current().members}
+    except RaftosError:
+        return False
+    nodes = client.machines.list()
+    return any(node.endpoint in local for node in nodes) and all(
+        node.labels.get(ENFORCES) != ALL_LIMITS for node in nodes
+    )
+
+
+def _wait(run: Invocation, client: Client, session_id: str) -> SessionDetail:
+    with suppress(TimeoutError):
+        return client.sessions.wait_running(session_id, timeout_s=NOTICE_S)
+    reason = client.sessions.show(session_id).reason or "free capacity"
+    run.output.warn(f"session {session_id} waits for {reason}; Ctrl-C leaves it queued")
+    return client.sessions.wait_running(session_id)
+
+
+def _attach(run: Invocation, client: Client, session_id: str) -> None:
+    import asyncio
+
+    try:
+        from raftos_cli.session import terminal
+    except ModuleNotFoundError as error:  # Windows has no termios.
+        raise InvalidInput(f"attaching to session {session_id} needs a Unix terminal; use WSL") from error
+
+    _wait(run, client, session_id)
+    try:
+        asyncio.run(terminal.attach(run, session_id))
+    except (Conflict, NotFound):
+        # The stream can break just before the cluster learns why.
+        deadline = time.monotonic() + NOTICE_S
+        while client.sessions.show(session_id).state != "closed" and time.monotonic() < deadline:
+            time.sleep(0.1)
+        if client.tasks.show(session_id).state != "succeeded":
+            client.sessions.wait_running(session_id)
+            raise
+
+
+def _forward(
+    run: Invocation, client: Client, session_id: str, port: str, local_port: int, *, browser: bool
+) -> None:
+    import webbrowser
+
+    is_app = _wait(run, client, session_id).app != "shell" and port == "app"
+    with client.sessions.forward(session_id, port, local_port=local_port) as listener:
+        run.output.line({"port": listener.port, "url": listener.url}, lambda: listener.url)
+        run.output.remark("Ctrl-C stops forwarding; the session continues.")
+        if browser and is_app:
+            webbrowser.open(listener.url)
+        while True:
+            time.sleep(NOTICE_S)
+            with suppress(Unavailable):
+                client.sessions.wait_running(session_id)

@@ -1,0 +1,74 @@
+"""Tracks this node's sessions. The leader enforces deadlines and budgets; the node only warns of them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from raftos.agent.attempts import Allocation
+from raftos.agent.gpu_sampler import GpuSampler
+from raftos.agent.instances import cpu_ms
+from raftos.agent.session.runtime import SessionRuntime
+from raftos.agent.supervisor_client import SupervisorClient
+from raftos.errors import Conflict, RaftosError
+from raftos.state.domains.sessions import SessionDetail
+
+CHECK_S = 2.0
+BUSY_GPU_RATIO = 0.05
+
+
+class SessionMonitor:
+    def __init__(self, supervisor: SupervisorClient, gpus: GpuSampler) -> None:
+        self._supervisor = supervisor
+        self._gpus = gpus
+        self.running: dict[str, SessionRuntime] = {}
+        """By run."""
+        self.show: Callable[[str], Awaitable[SessionDetail]] | None = None
+        """Reads a session from the cluster."""
+
+    def watch(self, run: str, taken: Allocation) -> None:
+        if taken.session is not None and run not in self.running:
+            self.running[run] = SessionRuntime(self._supervisor, run, taken)
+
+    def forget(self, run: str) -> str:
+        """Close an attempt's streams. Returns the reason if this node closed the session."""
+        if (session := self.running.pop(run, None)) is None:
+            return ""
+        session.close()
+        return "it was idle" if session.closed_idle else ""
+
+    def find(self, session_id: str) -> SessionRuntime:
+        for session in self.running.values():
+            if session.id == session_id:
+                return session
+        raise Conflict(f"session {session_id} is not running")
+
+    async def run(self) -> None:
+        """Check sessions until cancelled."""
+        try:
+            while True:
+                await asyncio.sleep(CHECK_S)
+                if self.running:
+                    with suppress(TimeoutError):
+                        await self._sample()
+                        await asyncio.gather(*map(self._check, self.running.values()))
+        finally:
+            for run in list(self.running):
+                self.forget(run)
+
+    async def _sample(self) -> None:
+        pids = await asyncio.wait_for(self._supervisor.pids(), CHECK_S)
+        used = await asyncio.to_thread(cpu_ms, {pid: run for pid, run in pids.items() if run in self.running})
+        # Samples are not matched to device numbers, so any busy or unmeasured GPU counts.
+        ratios = [gpu.utilization_ratio for gpu in self._gpus.latest] or [None]
+        gpus_busy = any(ratio is None or ratio > BUSY_GPU_RATIO for ratio in ratios)
+        for run, session in self.running.items():
+            session.sample(used.get(run, 0), gpus_busy=gpus_busy)
+
+    async def _check(self, session: SessionRuntime) -> None:
+        if self.show is not None:
+            try:
+                await session.check(await self.show(session.id))
+            except RaftosError:  # Its owner cannot attach during an outage, so that is not idle time.
+                session.touch()

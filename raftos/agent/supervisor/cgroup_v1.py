@@ -1,0 +1,135 @@
+"""Adds the limits of cgroup v1 to another containment, which still tracks and kills the processes.
+
+A command joins a v1 group, below the daemon's own, only for the controllers that limit it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from raftos.agent.supervisor.containment import (
+    CONTROLLERS,
+    Containment,
+    Group,
+    Limits,
+    base_name,
+    counters,
+    remove_group,
+    writable_cgroup,
+)
+from raftos.agent.supervisor.procfs import cgroups, read, write
+
+
+def writable_groups() -> dict[str, Path]:
+    """This process's v1 groups in which it may create children, by controller."""
+    found = {}
+    for name in CONTROLLERS:
+        own = next((each for each in cgroups(Path("/proc/self"), name) if (each / "tasks").is_file()), None)
+        if own and os.access(own, os.W_OK) and os.access(own / "tasks", os.W_OK):
+            found[name] = own
+    return found
+
+
+def _mounts(kind: str) -> list[str]:
+    return [line.split()[4] for line in read("/proc/self/mountinfo").splitlines() if f" - {kind} " in line]
+
+
+def _mirrors(parent: str) -> list[str]:
+    """A container runtime creates its `--cgroup-parent` in every v1 hierarchy, and leaves it there."""
+    return [mount + parent for mount in _mounts("cgroup")]
+
+
+class V1Group:
+    def __init__(self, inner: Group, paths: dict[str, Path]) -> None:
+        self._inner = inner
+        self._paths = paths
+        self._mirrors: list[str] = []
+        self.limits_memory = inner.limits_memory or "memory" in paths
+
+    @property
+    def first(self) -> int | None:
+        return self._inner.first
+
+    @first.setter
+    def first(self, pid: int | None) -> None:
+        self._inner.first = pid
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        with self._inner.entered(), ExitStack() as stack:
+            for path in self._paths.values():
+                os.makedirs(path, exist_ok=True)
+                write(f"{path}/tasks", "0")
+                stack.callback(write, f"{path.parent.parent}/tasks", "0")
+            yield
+
+    def limit(self, limits: Limits) -> frozenset[str]:
+        if path := self._paths.get("cpu"):
+            write(f"{path}/cpu.cfs_quota_us", str(limits.cpu_quota_us))
+        if path := self._paths.get("pids"):
+            write(f"{path}/pids.max", str(limits.pids))
+        if path := self._paths.get("memory"):
+            write(f"{path}/memory.limit_in_bytes", str(limits.memory))
+            write(f"{path}/memory.swappiness", "0")
+            with suppress(OSError):  # It needs swap accounting.
+                write(f"{path}/memory.memsw.limit_in_bytes", str(limits.memory))
+        return self._inner.limit(limits).union(self._paths)
+
+    def container_parent(self) -> str:
+        parent = self._inner.container_parent()
+        self._paths, self._mirrors = {}, _mirrors(parent)  # podman sets the limits.
+        return parent
+
+    def pids(self) -> list[int]:
+        return self._inner.pids()
+
+    def kill(self) -> None:
+        self._inner.kill()
+
+    def cpu_s(self) -> float | None:
+        return self._inner.cpu_s()
+
+    def hit_memory_limit(self) -> bool:
+        if path := self._paths.get("memory"):
+            return counters(f"{path}/memory.oom_control").get("oom_kill", 0) > 0
+        return self._inner.hit_memory_limit()
+
+    def remove(self) -> bool:
+        return self._inner.remove() and all(
+            remove_group(str(path)) for path in (*self._paths.values(), *self._mirrors)
+        )
+
+
+class V1Containment:
+    """`own` is the result of `writable_groups`; `folder` is the agent's."""
+
+    def __init__(self, inner: Containment, own: dict[str, Path], folder: Path) -> None:
+        self._inner = inner
+        self._bases = {name: path / base_name(folder) for name, path in own.items()}
+        self._created = [str(base) for base in self._bases.values()]
+        if unified := writable_cgroup():
+            self._created += _mirrors(str(unified / base_name(folder)).removeprefix(_mounts("cgroup2")[0]))
+        self.kind, self.spared = inner.kind, inner.spared
+        self.limits_memory = inner.limits_memory or "memory" in own
+        self._remove_groups()
+
+    def group(self, run: str, mark: str, limits: Limits) -> Group:
+        paths = {name: self._bases[name] / run for name in self._bases.keys() & limits.controllers}
+        return V1Group(self._inner.group(run, mark, limits), paths)
+
+    def suspend_limits(self) -> None:
+        self._inner.suspend_limits()
+
+    def resume_limits(self) -> None:
+        self._inner.resume_limits()
+
+    def clean_up(self) -> None:
+        self._inner.clean_up()
+        self._remove_groups()
+
+    def _remove_groups(self) -> None:
+        for path in self._created:
+            remove_group(path)

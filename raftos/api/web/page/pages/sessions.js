@@ -1,0 +1,53 @@
+// Opens, lists and closes sessions. Apps are never served under the dashboard's origin, so connecting needs the CLI.
+
+import { Command, Empty, Said, amount, html, shell, to, useState } from "../lib.js";
+import { command, may, useAnswer } from "../live.js";
+
+const TITLES = ["Session", "State", "Owner", "Node", "Share", "Closes", "Details", "Action"];
+const share = ({ cpu, memory, gpu }) => [amount("cpu", cpu), amount("memory", memory), gpu && `${gpu} GPU`].filter(Boolean).join(", ");
+const Field = ({ label, ...input }) => html`<label><span>${label}</span><input type="number" required step="any" min="0" ...${input} /></label>`;
+
+export function Sessions() {
+  const [closed, setClosed] = useState(false), [said, setSaid] = useState();
+  const { answer, problem } = useAnswer("sessions/list", { closed }, ["tasks.", "sessions.", "usage."]);
+  const close = (id) => confirm(`Close session ${id} and kill its processes?`)
+    && command("tasks/cancel", { id }).then(() => setSaid(), (error) => setSaid({ bad: error.message }));
+  return html`
+    <section class="card">
+      <header class="wrap"><h1 class="grow">Sessions</h1><label><input type="checkbox" onChange=${(event) => setClosed(event.target.checked)} /> Show closed</label></header>
+      <${Said} said=${problem ? { bad: problem } : said} />
+      ${answer?.items.length === 0 && html`<${Empty} title="No open sessions"><${Command}>raftos session open<//><//>`}
+      ${answer?.items.length > 0 && html`<div class="scroll"><table>
+        <thead><tr>${TITLES.map((title) => html`<th>${title}</th>`)}</tr></thead>
+        <tbody>${answer.items.map((each) => html`<tr key=${each.id}>
+          <td><a href=${to("tasks", each.id)}><b>${each.id}</b></a> ${each.app}</td><td>${each.state}</td><td>${each.owner}</td><td>${each.node ?? "–"}</td>
+          <td>${share(each.needs)}</td><td>${each.closes_ms ? new Date(each.closes_ms).toLocaleString() : "–"}</td>
+          <td>${each.state === "running" ? html`<code>${shell(`raftos session ${each.app === "shell" ? "attach" : "forward"}`, each.id)}</code>` : each.reason}</td>
+          <td>${may("user") && ["pending", "running"].includes(each.state) && html`<button class="button" onClick=${() => close(each.id)}>Close</button>`}</td>
+        </tr>`)}</tbody></table></div>`}
+    </section>
+    ${may("user") && html`<${Open} />`}`;
+}
+
+function Open() {
+  const [said, setSaid] = useState(), [busy, setBusy] = useState(false);
+  const open = (event) => {
+    event.preventDefault();
+    const form = new FormData(event.target), scaled = (name, unit) => Math.round(Number(form.get(name)) * unit);
+    setBusy(true);
+    command("sessions/open", {
+      app: form.get("app"), duration_ms: scaled("hours", 3_600_000), idle_ms: scaled("idle", 60_000), unenforced: form.has("unenforced"),
+      needs: { cpu: scaled("cpu", 1000), memory: scaled("memory", 2 ** 30), gpu: scaled("gpu", 1) || undefined },
+    }).then(({ id }) => setSaid({ ok: `Opened session ${id}.` }), (error) => setSaid({ bad: error.message })).finally(() => setBusy(false));
+  };
+  return html`
+    <form class="card form" onSubmit=${open}>
+      <header><h2>New session</h2></header>
+      <label><span>App</span><select name="app">${["shell", "jupyter", "desktop"].map((app) => html`<option>${app}</option>`)}</select></label>
+      <${Field} label="Cores" name="cpu" defaultValue="1" /><${Field} label="Memory in GiB" name="memory" defaultValue="1" />
+      <${Field} label="GPUs" name="gpu" step="1" defaultValue="0" /><${Field} label="Hours" name="hours" defaultValue="4" />
+      <${Field} label="Idle minutes (0: no limit)" name="idle" defaultValue="0" />
+      <label><span>Allow unenforced limits</span><input type="checkbox" name="unenforced" /></label>
+      <${Said} said=${said} /><button class="button" disabled=${busy}>Open</button>
+    </form>`;
+}

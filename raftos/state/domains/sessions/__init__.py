@@ -1,0 +1,3 @@
+"""Interactive sessions."""
+
+from raftos.state.domains.sessions.vocabulary import *

@@ -1,0 +1,142 @@
+"""Reads sessions, which are the submissions that have a `session_ms`, and finds those that must close."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import NamedTuple
+
+from raftos.errors import NotFound
+from raftos.levels import SESSIONS_SINCE
+from raftos.state.clock import wall_of
+from raftos.state.command import Command
+from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.sessions.vocabulary import (
+    ExpireSession,
+    ListSessions,
+    SessionDetail,
+    SessionPage,
+    SessionState,
+    ShowSession,
+)
+from raftos.state.domains.tasks import Show, metering
+from raftos.state.domains.tasks import queries as tasks
+from raftos.state.domains.tasks.instance import SessionOptions
+from raftos.state.domains.tasks.lifecycle import ASSIGNED, PENDING, RUNNING, STOPPING, decode_kept
+from raftos.state.limits import MOST_COLUMN
+from raftos.state.tally import enabled_level
+
+LOST_AFTER_MS = 5 * 60_000
+# These reasons are stored, so their text never changes.
+EXPIRED = "it reached its time limit"
+OVER_BUDGET = "its owner's budget is exhausted"
+NODE_LOST = "its node was lost"
+
+_STATES: dict[int, SessionState] = {
+    PENDING: "pending",
+    ASSIGNED: "pending",
+    RUNNING: "running",
+    STOPPING: "closing",
+}
+_LOAD = """
+SELECT kept, state, node, attempt, since_ms, session_ms, session_reason
+FROM submissions JOIN tasks ON tasks.id = submissions.id << 20
+WHERE submissions.id = ? AND session_ms IS NOT NULL
+"""
+_LIST = """
+SELECT id FROM submissions INDEXED BY submissions_sessions
+WHERE session_ms IS NOT NULL AND (? OR ended_ms IS NULL) AND id < ? AND {} ORDER BY id DESC LIMIT ?
+"""
+_REACHABLE = "SELECT 1 FROM agents WHERE name = ? AND (state != 'down' OR since_ms > ?)"
+
+
+class SessionRecord(NamedTuple):
+    origin: Origin
+    options: SessionOptions
+    state: SessionState
+    node: str
+    attempt: int
+    since_ms: int
+    duration_ms: int
+    reason: str | None
+
+
+def load(db: sqlite3.Connection, session: str) -> SessionRecord | None:
+    if (row := db.execute(_LOAD, (int(session),)).fetchone()) is None:
+        return None
+    kept = decode_kept(row[0])
+    assert kept.origin is not None
+    assert kept.session is not None
+    return SessionRecord(kept.origin, kept.session, _STATES.get(row[1], "closed"), *row[2:])
+
+
+def missing(session: str) -> str:
+    return f"there is no session {session}; `raftos session ls` lists them"
+
+
+def _deadline(db: sqlite3.Connection, record: SessionRecord) -> tuple[int, str]:
+    """The cluster time at which a running session closes, and why."""
+    expiry = record.since_ms + record.duration_ms, EXPIRED
+    closing_ms = metering.closing_ms(db, record.origin.principal)
+    return expiry if closing_ms is None else min(expiry, (closing_ms, OVER_BUDGET))
+
+
+def reason_to_close(db: sqlite3.Connection, record: SessionRecord, now_ms: int) -> str:
+    if record.state not in {"running", "closing"}:
+        return ""
+    if not db.execute(_REACHABLE, (record.node, now_ms - LOST_AFTER_MS)).fetchone():
+        return NODE_LOST
+    deadline_ms, reason = _deadline(db, record)
+    return reason if record.state == "running" and deadline_ms <= now_ms else ""
+
+
+def show(db: sqlite3.Connection, query: ShowSession) -> SessionDetail:
+    if enabled_level(db) < SESSIONS_SINCE:
+        raise NotFound(missing(query.id))
+    return detail(db, query.id)
+
+
+def detail(db: sqlite3.Connection, session: str) -> SessionDetail:
+    if (record := load(db, session)) is None:
+        raise NotFound(missing(session))
+    task, principal = tasks.show(db, Show(session)), record.origin.principal
+    deadline_ms, cause = _deadline(db, record)
+    [(closes_ms,)] = db.execute(f"SELECT {wall_of('?1')}", (deadline_ms,))
+    usual = {"succeeded": "its last window was closed", "cancelled": "it was closed"}.get(task.state, "")
+    return SessionDetail(
+        id=task.id,
+        state=record.state,
+        owner=task.owner,
+        principal=principal if principals.belongs_to(db, record.origin, principal) else None,
+        node=task.node,
+        app=record.options.app,
+        needs=task.needs,
+        ports=task.ports,
+        duration_ms=record.duration_ms,
+        idle_ms=record.options.idle_ms,
+        unenforced=record.options.unenforced,
+        closes_ms=closes_ms if record.state == "running" else None,
+        over_budget=cause == OVER_BUDGET,
+        reason=record.reason or task.waits_for or task.reason or usual,
+    )
+
+
+def session_ids(db: sqlite3.Connection, query: ListSessions, principal: int | None = None) -> list[str]:
+    """One more than the query's limit, if there are more."""
+    if enabled_level(db) < SESSIONS_SINCE:
+        return []
+    values = query.closed, int(query.cursor or MOST_COLUMN), query.limit + 1
+    return [str(number) for (number,) in db.execute(_LIST.format(tasks.owned_by(principal)), values)]
+
+
+def list_sessions(db: sqlite3.Connection, query: ListSessions, principal: int | None = None) -> SessionPage:
+    ids = session_ids(db, query, principal)
+    items = [detail(db, each) for each in ids[: query.limit] if load(db, each)]
+    return SessionPage(items, ids[-2] if len(ids) > query.limit else None)
+
+
+def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
+    return [
+        ExpireSession(each)
+        for each in session_ids(db, ListSessions())
+        if (record := load(db, each)) and reason_to_close(db, record, now_ms)
+    ]

@@ -1,0 +1,70 @@
+"""Placement requirements, deadlines and the loss of a session's node."""
+
+import pytest
+
+from raftos.levels import LEVEL
+from raftos.state.domains.access import Origin, PutUser, RemoveUser
+from raftos.state.domains.agents import Mark, Register
+from raftos.state.domains.sessions import ExpireSession, ExtendSession, ListSessions, OpenSession, ShowSession
+from raftos.state.domains.tasks import Assign, Assignment, task_of
+from tests.unit.enabling import enabled
+from tests.unit.state.test_tasks import refusal
+
+USER = Origin("user:dev")
+
+
+@pytest.fixture
+def cluster(feeders):
+    feeder = feeders()
+    enabled(feeder.machine)
+    feeder.ok(PutUser("dev", "admin"))
+    feeder.ok(
+        Register(
+            term=1,
+            id="a",
+            name="n1",
+            capacity={"cpu": 1000, "memory": 1 << 30},
+            labels={"tmux": "yes"},
+            level=LEVEL,
+        )
+    )
+    yield feeder
+    feeder.machine.check()
+
+
+@pytest.fixture
+def session(cluster):
+    opened = cluster.ok(OpenSession(duration_ms=600_000, unenforced=True, origin=USER))["id"]
+    cluster.ok(Assign(1, (Assignment("n1", (task_of(opened),), start=True),)))
+    return opened
+
+
+def test_node_without_kernel_limits_needs_unenforced(cluster):
+    assert refusal(cluster, OpenSession()) == "conflict"
+    cluster.ok(PutUser("dev", "user"))
+    assert refusal(cluster, OpenSession(unenforced=True, origin=USER)) == "conflict", "it is not isolated"
+    assert not cluster.ask(ListSessions(closed=True)).items
+
+
+def test_extension_overtakes_a_proposed_expiry(cluster, session):
+    cluster.now_ms += 601_000
+    assert ExpireSession(session) in cluster.due()
+    cluster.ok(ExtendSession(session, 60_000, USER))
+    assert refusal(cluster, ExpireSession(session)) == "conflict"
+    cluster.now_ms += 60_000
+    assert cluster.ok(ExpireSession(session))["state"] == "closing"
+
+
+def test_session_closes_five_minutes_after_its_node_went_down(cluster, session):
+    cluster.ok(Mark(1, "n1", "down"))
+    cluster.now_ms += 290_000
+    assert ExpireSession(session) not in cluster.due()
+    cluster.now_ms += 11_000
+    assert ExpireSession(session) in cluster.due()
+    assert cluster.ok(ExpireSession(session))["state"] == "closed"
+
+
+def test_new_user_of_the_same_name_does_not_own_it(cluster, session):
+    cluster.do(RemoveUser("dev"), PutUser("dev", "admin"))
+    assert cluster.ask(ShowSession(session)).principal is None
+    assert refusal(cluster, ExtendSession(session, 60_000, USER)) == "denied"
