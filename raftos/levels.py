@@ -92,6 +92,9 @@ SESSIONS_SINCE = 4
 SERVICES_SINCE = 4
 """From this level on there are services."""
 
+S3_KEYS_SINCE = 4
+"""From this level on the path limit excludes the top folder, and `files.mkdir` has `keep_parents`."""
+
 LEDGER_SINCE = 4
 """From this level on there is a ledger."""
 

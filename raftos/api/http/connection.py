@@ -485,5 +485,6 @@ def render_head(answer: Response, framing: str, *, last: bool) -> bytes:
     close = "Connection: close\r\n" if last else ""
     if answer.status == HTTPStatus.NO_CONTENT:
         framing = ""  # There is no body, not even an empty one (RFC 9110, 8.6).
-    caching = "" if "cache-control: " in answer.headers else "Cache-Control: no-store\r\n"
+    no_store = answer.no_store and "cache-control: " not in answer.headers
+    caching = "Cache-Control: no-store\r\n" if no_store else ""
     return f"{common}{caching}{close}{answer.headers}{framing}\r\n".encode("latin-1")

@@ -40,6 +40,8 @@ class Response(msgspec.Struct):
     body: bytes
     content_type: str = JSON
     headers: str = ""
+    no_store: bool = True
+    """Add `Cache-Control: no-store`, unless `headers` has that header."""
 
 
 Block = bytes | bytearray | memoryview

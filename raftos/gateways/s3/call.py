@@ -20,7 +20,7 @@ from raftos.gateways.s3.xml import XML, Element, render
 from raftos.member.member import Member
 from raftos.member.policy.files import require_visible
 from raftos.rpc.base import Identity
-from raftos.state.command import Command, Query
+from raftos.state.command import MAX_ROWS, Command, Query
 from raftos.state.domains import files
 
 Value = TypeVar("Value")
@@ -29,6 +29,8 @@ KEPT = (
     "content-type", "cache-control", "content-disposition", "content-encoding", "content-language", "expires",
 )  # fmt: skip
 """Headers that come back as they were given, beside those of the user."""
+FOLDER_TYPE = "application/x-directory"
+EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
 META = "x-amz-meta-"
 MAX_META_BYTES = 2 * 1024
 
@@ -110,6 +112,8 @@ class Call:
     async def open(self, bucket: str = "", key: str = "") -> files.Opened:
         """The object of this call, or another one. Raises S3Error."""
         bucket, key = bucket or self.bucket, key or self.key
+        if key.endswith("/"):
+            return await self._open_folder(bucket, key)
         try:
             opened = await self.ask(files.Open(path_of(bucket, key)))
         except (NotFound, Conflict, InvalidInput):
@@ -117,6 +121,35 @@ class Call:
             raise S3Error("NoSuchKey", f"there is no object {key}", 404) from None
         assert isinstance(opened, files.Opened)
         return opened
+
+    async def _open_folder(self, bucket: str, key: str) -> files.Opened:
+        """A folder that was created explicitly, as an empty object of version 0."""
+        await self.require_bucket(bucket)
+        found = (await self.ask(files.Walk(f"/{bucket}", prefix=key, limit=1))).items
+        if not found or found[0].name != key:
+            raise S3Error("NoSuchKey", f"there is no object {key}", 404)
+        return files.Opened(
+            path=path_of(bucket, key),
+            version=0,
+            size_bytes=0,
+            sha256="",
+            modified_ms=found[0].modified_ms,
+            group=0,
+            content=0,
+            segments=[],
+            headers={"etag": EMPTY_MD5, "content-type": FOLDER_TYPE},
+        )
+
+    async def parts_of(self, content: int) -> dict[int, files.FilePart]:
+        """The parts of an upload or object that the caller may access, by number."""
+        found: dict[int, files.FilePart] = {}
+        while True:
+            page = (
+                await self.files.groups.ask(files.Parts(content, max(found, default=0)), fresh=True)
+            ).items
+            found.update((each.number, each) for each in page)
+            if len(page) < MAX_ROWS:
+                return found
 
     def described(self) -> dict[str, str]:
         """The headers to keep with an object. Raises S3Error."""

@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 from raftos.gateways.s3.errors import S3Error
+from raftos.gateways.s3.xml import Element
 
 PREFIX = "x-amz-checksum-"
 TYPE, ALGORITHM = "x-amz-checksum-type", "x-amz-checksum-algorithm"
@@ -60,6 +61,14 @@ def begin(name: str) -> Digest:
 def shown(name: str, digest: bytes) -> dict[str, str]:
     """A checksum of something whole, as headers."""
     return {PREFIX + name: b64encode(digest).decode(), TYPE: FULL}
+
+
+def elements(headers: Mapping[str, str], *, with_type: bool = True) -> list[Element]:
+    """The checksum headers as XML elements, such as `ChecksumCRC32`."""
+    found: list[Element] = [
+        (f"Checksum{name.upper()}", headers[PREFIX + name]) for name in NAMES if PREFIX + name in headers
+    ]
+    return [*found, ("ChecksumType", headers[TYPE])] if with_type and TYPE in headers else found
 
 
 def wanted(headers: Mapping[str, str]) -> tuple[str, str] | None:

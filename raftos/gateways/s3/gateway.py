@@ -12,6 +12,8 @@ import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -24,6 +26,7 @@ from raftos.files.manager import Files
 from raftos.gateways.s3 import get, listing, multipart, sigv4, write
 from raftos.gateways.s3.call import Call, Space, document, lines
 from raftos.gateways.s3.errors import S3Error, not_there, refusal
+from raftos.gateways.s3.upload_listing import list_uploads, uploads_in
 from raftos.gateways.s3.xml import XML
 from raftos.member.member import Member
 from raftos.security.throttle import AuthThrottle
@@ -60,12 +63,17 @@ async def create_bucket(call: Call) -> Response:
 async def delete_bucket(call: Call) -> Response:
     call.allow("files.remove")
     await call.require_bucket()
+    # Listed first, so that those of a new bucket with this name are left alone.
+    uploads = [each.upload async for each in uploads_in(call)]
     try:
         await call.do(files.Remove(f"/{call.bucket}"), files.Removed)
     except NotFound:
         raise S3Error("NoSuchBucket", f"there is no bucket {call.bucket}", 404) from None
     except Conflict:
         raise S3Error("BucketNotEmpty", "delete the objects of the bucket first", 409) from None
+    for upload in uploads:
+        with suppress(NotFound):
+            await call.do(files.Abandon(upload), files.Abandoned)
     return Response(204, b"")
 
 
@@ -93,7 +101,7 @@ BUCKET: Final[Mapping[tuple[str, str], Handler]] = {
     ("DELETE", ""): delete_bucket,
     ("GET", ""): listing.objects,
     ("GET", "versions"): listing.versions,
-    ("GET", "uploads"): multipart.uploads,
+    ("GET", "uploads"): list_uploads,
     ("GET", "location"): locate,
     ("GET", "versioning"): show_versioning,
     ("POST", "delete"): write.delete_many,
@@ -187,6 +195,11 @@ class Gateway:
         return await _handler_of(call)(call)
 
 
+async def _report_unset(code: str, call: Call) -> Response:
+    await call.require_bucket()
+    raise S3Error(code, "this configuration does not exist and cannot be set", 404)
+
+
 def _sha256(body: bytes) -> str:
     return hashlib.sha256(body).hexdigest()
 
@@ -203,5 +216,5 @@ def _handler_of(call: Call) -> Handler:
     if handler is not None:
         return handler
     if method == "GET" and part in UNSET:
-        raise S3Error(UNSET[part], "this configuration does not exist and cannot be set", 404)
+        return partial(_report_unset, UNSET[part])
     raise not_there(f"{method} of {part or 'this'} is not supported")

@@ -15,21 +15,18 @@ from raftos.api.http.responses import Response, StreamAnswer
 from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.call import KEPT, META, Call, document, etag_of, lines, names, told
 from raftos.gateways.s3.errors import S3Error, precondition
+from raftos.gateways.s3.listing import bounded
 from raftos.gateways.s3.xml import Element
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import files
 
 OCTETS = "binary/octet-stream"
-FOLDER_TYPE = "application/x-directory"
-EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
 
 
 async def read(call: Call) -> Response:
     """GET and HEAD of an object."""
     if call.parameters.get("versionId", "null") != "null":
         raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
-    if call.key.endswith("/"):
-        return await _read_folder(call)
     opened = await call.open()
     etag = etag_of(opened.headers, opened.sha256)
     headers = {
@@ -39,7 +36,7 @@ async def read(call: Call) -> Response:
         "Content-Security-Policy": "sandbox",
     }
     if not check_conditions(call, etag, opened.modified_ms):
-        return Response(304, b"", OCTETS, lines(headers))
+        return Response(304, b"", OCTETS, lines(headers), no_store=False)
     status, start, stop, of_part = await _chosen(call, opened, headers)
     kept = {name: value for name, value in opened.headers.items() if name in KEPT or name.startswith(META)}
     kept |= _overridden(call)
@@ -52,20 +49,10 @@ async def read(call: Call) -> Response:
             {**opened.headers, **(of_part or {}), **_type(opened)}
         )
     kind, shown = told(kind), lines(headers | kept)
-    response = StreamAnswer(status, b"", kind, shown, run=no_body, size_bytes=stop - start)
+    response = StreamAnswer(status, b"", kind, shown, no_store=False, run=no_body, size_bytes=stop - start)
     if call.request.method == "HEAD":
         return response
     return with_body(response, await call.files.downloads.begin(opened, start, stop), opened.path)
-
-
-async def _read_folder(call: Call) -> Response:
-    """A key that ends in `/` is a folder that was made on purpose, and has no bytes."""
-    await call.require_bucket()
-    found = await call.ask(files.Walk(f"/{call.bucket}", prefix=call.key, limit=1))
-    if not found.items or found.items[0].name != call.key:
-        raise S3Error("NoSuchKey", f"there is no object {call.key}", 404)
-    modified = formatdate(found.items[0].modified_ms // 1000, usegmt=True)
-    return Response(200, b"", FOLDER_TYPE, lines({"ETag": f'"{EMPTY_MD5}"', "Last-Modified": modified}))
 
 
 def check_conditions(call: Call, etag: str, modified_ms: int, prefix: str = "") -> bool:
@@ -175,10 +162,11 @@ async def attributes(call: Call) -> Response:
     found: list[Element] = []
     if "ETag" in wanted:
         found.append(("ETag", etag_of(opened.headers, opened.sha256)))
-    if "Checksum" in wanted and (known := _checksum(opened.headers)):
-        found.append(("Checksum", [(checksum_name(name), value) for name, value in known.items()]))
+    if "Checksum" in wanted and (known := checksums.elements(opened.headers)):
+        found.append(("Checksum", known))
     if "ObjectParts" in wanted and (sizes := parts_in(opened)):
-        found.append(("ObjectParts", [("PartsCount", len(sizes))]))
+        page = await _part_page(call, opened) if _checksum(opened.headers) else []
+        found.append(("ObjectParts", [("PartsCount", len(sizes)), *page]))
     if "StorageClass" in wanted:
         found.append(("StorageClass", "STANDARD"))
     if "ObjectSize" in wanted:
@@ -187,13 +175,26 @@ async def attributes(call: Call) -> Response:
     return document("GetObjectAttributesResponse", found, lines({"Last-Modified": modified}))
 
 
+async def _part_page(call: Call, opened: files.Opened) -> list[Element]:
+    limit = bounded("x-amz-max-parts", call.header("x-amz-max-parts") or str(MAX_ROWS), MAX_ROWS)
+    after = bounded(
+        "x-amz-part-number-marker", call.header("x-amz-part-number-marker") or "0", files.MAX_PARTS
+    )
+    rest = [part for part in (await call.parts_of(opened.content)).values() if part.number > after]
+    page = rest[:limit]
+    found: list[Element] = [
+        ("PartNumberMarker", after),
+        ("NextPartNumberMarker", page[-1].number if page else after),
+        ("MaxParts", limit),
+        ("IsTruncated", len(rest) > limit),
+    ]
+    for part in page:
+        checksum = checksums.elements(part.headers, with_type=False)
+        found.append(("Part", [("PartNumber", part.number), ("Size", part.size_bytes), *checksum]))
+    return found
+
+
 async def tags(call: Call) -> Response:
     """GetObjectTagging: there are none."""
     await call.open()
     return document("Tagging", [("TagSet", [])])
-
-
-def checksum_name(header: str) -> str:
-    """The name in documents of what is a header elsewhere: `ChecksumCRC32`."""
-    name = header.removeprefix(checksums.PREFIX)
-    return "ChecksumType" if name == "type" else f"Checksum{name.upper()}"

@@ -14,9 +14,8 @@ from urllib.parse import quote
 
 from raftos.api.http.responses import Response
 from raftos.errors import NotFound
-from raftos.gateways.s3.call import Call, document, etag_of
+from raftos.gateways.s3.call import EMPTY_MD5, Call, document, etag_of
 from raftos.gateways.s3.errors import S3Error
-from raftos.gateways.s3.get import EMPTY_MD5
 from raftos.gateways.s3.xml import Element
 from raftos.state.domains import files
 
@@ -34,8 +33,8 @@ class Page(NamedTuple):
 
 
 def moment(time_ms: int) -> str:
-    """A time as documents have it."""
-    return f"{_second_of(time_ms // 1000)}.{time_ms % 1000:03}Z"
+    """A time as documents have it: in whole seconds, so that it equals the Last-Modified header."""
+    return f"{_second_of(time_ms // 1000)}.000Z"
 
 
 @lru_cache(4096)
@@ -54,7 +53,7 @@ class _Listing:
         self._is_quoted = parameters.get("encoding-type") == "url"
 
     def name(self, text: str) -> str:
-        return quote(text, safe="/") if self._is_quoted else text
+        return encoded(self.call, text)
 
     async def page(self, after: str) -> Page:
         """Raises S3Error without the bucket."""
@@ -137,6 +136,11 @@ class _Listing:
         return [*shown, owner(self.call)] if owned else shown
 
 
+def encoded(call: Call, key: str) -> str:
+    """A key in the encoding that the request asks for."""
+    return quote(key, safe="/") if call.parameters.get("encoding-type") == "url" else key
+
+
 def owner(call: Call) -> Element:
     """Whoever asks: there is no other owner than the cluster."""
     return "Owner", [("ID", call.who.name), ("DisplayName", call.who.name)]
@@ -144,7 +148,11 @@ def owner(call: Call) -> Element:
 
 def number_in(call: Call, name: str, most: int) -> int:
     """A parameter that says how many; `most` without it. Raises S3Error."""
-    text = call.parameters.get(name) or str(most)
+    return bounded(name, call.parameters.get(name) or str(most), most)
+
+
+def bounded(name: str, text: str, most: int) -> int:
+    """Parse a number, and cap it at `most`. Raises S3Error."""
     if not text.isdecimal():
         raise S3Error("InvalidArgument", f"{name} must be a number from 0 to {most}")
     return min(int(text), most)

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Mapping
 
 from raftos.api.http.responses import Response
 from raftos.errors import Conflict, NotFound
@@ -17,7 +18,7 @@ from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.bodies import Body
 from raftos.gateways.s3.call import Call, document, lines
 from raftos.gateways.s3.errors import S3Error
-from raftos.gateways.s3.get import checksum_name, span
+from raftos.gateways.s3.get import span
 from raftos.gateways.s3.listing import moment, number_in, owner
 from raftos.gateways.s3.stream_copy import pour
 from raftos.gateways.s3.write import expected_version, lost, source_of
@@ -36,7 +37,9 @@ async def create(call: Call) -> Response:
     await call.require_bucket()
     files.check_path(call.path, "key")
     agreed = checksums.agreed({name: call.header(name) or "" for name in _AGREED if call.header(name)})
-    upload = os.urandom(files.UPLOAD_BYTES)
+    # Uploads are listed by id, and S3 lists the oldest first.
+    began = (time.time_ns() // 1000).to_bytes(7, "big")
+    upload = began + os.urandom(files.UPLOAD_BYTES - len(began))
     await call.do(files.Begin(upload, call.path, {**call.described(), **agreed}), files.BegunFile)
     named: list[Element] = [("Bucket", call.bucket), ("Key", call.key), ("UploadId", upload.hex())]
     return document("InitiateMultipartUploadResult", named, lines(agreed))
@@ -133,18 +136,13 @@ async def copy_part(call: Call) -> Response:
 
     part = await pour(call, source, start, stop, end, look, with_sha256=False)
     return document(
-        "CopyPartResult", [("LastModified", moment(part.modified_ms)), ("ETag", f'"{md5.hexdigest()}"')]
+        "CopyPartResult",
+        [
+            ("LastModified", moment(part.modified_ms)),
+            ("ETag", f'"{md5.hexdigest()}"'),
+            *checksums.elements(part.headers, with_type=False),
+        ],
     )
-
-
-async def _parts(call: Call, content: int) -> dict[int, files.FilePart]:
-    """The parts of an upload that the caller may access, by number."""
-    found: dict[int, files.FilePart] = {}
-    while True:
-        page = (await call.files.groups.ask(files.Parts(content, max(found, default=0)), fresh=True)).items
-        found.update((each.number, each) for each in page)
-        if len(page) < MAX_ROWS:
-            return found
 
 
 def _read_list(body: bytes) -> list[dict[str, str]]:
@@ -171,13 +169,13 @@ async def complete(call: Call) -> Response:
         return await _completed_before(call)
     await call.require_bucket()
     expected = await expected_version(call)
-    there = await _parts(call, begun.content)
+    there = await call.parts_of(begun.content)
     parts: list[files.FilePart] = []
     for each in wanted:
         part = there.get(int(each["PartNumber"]))
         if part is None or each.get("ETag", "").strip('"') != part.headers["etag"]:
             raise S3Error("InvalidPart", f"part {each['PartNumber']} does not exist with this ETag")
-        if any(each.get(name, value) != value for name, value in _checksums(part.headers)):
+        if any(each.get(name, value) != value for name, value in checksums.elements(part.headers)):
             raise S3Error("InvalidPart", f"part {each['PartNumber']} does not match the declared checksum")
         parts.append(part)
     if any(part.size_bytes < LEAST_BYTES for part in parts[:-1]):
@@ -199,7 +197,7 @@ async def complete(call: Call) -> Response:
     except NotFound:
         return await _completed_before(call)
     except Conflict as error:
-        if await _parts(call, begun.content) != there:
+        if await call.parts_of(begun.content) != there:
             return await complete(call)  # One came again meanwhile, as one does whose answer was lost.
         raise lost(error, with_condition=expected is not None) from None
     return _completed(call, headers)
@@ -226,13 +224,8 @@ def _completed(call: Call, headers: Mapping[str, str]) -> Response:
         ("Key", call.key),
         ("ETag", f'"{headers["etag"]}"'),
     ]
-    found += _checksums(headers)
+    found += checksums.elements(headers)
     return document("CompleteMultipartUploadResult", found)
-
-
-def _checksums(headers: Mapping[str, str]) -> Sequence[Element]:
-    known = [name for name in headers if name.startswith(checksums.PREFIX) and name != checksums.ALGORITHM]
-    return [(checksum_name(name), headers[name]) for name in known]
 
 
 async def abort(call: Call) -> Response:
@@ -275,43 +268,5 @@ async def parts(call: Call) -> Response:
             ("ETag", f'"{part.headers["etag"]}"'),
             ("Size", part.size_bytes),
         ]
-        found.append(("Part", [*told, *_checksums(part.headers)]))
+        found.append(("Part", [*told, *checksums.elements(part.headers)]))
     return document("ListPartsResult", found)
-
-
-async def uploads(call: Call) -> Response:
-    """ListMultipartUploads. The marker of an upload is the number of its contents."""
-    await call.require_bucket()
-    if call.parameters.get("delimiter"):
-        raise S3Error("NotImplemented", "listing uploads with a delimiter is not supported", 501)
-    limit = number_in(call, "max-uploads", MAX_ROWS - 1)
-    start = f"/{call.bucket}/"
-    key, marker = call.parameters.get("key-marker", ""), call.parameters.get("upload-id-marker", "")
-    last = int(marker) if marker.isdecimal() else files.LAST_CONTENT
-    query = files.Uploads(
-        start + call.parameters.get("prefix", ""), start + key if key else "", last if key else 0, limit + 1
-    )
-    page = (await call.ask(query)).items
-    shown = page[:limit]
-    found: list[Element] = [
-        ("Bucket", call.bucket),
-        ("KeyMarker", key),
-        ("UploadIdMarker", marker),
-        ("Prefix", call.parameters.get("prefix", "")),
-        ("MaxUploads", limit),
-        ("IsTruncated", len(page) > limit),
-    ]
-    if len(page) > limit and shown:
-        found += [
-            ("NextKeyMarker", shown[-1].path.removeprefix(start)),
-            ("NextUploadIdMarker", str(shown[-1].content)),
-        ]
-    for each in shown:
-        named: list[Element] = [("Key", each.path.removeprefix(start)), ("UploadId", each.upload.hex())]
-        found.append(
-            (
-                "Upload",
-                [*named, owner(call), ("StorageClass", "STANDARD"), ("Initiated", moment(each.began_ms))],
-            )
-        )
-    return document("ListMultipartUploadsResult", found)

@@ -14,14 +14,16 @@ import time
 from raftos.api.http.responses import Response
 from raftos.errors import Conflict, NotFound, RaftosError
 from raftos.files.upload import Stored, is_short
+from raftos.gateways.s3 import checksums
 from raftos.gateways.s3.bodies import Body
-from raftos.gateways.s3.call import Call, document, etag_of, lines, names, path_of
+from raftos.gateways.s3.call import EMPTY_MD5, Call, document, etag_of, lines, names, path_of
 from raftos.gateways.s3.errors import S3Error, not_there, precondition, s3_error
-from raftos.gateways.s3.get import EMPTY_MD5, check_conditions
+from raftos.gateways.s3.get import check_conditions
 from raftos.gateways.s3.listing import moment
 from raftos.gateways.s3.sigv4 import decoded
 from raftos.gateways.s3.stream_copy import pour
 from raftos.gateways.s3.xml import Document, Element, Malformed
+from raftos.levels import S3_KEYS_SINCE
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
 
@@ -35,7 +37,9 @@ async def put(call: Call) -> Response:
     call.refuse_what_is_not_there()
     await call.require_bucket()
     if call.key.endswith("/"):
-        return await _make_folder(call)
+        body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
+        await _make_folder(call, await body.fill(memoryview(bytearray(1))))
+        return Response(200, b"", headers=lines({"ETag": f'"{EMPTY_MD5}"'}))
     files.check_path(call.path, "key")
     expected = await expected_version(call)
     body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
@@ -80,15 +84,15 @@ def lost(error: Conflict, *, with_condition: bool) -> S3Error:
     return s3_error(error)
 
 
-async def _make_folder(call: Call) -> Response:
+async def _make_folder(call: Call, size_bytes: int) -> None:
     """A key that ends in `/`, as many programs put them to have empty folders."""
     if call.header("if-match") or call.header("if-none-match"):
         raise not_there("conditional writes are not supported for folders")
-    body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
-    if await body.fill(memoryview(bytearray(1))):
+    if size_bytes:
         raise S3Error("InvalidArgument", "a key that ends in `/` is a folder, and must have an empty body")
-    await call.do(files.Mkdir(call.path.removesuffix("/")), files.Status)
-    return Response(200, b"", headers=lines({"ETag": f'"{EMPTY_MD5}"'}))
+    path = call.path.removesuffix("/")
+    is_enabled = call.space.member.machine.level >= S3_KEYS_SINCE
+    await call.do(files.Mkdir(path, keep_parents=False) if is_enabled else files.Mkdir(path), files.Status)
 
 
 async def expected_version(call: Call) -> int | None:
@@ -136,19 +140,20 @@ async def copy(call: Call) -> Response:
     call.allow("files.copy")
     call.refuse_what_is_not_there()
     await call.require_bucket()
-    files.check_path(call.path, "key")
+    files.check_path(call.path.removesuffix("/"), "key")
+    algorithm = (call.header(checksums.ALGORITHM) or "").lower()
+    if algorithm and algorithm not in checksums.NAMES:
+        raise S3Error("InvalidRequest", f"the supported checksums are {', '.join(checksums.NAMES)}")
     replaces = (call.header("x-amz-metadata-directive") or "COPY").upper() == "REPLACE"
     expected = await expected_version(call)
     for turn in range(COPY_TRIES):
         source = await source_of(call)
-        if source.path == call.path and not replaces:
+        if source.path == call.path and not replaces and not algorithm:
             raise S3Error("InvalidRequest", "copying an object to itself requires new metadata")
-        etag = etag_of(source.headers, source.sha256)
-        kept = {name: value for name, value in source.headers.items() if name in {"etag", "parts"}}
-        kept |= {name: value for name, value in source.headers.items() if name.startswith("x-amz-checksum-")}
-        headers = {**call.described(), **kept} if replaces else None
+        kept = {name: value for name, value in source.headers.items() if _is_derived(name)}
+        headers = {**call.described(), **kept} if replaces else source.headers
         try:
-            await _copy(call, source, expected, headers)
+            headers = await _copy(call, source, expected, headers, algorithm)
         except NotFound:
             if turn + 1 == COPY_TRIES:
                 raise
@@ -156,29 +161,59 @@ async def copy(call: Call) -> Response:
         except Conflict as error:
             raise lost(error, with_condition=expected is not None) from None
         break
+    modified, etag = moment(int(time.time() * 1000)), etag_of(headers, source.sha256)
     return document(
-        "CopyObjectResult", [("LastModified", moment(int(time.time() * 1000))), ("ETag", f'"{etag}"')]
+        "CopyObjectResult", [("LastModified", modified), ("ETag", f'"{etag}"'), *checksums.elements(headers)]
     )
 
 
-async def _copy(
-    call: Call, source: files.Opened, expected: int | None, headers: dict[str, str] | None
-) -> files.Written:
-    """No bytes move, unless the folder of the copy keeps them on more members."""
-    policy = await call.files.groups.ask(files.Policy(call.path))
-    if files.copies_of(source.group) >= policy.copies:
-        command = files.Copy(source.path, call.path, source.version, expected, headers=headers)
-        return await call.do(command, files.Written)
-    kept = source.headers if headers is None else headers
-    kept = {name: value for name, value in kept.items() if name != "parts"}  # It is one piece now.
+def _is_derived(header: str) -> bool:
+    """Whether a stored header follows from the contents."""
+    return header in {"etag", "parts"} or header.startswith(checksums.PREFIX)
 
-    async def end(stored: Stored) -> files.Written:
+
+async def _copy(
+    call: Call, source: files.Opened, expected: int | None, headers: dict[str, str], algorithm: str
+) -> dict[str, str]:
+    """Returns the headers of the copy. No bytes move, unless it needs more replicas or a new checksum."""
+    if call.key.endswith("/"):
+        await _make_folder(call, source.size_bytes)
+        return {"etag": EMPTY_MD5}
+    if headers.get(checksums.TYPE) == checksums.FULL and checksums.PREFIX + algorithm in headers:
+        algorithm = ""
+    policy = await call.files.groups.ask(files.Policy(call.path))
+    if algorithm or not source.version or files.copies_of(source.group) < policy.copies:
+        return await _rewrite(call, source, expected, headers, algorithm)
+    changed = None if headers == source.headers else headers
+    await call.do(
+        files.Copy(source.path, call.path, source.version, expected, headers=changed), files.Written
+    )
+    return headers
+
+
+async def _rewrite(
+    call: Call, source: files.Opened, expected: int | None, headers: dict[str, str], algorithm: str
+) -> dict[str, str]:
+    """Store the contents again, as one part. With `algorithm`, the checksum and the ETag are computed."""
+    digests = {name: checksums.begin(name) for name in ("md5", algorithm)} if algorithm else {}
+
+    def look(content: memoryview) -> None:
+        for digest in digests.values():
+            digest.update(content)
+
+    async def end(stored: Stored) -> dict[str, str]:
+        kept = {name: value for name, value in headers.items() if name != "parts"}
+        if algorithm:
+            kept = {name: value for name, value in kept.items() if not _is_derived(name)}
+            kept["etag"] = digests["md5"].digest().hex()
+            kept |= checksums.shown(algorithm, digests[algorithm].digest())
         command = files.Commit(
             stored.upload, call.path, stored.size_bytes, stored.sha256, expected, headers=kept
         )
-        return await call.do(command, files.Written)
+        await call.do(command, files.Written)
+        return kept
 
-    return await pour(call, source, 0, source.size_bytes, end)
+    return await pour(call, source, 0, source.size_bytes, end, look)
 
 
 # Deletions

@@ -252,7 +252,7 @@ def apply_mkdir(db: sqlite3.Connection, command: Mkdir, context: Context) -> Res
         return Rejected("conflict", f"{shown(command.path)} is a file; the folder needs another name")
     if spot.folder is None:
         ids = Ids(context)
-        chain = make_folders(db, spot, ids, context, lasting=True)
+        chain = make_folders(db, spot, ids, context, lasting=command.keep_parents is not False)
         folder = make_folder(db, chain[-1].number, spot.name, ids, context, lasting=True)
         if command.keep_ms is not None:
             db.execute(_KEEP, (command.keep_ms, folder.number))

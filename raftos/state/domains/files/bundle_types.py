@@ -30,6 +30,7 @@ from raftos.state.domains.files.spec import (
     check_hashes,
     check_headers,
     check_sha256,
+    path_level,
 )
 from raftos.state.limits import check_count, check_number
 
@@ -108,6 +109,9 @@ class CommitMany(Command, frozen=True, tag="files.commit_many"):
         ),
     ]
     author: Author = ""
+
+    def value_level(self) -> int:
+        return path_level(*(file.path for file in self.files))
 
     def validate(self) -> None:
         check_upload(self.upload)

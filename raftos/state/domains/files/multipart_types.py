@@ -29,6 +29,7 @@ from raftos.state.domains.files.spec import (
     check_headers,
     check_path,
     check_sha256,
+    path_level,
 )
 from raftos.state.limits import check_count, check_number
 
@@ -46,6 +47,9 @@ class Begin(Command, frozen=True, tag="files.begin"):
     upload: Upload
     path: Path
     headers: Headers = msgspec.field(default_factory=dict)
+
+    def value_level(self) -> int:
+        return path_level(self.path)
 
     def validate(self) -> None:
         check_upload(self.upload)

@@ -20,6 +20,7 @@ import re
 from typing import Annotated
 
 from raftos.errors import InvalidInput, TooLarge
+from raftos.levels import FIRST_LEVEL, S3_KEYS_SINCE
 from raftos.state.command import described
 from raftos.state.limits import check_count, check_number, check_text
 
@@ -32,6 +33,8 @@ MAX_SEGMENTS = 1_000
 HASH_BYTES = 32
 
 MAX_PATH_BYTES = 1024
+"""Not counting a top folder that could be a bucket, so that every length of an S3 key fits."""
+MAX_BUCKET_BYTES = 63
 MAX_PART_BYTES = 255
 MAX_DEPTH = 64
 
@@ -66,7 +69,7 @@ Path = Annotated[
     described(
         f"The path: begins with `/`, up to {MAX_PART_BYTES} bytes a part, no control characters.",
         minLength=1,
-        maxLength=MAX_PATH_BYTES,
+        maxLength=MAX_PATH_BYTES + MAX_BUCKET_BYTES + 2,
         examples=["/docs/a.txt"],
     ),
 ]
@@ -102,7 +105,12 @@ def groups_of(copies: int) -> list[int]:
 
 def check_path(path: str, what: str = "path") -> None:
     """Raises InvalidInput and TooLarge for paths that no file can have."""
-    check_text(what, path, MAX_PATH_BYTES)
+    try:
+        check_text(what, path, MAX_PATH_BYTES)
+    except TooLarge:
+        bucket, _, key = path[1:].encode().partition(b"/")
+        if len(bucket) > MAX_BUCKET_BYTES or len(key) > MAX_PATH_BYTES:
+            raise
     if not path.startswith("/"):
         raise InvalidInput(f"the {what} does not begin with `/`; write it from the root, as in /docs/a.txt")
     parts = parts_of(path)
@@ -115,6 +123,12 @@ def check_path(path: str, what: str = "path") -> None:
             raise TooLarge(
                 f"a part of the {what} has {len(part.encode())} bytes; at most {MAX_PART_BYTES} are allowed"
             )
+
+
+def path_level(*paths: str) -> int:
+    """The feature level that accepts paths of these lengths."""
+    is_long = any(len(path.encode(errors="replace")) > MAX_PATH_BYTES for path in paths)
+    return S3_KEYS_SINCE if is_long else FIRST_LEVEL
 
 
 def parts_of(path: str) -> list[str]:

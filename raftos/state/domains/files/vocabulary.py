@@ -17,7 +17,7 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.levels import FILE_HISTORY_SINCE, FILES_SINCE
+from raftos.levels import FILE_HISTORY_SINCE, FILES_SINCE, S3_KEYS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.domains.files.attribute_types import Attributes, SetAttributes
 from raftos.state.domains.files.bundle_types import ANSWERS as BUNDLE_ANSWERS
@@ -40,7 +40,9 @@ from raftos.state.domains.files.spec import (
     check_headers,
     check_path,
     check_sha256,
+    path_level,
 )
+from raftos.state.features import since as since_level
 from raftos.state.limits import check_number
 
 INHERITED = -1
@@ -79,6 +81,9 @@ class Commit(Command, frozen=True, tag="files.commit"):
     author: Author = ""
     headers: Headers = msgspec.field(default_factory=dict)
 
+    def value_level(self) -> int:
+        return path_level(self.path)
+
     def validate(self) -> None:
         check_upload(self.upload)
         check_file(self.path)
@@ -101,6 +106,14 @@ class Mkdir(Command, frozen=True, tag="files.mkdir"):
         int | None,
         described("For a folder that is new: how long old versions and deleted files are kept.", minimum=0),
     ] = None
+    keep_parents: Annotated[
+        bool | msgspec.UnsetType,
+        since_level(S3_KEYS_SINCE),
+        described("Whether new parents also persist when empty; true by default."),
+    ] = msgspec.UNSET
+
+    def value_level(self) -> int:
+        return path_level(self.path)
 
     def validate(self) -> None:
         check_path(self.path)
@@ -117,6 +130,9 @@ class Loosen(Command, frozen=True, tag="files.loosen"):
     since: ClassVar[int] = FILES_SINCE
 
     path: Path
+
+    def value_level(self) -> int:
+        return path_level(self.path)
 
     validate = _check_path
 
@@ -135,6 +151,9 @@ class Move(Command, frozen=True, tag="files.move"):
     to: Annotated[str, described("The new path.", examples=["/docs/b.txt"])]
     replace: Annotated[bool, described("Overwrite a file at the new path.")] = False
     author: Author = ""
+
+    def value_level(self) -> int:
+        return path_level(self.path, self.to)
 
     def validate(self) -> None:
         check_path(self.path)
@@ -157,6 +176,9 @@ class Copy(Command, frozen=True, tag="files.copy"):
     headers: Annotated[
         dict[str, str] | None, described("The headers of the copy; defaults to those of the source.")
     ] = None
+
+    def value_level(self) -> int:
+        return path_level(self.path, self.to)
 
     def validate(self) -> None:
         check_file(self.path)
@@ -181,6 +203,9 @@ class Remove(Command, frozen=True, tag="files.remove"):
     author: Author = ""
     only_file: Annotated[bool, described("Reject a folder with `not_found`.")] = False
 
+    def value_level(self) -> int:
+        return path_level(self.path)
+
     def validate(self) -> None:
         check_path(self.path)
         check_expected(self.expect_version)
@@ -198,6 +223,9 @@ class Restore(Command, frozen=True, tag="files.restore"):
     version: VersionNumber = None
     to: Annotated[str | None, described("The destination; defaults to the same path.")] = None
     author: Author = ""
+
+    def value_level(self) -> int:
+        return path_level(self.path, self.to or "")
 
     def validate(self) -> None:
         check_path(self.path)
@@ -221,6 +249,9 @@ class Drop(Command, frozen=True, tag="files.drop"):
     deletion: Annotated[int, described("The id of its deleted folder, as fsck lists it.", minimum=0)] = 0
     author: Author = ""
 
+    def value_level(self) -> int:
+        return path_level(self.path)
+
     def validate(self) -> None:
         check_file(self.path)
         _check_version(self.version)
@@ -243,6 +274,9 @@ class Set(Command, frozen=True, tag="files.set"):
         int | None, described("How long old versions and deleted files are kept.", maximum=MAX_KEEP_MS)
     ] = None
     quota_bytes: Annotated[int | None, described("The quota for all files under it, in bytes.")] = None
+
+    def value_level(self) -> int:
+        return path_level(self.path)
 
     def validate(self) -> None:
         check_path(self.path)
