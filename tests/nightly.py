@@ -54,7 +54,7 @@ PARTS = {
         "clusters of real daemons, and every nightly test that no other part names",
         # Its environment alone has s3fs, which wants a botocore of its own.
         modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/test_s3.py", "-k", "fsspec"),),
-        packages=("rclone", "restic", "s3cmd"),
+        packages=("fuse3", "rclone", "restic", "s3cmd"),
     ),
     "backup": Part(
         "backup and restore, and a job on Python's standard library from start to end",
