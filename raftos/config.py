@@ -35,6 +35,7 @@ _LEAST = {
     "etcd_keep_history_s": 60,
 }
 _INTERVALS = ("snapshot_interval_ms", "scan_interval_ms")
+_UNITS_S = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 
 class Voter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -135,6 +136,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """A shell command that prints that key."""
     task_dir: str | None = None
     """Where tasks that run as other users get their directories; by default `/var/tmp`."""
+    cold_dir: str | None = None
+    """A directory on a large, slow disk, for file contents that are rarely read."""
+    cold_after: str = "30d"
+    """How long contents stay unread before they move there."""
+
+    @property
+    def cold_after_s(self) -> int:
+        return int(self.cold_after[:-1]) * _UNITS_S[self.cold_after[-1]]
 
     @property
     def told_etcd_endpoint(self) -> str:
@@ -346,10 +355,20 @@ def _check_etcd(config: Config) -> None:
         )
 
 
+def _check_cold_tier(config: Config) -> None:
+    if not re.fullmatch("[1-9][0-9]{0,8}[smhd]", config.cold_after):
+        raise StartupError("cold_after has to be a positive whole number with s, m, h or d, such as 30d")
+    if config.cold_dir:
+        path = Path(config.cold_dir)
+        if not path.is_absolute() or path.is_relative_to(config.data_dir):
+            raise StartupError("cold_dir has to be an absolute path outside the data directory")
+
+
 def validate(config: Config) -> Config:
     """The same configuration, or StartupError with one sentence for the first thing wrong."""
     _check_addresses(config)
     _check_etcd(config)
+    _check_cold_tier(config)
     if config.dns_listen:
         split_address(config.dns_listen)
     ids = [voter.id for voter in config.voters]

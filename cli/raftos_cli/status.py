@@ -27,6 +27,7 @@ from raftos.levels import FIRST_LEVEL
 from raftos_cli.common.base import Command, Duration, Invocation, pass_invocation
 from raftos_cli.common.output import Column, table_lines
 from raftos_cli.common.sanitizer import one_line
+from raftos_cli.common.sizes import readable_size
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -150,10 +151,21 @@ def status_lines(value: Value) -> list[str]:
         f"term {value['term']}, commit index {value['commit_index']}"
     )
     above = [] if value["term"] is None else [one_line(title), ""]
-    if any(node.get("encrypted") for node in value["nodes"]):
-        rows = [[*_row(node), encryption_of(node)] for node in value["nodes"]]
-        return [*above, *table_lines((*COLUMNS, Column("ENCRYPTED")), rows)]
-    return [*above, *table_lines(COLUMNS, [_row(node) for node in value["nodes"]])]
+    nodes = value["nodes"]
+    columns, rows = list(COLUMNS), [list(_row(node)) for node in nodes]
+    for field, title, text_of in (
+        ("encrypted", "ENCRYPTED", encryption_of),
+        ("tiers", "HOT / COLD", _tiers_of),
+    ):
+        if any(node.get(field) for node in nodes):
+            columns.append(Column(title))
+            rows = [[*row, text_of(node)] for row, node in zip(rows, nodes, strict=True)]
+    return [*above, *table_lines(columns, rows)]
+
+
+def _tiers_of(node: Value) -> str | None:
+    tiers = node["tiers"]
+    return f"{readable_size(tiers['hot_bytes'])} / {readable_size(tiers['cold_bytes'])}" if tiers else None
 
 
 def encryption_of(node: Value) -> str | None:

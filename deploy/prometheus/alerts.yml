@@ -105,6 +105,14 @@ groups:
         annotations:
           summary: "A member has no space for file contents"
           runbook: docs/operations/alarms.md#store_full
+      - alert: RaftosColdTier
+        expr: max by (job) (raftos_alarm{alarm="COLD_TIER"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A member's cold disk is offline, full or failing"
+          runbook: docs/operations/alarms.md#cold_tier
       - alert: RaftosSecretKey
         expr: max by (job) (raftos_alarm{alarm="SECRET_KEY"}) == 1
         for: 1m

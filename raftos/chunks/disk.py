@@ -14,25 +14,21 @@ Full before that is touched, and reads and removals go on.
 from __future__ import annotations
 
 import errno
-import os
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from raftos.chunks.buffers import Buffers
-from raftos.chunks.content import Content, Damaged, Full, Missing, Mistaken, name_of, verified
-from raftos.chunks.large import PACKED, Large
+from raftos.chunks.content import Content, Full, Missing, Mistaken, name_of
+from raftos.chunks.large import PACKED, Large, read_aside
 from raftos.chunks.small import Small
+from raftos.chunks.space import space_of
 from raftos.durable import make_folder
 
 SMALL_BYTES = 64 * 1024
 """Chunks under this length share a file."""
-FLOOR_SHARE = 20
-"""One part of so many of the file system stays free ..."""
-MOST_FLOOR_BYTES = 10 * 1024**3
-"""... but never more than this."""
 
 
 class Disk:
@@ -45,10 +41,9 @@ class Disk:
         make_folder(self._aside)
         self._large = Large(folder, self._aside, buffers)
         self._small = Small(folder / "small", self._aside)
-        space = os.statvfs(folder)
-        self.capacity_bytes = space.f_blocks * space.f_frsize
-        floor = min(self.capacity_bytes // FLOOR_SHARE, MOST_FLOOR_BYTES)
-        self.floor_bytes = floor if floor_bytes is None else floor_bytes
+        space = space_of(folder)
+        self.capacity_bytes = space.capacity_bytes
+        self.floor_bytes = space.floor_bytes if floor_bytes is None else floor_bytes
 
     def keep(self, name: bytes, buffer: memoryview, size_bytes: int, *, is_verified: bool = False) -> None:
         """Store the chunk in the first bytes of an aligned buffer; durable when this returns.
@@ -107,13 +102,7 @@ class Disk:
 
     def look_again(self, name: bytes, buffer: memoryview) -> int:
         """Read a long chunk that was set aside, if it is right after all; its size, or 0."""
-        for suffix in ("", PACKED):
-            with suppress(OSError, Damaged):
-                stored = (self._aside / f"{name.hex()}{suffix}").read_bytes()
-                content = verified(name, stored, is_packed=bool(suffix))
-                buffer[: len(content)] = content
-                return len(content)
-        return 0
+        return read_aside(self._aside, name, buffer)
 
     def remove(self, names: Collection[bytes]) -> None:
         """Remove chunks. A power cut may bring them back."""
@@ -137,8 +126,7 @@ class Disk:
 
     def free_bytes(self) -> int:
         """Room for chunks: what is free above the floor."""
-        space = os.statvfs(self._folder)
-        return max(0, space.f_bavail * space.f_frsize - self.floor_bytes)
+        return max(0, space_of(self._folder).available_bytes - self.floor_bytes)
 
     def close(self) -> None:
         self._small.close()

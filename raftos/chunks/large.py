@@ -24,17 +24,27 @@ import errno
 import fcntl
 import os
 import threading
+import time
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from typing import NamedTuple
 
 from raftos.chunks.buffers import PAGE_BYTES, Buffers
 from raftos.chunks.content import NAME_BYTES, Content, Damaged, Missing, packed, verified
-from raftos.durable import make_folder, sync_folder
+from raftos.durable import sync_folder
 
 PACKED = ".lz4"
 PIECE_BYTES = 1024 * 1024
 """Shorter ones cost more processor time: 256 KiB twice as much as a chunk that is written at once."""
+
+
+class ChunkFile(NamedTuple):
+    read_s: float
+    """When it was stored or last read by a client: the file's mtime."""
+    name: bytes
+    size_bytes: int
 
 
 class Large:
@@ -53,8 +63,7 @@ class Large:
         """Chunks whose name may not be durable."""
         self._synced_parts: set[int] = set()
         """The folders that were synced since the start; a process before this one may not have come to it."""
-        make_folder(self._drafts)
-        make_folder(self._folder)
+        _make_folders(self._drafts, self._folder)
         for draft in self._drafts.iterdir():
             draft.unlink()
 
@@ -76,7 +85,7 @@ class Large:
         try:
             write(draft, buffer, size_bytes, self._writing)
             if not path.parent.exists():
-                make_folder(path.parent)
+                _make_folders(self._folder, path.parent)
             with self._naming:
                 self._unsynced.add(name)
                 draft.replace(path)
@@ -138,12 +147,57 @@ class Large:
             return []
         return [bytes.fromhex(text) for text in found if len(text) == 2 * NAME_BYTES]
 
+    def files(self, part: int) -> Iterator[ChunkFile]:
+        """The chunks that begin with this byte."""
+        for name in self.names(part):
+            if status := self._stat(name):
+                yield ChunkFile(status.st_mtime, name, status.st_size)
+
+    def size_of(self, name: bytes) -> int:
+        """The stored size; 0 for a missing chunk."""
+        return status.st_size if (status := self._stat(name)) else 0
+
+    def read_time_s(self, name: bytes) -> float:
+        return status.st_mtime if (status := self._stat(name)) else 0.0
+
+    def record_read(self, name: bytes, precision_s: float) -> None:
+        """Set the read time to now, unless it is within `precision_s` of that."""
+        if abs(time.time() - self.read_time_s(name)) >= precision_s and (path := self._found(name)):
+            os.utime(path)
+
+    def is_present(self) -> bool:
+        """False once the disk is unmounted, locked or replaced."""
+        return self._drafts.is_dir()
+
+    def _stat(self, name: bytes) -> os.stat_result | None:
+        for suffix in ("", PACKED):
+            with suppress(FileNotFoundError):
+                return self._path(name, suffix).stat()
+        return None
+
     def _path(self, name: bytes, suffix: str = "") -> Path:
         text = name.hex()
         return self._folder / text[:2] / f"{text}{suffix}"
 
     def _found(self, name: bytes) -> Path | None:
         return next((path for suffix in ("", PACKED) if (path := self._path(name, suffix)).exists()), None)
+
+
+def _make_folders(*folders: Path) -> None:
+    """Never creates parents: those of an unmounted disk would appear on the filesystem beneath it."""
+    for folder in folders:
+        folder.mkdir(0o700, exist_ok=True)
+        sync_folder(folder.parent)
+
+
+def read_aside(aside: Path, name: bytes, buffer: memoryview) -> int:
+    """Read a copy that was set aside as damaged. Returns its size if it is intact after all, or 0."""
+    for suffix in ("", PACKED):
+        with suppress(OSError, Damaged):
+            content = verified(name, (aside / f"{name.hex()}{suffix}").read_bytes(), is_packed=bool(suffix))
+            buffer[: len(content)] = content
+            return len(content)
+    return 0
 
 
 def write(file: Path, buffer: memoryview, size_bytes: int, turn: threading.Lock) -> None:

@@ -37,7 +37,7 @@ from raftos.client.transfer.upload import (
     upload,
 )
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
-from raftos.rpc.chunks import CHECK, REPLICAS, Checked, CheckFiles, FindReplicas, LostVersion
+from raftos.rpc.chunks import CHECK, REPLICAS, WARM, Checked, CheckFiles, FindReplicas, LostVersion, WarmFile
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     INHERITED,
@@ -98,6 +98,14 @@ class Usage(msgspec.Struct, frozen=True):
     path: str
     files: int
     size_bytes: int
+
+
+class Warmed(msgspec.Struct, frozen=True):
+    """The files under a path, and the bytes that moved to the hot tier, summed over replicas."""
+
+    path: str
+    files: int
+    moved_bytes: int
 
 
 _decode_status = msgspec.msgpack.Decoder(Status).decode
@@ -359,6 +367,32 @@ class AsyncFiles:
         known = await self.status(path)
         return Usage(path, known.files, known.size_bytes)
 
+    async def warm(self, path: str) -> Warmed:
+        """Move a file, or all files in a folder, to the hot tier of every live replica.
+
+        Raises NotFound, NoSpace (a hot disk is nearly full), and RaftosError if a cold disk is offline.
+        """
+        if (await self.status(path)).kind == "file":
+            return Warmed(path, 1, await self._warm_file(path))
+        count = moved_bytes = 0
+        async for found in self.tree(path):
+            if found.entry.kind == "file":
+                try:
+                    moved_bytes += await self._warm_file(found.path)
+                    count += 1
+                except NotFound:
+                    if await self.version(found.path):  # Not deleted: the member is too old for this request.
+                        raise
+        return Warmed(path, count, moved_bytes)
+
+    async def _warm_file(self, path: str) -> int:
+        step = await self._core.ask(WARM, WarmFile(path))
+        moved_bytes = step.moved_bytes
+        while step.next_offset is not None:
+            step = await self._core.ask(WARM, WarmFile(path, step.next_offset))
+            moved_bytes += step.moved_bytes
+        return moved_bytes
+
     async def fsck(self) -> Checked:
         """Check the stored chunks on every member and repair missing replicas."""
         return await self._core.ask(CHECK, CheckFiles())
@@ -436,6 +470,7 @@ class BlockingFiles(Blocking):
     status = blocking(AsyncFiles.status)
     log = blocking(AsyncFiles.log)
     du = blocking(AsyncFiles.du)
+    warm = blocking(AsyncFiles.warm)
     fsck = blocking(AsyncFiles.fsck)
     drop_lost = blocking(AsyncFiles.drop_lost)
     set = blocking(AsyncFiles.set)

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import msgspec
 
-from raftos.config import load, load_agent, task_directories
+from raftos.cold_record import load_record
+from raftos.config import Config, load, load_agent, task_directories
 from raftos.config_env import apply_overrides
 from raftos.durable import make_folder, sync_folder, write_json
 from raftos.encryption import fscrypt, tree
@@ -54,6 +55,8 @@ def enable(config_file: Path, source: KeySource | None = None, *, new_data_key: 
             each for each in task_directories(apply_overrides(config)) if fscrypt.key_id_of(each)
         )
         former = [each for each in storage.data.parent.glob("data.was-*") if each.suffix != CONVERTING]
+        if isinstance(config, Config):
+            outside += _cold_directories(storage.data, former, apply_overrides(config).cold_dir)
         directories = [each for each in (storage.data, storage.private, *former, *outside) if each.exists()]
         for directory in directories:
             _prepare(directory, keys)
@@ -73,6 +76,16 @@ def enable(config_file: Path, source: KeySource | None = None, *, new_data_key: 
             storage.protect(log)
         write_json(storage.keyring_file, finished)
     return Converted(str(storage.data), bool(pending), storage.warnings(config_file, config))
+
+
+def _cold_directories(data: Path, former: list[Path], cold_dir: str | None) -> tuple[Path, ...]:
+    """The cold tiers of the data directory and its predecessors. Raises Conflict if its own is offline."""
+    found = {
+        each: record.locate(cold_dir) for each in (data, *former) if (record := load_record(each / "files"))
+    }
+    if data in found and not found[data].is_dir():
+        raise Conflict(f"the cold tier {found[data]} is missing and would not be converted; mount its disk")
+    return tuple(dict.fromkeys(found.values()))
 
 
 def rotate(storage: NodeStorage, new_source: KeySource) -> None:

@@ -11,6 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
+from functools import partial
 from typing import NamedTuple
 
 from raftos.chunks.content import Content
@@ -58,9 +59,8 @@ class Downloads:
         Raises Unavailable where nobody has that. The caller must close the download.
         """
         pool = self._store.small_reads if opened.size_bytes <= PIECE_BYTES else self._store.to_readers
-        download = Download(
-            self._store, pool, self._places(opened, start, stop), self.read, range(start, stop)
-        )
+        read = partial(self.read, for_client=True)
+        download = Download(self._store, pool, self.places(opened, start, stop), read, range(start, stop))
         try:
             await download.begin()
         except BaseException:
@@ -68,7 +68,15 @@ class Downloads:
             raise
         return download
 
-    async def read(self, group: int, name: bytes, buffer: memoryview, *, is_repair: bool = False) -> Content:
+    async def read(
+        self,
+        group: int,
+        name: bytes,
+        buffer: memoryview,
+        *,
+        is_repair: bool = False,
+        for_client: bool = False,
+    ) -> Content:
         """A chunk, from anybody who has it. Raises Unavailable where nobody does."""
         holders = await self._groups.of(group)
         own_id, asked, last = self._peers.own_id, set[str](), ""
@@ -81,7 +89,7 @@ class Downloads:
             for member in members:
                 asked.add(member)
                 try:
-                    return await self._peers.read(member, name, buffer)
+                    return await self._peers.read(member, name, buffer, for_client=for_client)
                 except RaftosError as error:
                     last = last if isinstance(error, NotFound) else error.message
                     if member == own_id and own_id in holders.holders and not is_repair:
@@ -90,7 +98,7 @@ class Downloads:
             raise Unavailable(f"{LOST}: no member has chunk {name.hex()}; {RESTORE_HINT}")
         raise Unavailable(f"no reachable member has chunk {name.hex()} (last: {last})")
 
-    async def _places(self, opened: files.Opened, start: int, stop: int) -> AsyncIterator[Place]:
+    async def places(self, opened: files.Opened, start: int, stop: int) -> AsyncIterator[Place]:
         """The chunks with any of these bytes."""
         begin = 0
         for piece in opened.segments:

@@ -78,7 +78,7 @@ class Fsck:
             if found:
                 lacking.append(verbs.Lack(group, found))
         self._repair.look_through([each.group for each in lacking])
-        return verbs.Inspected(lacking, len(self._store.disk.damaged()))
+        return verbs.Inspected(lacking, len(self._store.disk.damaged()), self._store.is_cold_offline)
 
     async def _check(self, _wanted: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
         status: files.Status = await self._groups.ask(files.Stat("/"), fresh=True)
@@ -122,7 +122,7 @@ class Fsck:
             damaged=damaged,
             lost_versions=len(lost),
             lost=tuple(map(_lost_version, lost[: verbs.MAX_LOST])),
-            down=tuple(member.name for member in known if member.id not in live),
+            down=tuple(each.name for each in known if each.id not in live or live[each.id].cold_offline),
         )
 
     async def _inspected(self, member: members.Member, who: Identity, deadline: float) -> verbs.Inspected:

@@ -20,9 +20,10 @@ from typing import Any
 
 import structlog
 
+from raftos.chunks.cold import ColdTier, Protect
 from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.client.contexts import Target
-from raftos.durable import write_file
+from raftos.durable import make_folder, write_file
 from raftos.errors import RaftosError
 from raftos.files.download import Downloads
 from raftos.files.fsck import Fsck
@@ -32,7 +33,9 @@ from raftos.files.peers import Peers
 from raftos.files.repair import RepairWorker
 from raftos.files.replication import PreCommitRepair, QuorumWriter
 from raftos.files.store import Store
+from raftos.files.tiering import TierWorker
 from raftos.files.upload import Uploads
+from raftos.files.warm import Warmer
 from raftos.member.member import Member
 from raftos.rpc import chunks as verbs
 from raftos.rpc.base import Identity
@@ -50,11 +53,20 @@ class Files:
     """`folder` is for this member's chunks; `access` has the token with which members ask each other."""
 
     def __init__(
-        self, member: Member, folder: Path, access: Target, *, floor_bytes: int | None = None
+        self,
+        member: Member,
+        folder: Path,
+        access: Target,
+        *,
+        floor_bytes: int | None = None,
+        protect_cold: Protect | None = None,
     ) -> None:
         self._member = member
         own_id = member.config.member_id
-        self.store = Store(folder, floor_bytes)
+        make_folder(folder)
+        self.store = Store(folder, floor_bytes, ColdTier(folder, member.config.cold_dir, protect_cold))
+        tiered = self.store.tiered
+        self._tiers = TierWorker(tiered, member.config.cold_after_s, self._mend) if tiered else None
         spared_s = spared_until(
             folder / "owner.json", member.config.cluster_id, own_id, is_empty=self.store.disk.is_empty()
         )
@@ -81,6 +93,7 @@ class Files:
             verbs.HAS.by(self._has),
             verbs.KEEP.by(self._keep),
             verbs.READ.by(self._read),
+            *Warmer(self.groups, self.peers, self.downloads, self._tiers).served,
             *Fsck(self.store, self.groups, self.peers, self.repair).served,
         )
         """Verbs, for the API."""
@@ -96,6 +109,9 @@ class Files:
         self._member.report_store = self._report
         self.repair.start()
         self.gc.start()
+        if self._tiers:
+            self.store.on_client_read = self._tiers.note_read
+            self._tiers.start(self._recheck)
         self._placed.set()
         self._tasks = [
             asyncio.create_task(self._enroll(), name="enroll store"),
@@ -108,6 +124,8 @@ class Files:
             self._tasks.append(asyncio.create_task(self._fill(), name="fill disk"))
 
     async def stop(self) -> None:
+        if self._tiers:
+            await self._tiers.stop()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -132,6 +150,12 @@ class Files:
         """Another state took the place of this one, and what lies between was not told."""
         self._placed.set()
         self.repair.look_through(self.repair.held)
+
+    def _recheck(self) -> None:
+        """The cold disk went offline or came back."""
+        self.repair.look_through(self.repair.held)
+        for name in self.store.disk.damaged():
+            self._mend(name)
 
     def _lose(self, group: int) -> None:
         self.repair.look_through([group])
@@ -166,7 +190,7 @@ class Files:
     async def _enroll(self) -> None:
         """Tell the cluster that this member keeps chunks, unless it knows."""
         own_id = self.peers.own_id
-        capacity_bytes = self.store.disk.capacity_bytes
+        capacity_bytes = self.store.capacity_bytes
         zone = self._zone()
         while True:
             try:
@@ -245,6 +269,7 @@ class Files:
             lacking_ms=self.repair.lacking_ms(),
             former=self.gc.former,
             damaged=len(disk.damaged()),
+            tiers=self._tiers.report() if self._tiers else None,
         )
 
     # Verbs for clients.

@@ -15,7 +15,7 @@ from raftos.chunks.content import Content, Damaged, name_of
 from raftos.client.contexts import Target
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.client.http.trust import Trust
-from raftos.errors import InvalidInput, RaftosError, Unavailable, Unreachable
+from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable, Unreachable
 from raftos.files.groups import Groups
 from raftos.files.store import Store
 from raftos.rpc import chunks as verbs
@@ -25,6 +25,8 @@ from raftos.state.domains import members
 
 PATIENCE_S = 10.0
 """How long another member may say nothing while a chunk is on its way."""
+CLIENT_READ = "raftos-client-read"
+"""Marks a read that counts for tiering. A header, because older members reject unknown parameters."""
 ASK_S = 1.0
 INSPECT_S = 60.0
 AVOID_S = 3.0
@@ -88,14 +90,19 @@ class Peers:
         contents = [bytes(content) for _, content in chunks]
         await self._ask(member, verbs.KEEP, verbs.Keep(contents), PATIENCE_S)
 
-    async def read(self, member: str, name: bytes, buffer: memoryview) -> Content:
+    async def read(
+        self, member: str, name: bytes, buffer: memoryview, *, for_client: bool = False
+    ) -> Content:
         """The verified content of a chunk on a member's disk, in the buffer or elsewhere."""
         if member == self.own_id:
-            return await self._store.read(name, buffer)
+            return await self._store.read(name, buffer, for_client=for_client)
         pool = await self._pool(member)
         with self._judging(member):
             path = f"/v1/stores/{name.hex()}"
-            async with pool.exchange(pool.pick(), "GET", path, patience_s=PATIENCE_S) as reply:
+            headers = f"{CLIENT_READ}: 1\r\n" if for_client else ""
+            async with pool.exchange(
+                pool.pick(), "GET", path, headers=headers, patience_s=PATIENCE_S
+            ) as reply:
                 content = buffer[: await reply.fill(buffer)]
         if await self._store.name_of(content) != name:
             raise Damaged(f"chunk {name.hex()} from {member} does not match its hash")
@@ -106,6 +113,14 @@ class Peers:
         answer = await self._ask(member, verbs.READ, verbs.ReadStore(list(names)), PATIENCE_S)
         wanted = set(names)
         return [(name, each) for each in answer.contents if (name := name_of(each)) in wanted]
+
+    async def promote(self, member: str, names: list[bytes]) -> int:
+        """Have another member move chunks to its hot tier; returns the bytes moved."""
+        try:
+            answer = await self._ask(member, verbs.PROMOTE, verbs.PromoteChunks(names), verbs.WARM_S)
+        except NotFound:  # A version without tiers.
+            return 0
+        return answer.moved_bytes
 
     async def inspect(self, member: str) -> verbs.Inspected:
         """Have another member compare its disk with what it is to hold."""

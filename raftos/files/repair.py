@@ -283,7 +283,7 @@ class RepairWorker:
             async with turns:
                 began = time.monotonic()
                 found = await self._fetch_large(group, chunk)
-                if is_repair:
+                if is_repair and found:
                     least_s = FETCHES * WORKERS * chunk.size_bytes / REPAIR_BYTES_PER_S
                     await asyncio.sleep(max(0.0, began + least_s - time.monotonic()))
                 return found
@@ -292,6 +292,8 @@ class RepairWorker:
         return lacking | {chunk.hash for chunk, fetched in zip(large, found, strict=True) if not fetched}
 
     async def _fetch_large(self, group: int, chunk: files.StoredChunk) -> bool:
+        if not self._store.has_room_for_repair():
+            return False
         async with self._store.from_members.buffer() as buffer:
             try:
                 content = await self._downloads.read(group, chunk.hash, buffer, is_repair=True)

@@ -23,8 +23,10 @@ from tempfile import TemporaryFile
 from typing import TypeVar, TypeVarTuple
 
 from raftos.chunks.buffers import Buffers
+from raftos.chunks.cold import ColdTier
 from raftos.chunks.content import CHUNK_BYTES, Content, Damaged, Missing, name_of
 from raftos.chunks.disk import Disk
+from raftos.chunks.tiered import DEMOTE_ABOVE, TieredDisk
 from raftos.errors import NotReady
 from raftos.files.pools import BUFFERS, BufferPool
 
@@ -69,7 +71,7 @@ def _require_whole(read_bytes: int, expected_bytes: int) -> None:
 class Store:
     """Belongs to the event loop; what it raises is that of `Disk`."""
 
-    def __init__(self, folder: Path, floor_bytes: int | None = None) -> None:
+    def __init__(self, folder: Path, floor_bytes: int | None = None, cold: ColdTier | None = None) -> None:
         buffers = Buffers(4 * BUFFERS)
         self.from_clients, self.from_members = BufferPool(buffers), BufferPool(buffers)
         self.to_readers, self.to_members = BufferPool(buffers), BufferPool(buffers)
@@ -84,7 +86,9 @@ class Store:
         }
         self.open_spools = 0
         self._folder = folder
-        self.disk = Disk(folder, buffers, floor_bytes)
+        self.tiered = TieredDisk(folder, buffers, floor_bytes, cold) if cold and cold.is_in_use else None
+        self.disk = self.tiered or Disk(folder, buffers, floor_bytes)
+        self.on_client_read: Callable[[bytes], None] = lambda _name: None
         self._threads = ThreadPoolExecutor(THREADS, "chunks")
         self._is_closed = False
         self._leaving: set[bytes] = set()
@@ -93,6 +97,19 @@ class Store:
         self._decided = asyncio.Event()
         self.on_damage: Callable[[bytes], None] = lambda _name: None
         """Hears of chunks whose copy was found damaged, and is not here any more."""
+
+    @property
+    def capacity_bytes(self) -> int:
+        """Of both tiers."""
+        return self.disk.capacity_bytes + (self.tiered.cold.capacity_bytes if self.tiered else 0)
+
+    @property
+    def is_cold_offline(self) -> bool:
+        return self.tiered is not None and self.tiered.cold.hides_chunks
+
+    def has_room_for_repair(self) -> bool:
+        """Replacements for the chunks of an offline cold disk must leave room for new writes."""
+        return not (self.tiered and self.is_cold_offline and self.tiered.is_above(DEMOTE_ABOVE))
 
     async def keep(
         self, name: bytes, buffer: memoryview, size_bytes: int, *, is_verified: bool = False
@@ -125,16 +142,19 @@ class Store:
         with _typed():
             return await self.run(self.disk.has, names)
 
-    async def read(self, name: bytes, buffer: memoryview) -> Content:
-        """The content, in the buffer or elsewhere."""
+    async def read(self, name: bytes, buffer: memoryview, *, for_client: bool = False) -> Content:
+        """The content, in the buffer or elsewhere. Only a read `for_client` makes the chunk hot."""
         try:
-            return await _to_its_end(self.run(self.disk.read, name, buffer))
+            content = await _to_its_end(self.run(self.disk.read, name, buffer))
         except Damaged:
             self.on_damage(name)
             raise
         except OSError as error:
             # As good as damaged for whoever asks: another member's copy will do.
             raise Damaged(f"chunk {name.hex()} cannot be read from this disk: {error}") from error
+        if for_client:
+            self.on_client_read(name)
+        return content
 
     async def look_again(self, name: bytes) -> None:
         """Take back a copy that was set aside, if it is right: a disk may fail to read for a moment."""

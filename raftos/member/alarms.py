@@ -17,6 +17,7 @@
 | `DAMAGED`   | chunks of files were found damaged on a member's disk and are not replaced yet        |
 | `FEW_COPIES`| a member has lacked chunks that it is to hold for `FEW_COPIES_AFTER_MS`               |
 | `STORE_FULL`| a member has no room for more files                                                   |
+| `COLD_TIER` | a member's cold disk is offline, full or failing                                      |
 | `SECRET_KEY`| the store key of the secrets is not wrapped under each cluster secret of a member     |
 
 Nothing is agreed through the log here, raised or taken back: an alarm is true while its reason is. Whoever
@@ -51,10 +52,11 @@ NO_QUORUM = "NO_QUORUM"
 DAMAGED = "DAMAGED"
 FEW_COPIES = "FEW_COPIES"
 STORE_FULL = "STORE_FULL"
+COLD_TIER = "COLD_TIER"
 SECRET_KEY = "SECRET_KEY"  # noqa: S105 - the name of an alarm
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
-    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, SECRET_KEY, SUSPENDED,
+    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """A copy that comes later than the others is fetched within a moment, and worth no alarm."""
@@ -218,6 +220,12 @@ def _files(picture: AlarmInputs) -> Iterable[Alarm]:
             )
 
 
+def _cold_tier(picture: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in picture.reports():
+        if report.store and report.store.tiers and report.store.tiers.problem:
+            yield Alarm(COLD_TIER, report.store.tiers.problem, name)
+
+
 def _secret_key(picture: AlarmInputs) -> Iterable[Alarm]:
     for name, report in picture.reports():
         if report.secret_key:
@@ -238,6 +246,7 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
     _lagging,
     _clocks,
     _files,
+    _cold_tier,
     _secret_key,
 )
 

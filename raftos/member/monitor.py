@@ -223,6 +223,7 @@ class ClusterMonitor:
             trouble=report.lost or report.trouble,
             state_hash=report.state_hash,
             encrypted="disk_encrypted" in report.load,
+            tiers=report.store.tiers if report.store else None,
         )
 
     # What the leader does with it.

@@ -11,7 +11,9 @@ from pathlib import Path
 import structlog
 
 from raftos.config import AgentConfig, Config
+from raftos.encryption import fscrypt
 from raftos.encryption.storage import NodeStorage, ensure_encrypted, locked, outside_directories, require_own
+from raftos.errors import StartupError
 
 _log = structlog.get_logger(__name__)
 
@@ -33,6 +35,14 @@ def protected(file: Path, config: Config | AgentConfig, key: bytes | None) -> It
             for warning in storage.warnings(file, config):
                 _log.warning("encryption is incomplete", reason=warning)
         yield
+
+
+def protect_cold(data: Path, key: bytes | None, directory: Path) -> None:
+    """Make the cold directory as private as the data directory. Raises StartupError, OSError."""
+    if key is not None:
+        ensure_encrypted(directory, key)
+    elif fscrypt.key_id_of(data) and not fscrypt.key_id_of(directory):
+        raise StartupError(f"{data} is encrypted by another tool, and {directory} is not; encrypt it too")
 
 
 def _redirect_sqlite_temporaries(directory: Path) -> None:

@@ -24,6 +24,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing, nullcontext
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -59,7 +60,7 @@ from raftos.node.background import Background
 from raftos.node.bootstrap.discovery import find_cluster
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.directory import DataDirectory, read_secrets
-from raftos.node.encryption import protected
+from raftos.node.encryption import protect_cold, protected
 from raftos.node.hostnames import certificate_names
 from raftos.node.journal_marker import JournalMarker
 from raftos.node.local_agent import LocalAgent, user_of
@@ -144,7 +145,7 @@ def _serve(
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
     with protected(file, config, key):
-        uvloop.run(run(config, JournalMarker(file, config), port, belongs))
+        uvloop.run(run(config, JournalMarker(file, config), port, belongs, key))
 
 
 def _allow_many_connections() -> None:
@@ -154,11 +155,16 @@ def _allow_many_connections() -> None:
 
 
 async def run(
-    config: Config, begun: JournalMarker, port: Port, belongs: Callable[[], None] | None = None
+    config: Config,
+    begun: JournalMarker,
+    port: Port,
+    belongs: Callable[[], None] | None = None,
+    key: bytes | None = None,
 ) -> None:
     """Serve until SIGTERM or SIGINT. Raises StartupError, or Fault when this member may not go on.
 
-    `belongs()` is called once the cluster has taken this member for one of its own.
+    `belongs()` is called once the cluster has taken this member for one of its own. `key` is the data
+    key of an encrypted node.
     """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -167,7 +173,7 @@ async def run(
     user_of(config)  # It may refuse the configuration, and nothing has been written yet.
     with DataDirectory(config) as directory, port.take() as listener:
         directory.claim()
-        async with running(config, secrets, directory, listener, begun) as driver:
+        async with running(config, secrets, directory, listener, begun, key) as driver:
             gc.freeze()  # What the start made stays; the collector need not look at it again.
             _log.info("serving", api=config.api_address, peers=config.peer_address)
             belonging = asyncio.create_task(_note_belonging(driver, belongs)) if belongs else None
@@ -183,10 +189,10 @@ async def run(
             _log.info("stopping")
 
 
-def _open_files(member: Member, folder: Path, access: Target) -> Files:
+def _open_files(member: Member, folder: Path, access: Target, key: bytes | None) -> Files:
     """Raises StartupError where the disk is full, or does not work."""
     try:
-        return Files(member, folder, access)
+        return Files(member, folder, access, protect_cold=partial(protect_cold, folder, key))
     except (OSError, sqlite3.Error) as error:
         raise StartupError(f"cannot use {folder}: {error}; check the disk, or free some space") from error
 
@@ -198,6 +204,7 @@ async def running(
     directory: DataDirectory,
     listener: socket.socket,
     begun: JournalMarker,
+    key: bytes | None = None,
 ) -> AsyncIterator[Driver]:
     """All parts of one member, started in order and stopped in reverse."""
     path, (host, port) = directory.path, listener.getsockname()[:2]
@@ -240,7 +247,7 @@ async def running(
         access = Target((member.endpoint,), token, authority=authority)
         own = LocalAgent(config, path, access, probe, member.agent_caller.run)
         gate = Gate(host, port, tls=config.tls)
-        files = _open_files(member, path / "files", access)
+        files = _open_files(member, path / "files", access, key)
         s3 = Gateway(member, files, refusals)
         app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)
         server = Server(app, listener, certificates.api if certificates else None)

@@ -26,12 +26,14 @@ from raftos.errors import (
     Unavailable,
 )
 from raftos.rpc.base import Verb
+from raftos.rpc.cluster import Tiers
 from raftos.state.command import described
 from raftos.state.domains.files import GROUPS, HASH_BYTES, MAX_CHUNKS, Policies
 
 MAX_TOGETHER_BYTES = 3 * 1024 * 1024
 """Short chunks that travel in one request."""
 PATIENCE_S = 10.0
+WARM_S = 60.0
 MAX_LOST = 10_000
 """Lost versions that one check lists."""
 RESTORE_HINT = "restore the contents with `raftos backup restore TARGET --contents-only`"
@@ -142,7 +144,8 @@ class Checked(msgspec.Struct, frozen=True):
     """The state of all files. `few_copies`, `missing` and `damaged` count chunks.
 
     `clean`: nothing is missing or damaged, and there are as many copies as wanted, or as live members.
-    `lost` lists up to 10,000 of the `lost_versions`, by path. `down` names the members that were not checked.
+    `lost` lists up to 10,000 of the `lost_versions`, by path. `down` names the members that were not checked,
+    or whose cold tier is offline.
     """
 
     clean: bool
@@ -156,6 +159,27 @@ class Checked(msgspec.Struct, frozen=True):
     down: tuple[str, ...] = ()
 
 
+class WarmFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Move the next chunks of a file to the hot tier of every live replica."""
+
+    path: Annotated[str, described("The path of the file.", minLength=1)]
+    offset: Annotated[int, described("The `next_offset` of the previous response.", minimum=0)] = 0
+
+
+class Promoted(msgspec.Struct, frozen=True):
+    """The bytes moved, summed over replicas. `next_offset` is null when nothing is left."""
+
+    moved_bytes: int
+    next_offset: int | None = None
+
+
+WARM = Verb(
+    name="files.warm",
+    request=WarmFile,
+    answer=Promoted,
+    raises=(NotFound, Conflict, NoSpace, Unavailable),
+    patience_s=WARM_S,
+)
 CHOOSE = Verb(
     name="chunks.group", request=ChooseGroup, answer=Chosen, method="GET", raises=(NoQuorum, Unavailable)
 )
@@ -228,14 +252,24 @@ class Inspected(msgspec.Struct, frozen=True):
 
     lacking: list[Lack]
     damaged: int
+    cold_offline: bool = False
 
 
+class PromoteChunks(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Move chunks from this member's cold tier to its hot tier."""
+
+    hashes: Hashes
+
+
+PROMOTE = Verb(
+    name="stores.promote", request=PromoteChunks, answer=Promoted, raises=(NoSpace,), patience_s=WARM_S
+)
 HAS = Verb(name="stores.has", request=AskStore, answer=Has)
 KEEP = Verb(name="stores.keep", request=Keep, answer=Stored, raises=(NoSpace,), patience_s=PATIENCE_S)
 READ = Verb(name="stores.read", request=ReadStore, answer=Contained, patience_s=PATIENCE_S)
 INSPECT = Verb(name="stores.inspect", request=Inspect, answer=Inspected, patience_s=60.0)
 
-VERBS = (CHOOSE, LACKING, STORE, REPLICAS, CHECK, HAS, KEEP, READ, INSPECT)
+VERBS = (CHOOSE, LACKING, STORE, REPLICAS, CHECK, WARM, HAS, KEEP, READ, PROMOTE, INSPECT)
 
 
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -255,3 +289,4 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """Groups that it does not hold any more, and still has chunks of."""
     damaged: int = 0
     """Chunks that were found damaged here and are not replaced yet."""
+    tiers: Tiers | None = None

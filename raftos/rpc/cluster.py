@@ -69,6 +69,15 @@ class LoadForecast(msgspec.Struct, frozen=True):
     used: Annotated[bool, described("Whether placement uses it: only while its error is the lower one.")]
 
 
+class Tiers(msgspec.Struct, frozen=True):
+    """The stored bytes of a member with a cold tier. `problem` is empty while chunks can move."""
+
+    hot_bytes: int
+    cold_bytes: int
+    cold_free_bytes: int
+    problem: str = ""
+
+
 class Node(msgspec.Struct, frozen=True):
     """One node. Unknown values of an unreachable node are null."""
 
@@ -92,6 +101,7 @@ class Node(msgspec.Struct, frozen=True):
     state_hash: StateHash | None = None
     encrypted: Annotated[bool | None, described("Whether fscrypt encrypts its data directory.")] = None
     forecast: LoadForecast | None = None
+    tiers: Tiers | None = None
 
 
 class Status(msgspec.Struct, frozen=True):

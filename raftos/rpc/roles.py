@@ -43,7 +43,7 @@ _ADDED: dict[Role, str] = {
         definitions.compare
         sessions.open sessions.extend sessions.connect sessions.read sessions.write sessions.disconnect
         services.put services.scale services.rollback services.stop services.remove services.sign_client
-        chunks.group chunks.lacking chunks.store
+        chunks.group chunks.lacking chunks.store files.warm
         files.claim files.claim_many files.abandon files.commit files.commit_many
         files.mkdir files.move files.copy files.remove files.restore
         files.begin files.part files.join files.loosen files.set_attributes
@@ -59,7 +59,8 @@ _ADDED: dict[Role, str] = {
         access.set_policy access.remove_policy access.attach_policy access.detach_policy
         access.default_policy access.policies access.check
         services.chown
-        stores.has stores.keep stores.read stores.inspect secrets.rotate secrets.unlock secrets.export_keys
+        stores.has stores.keep stores.read stores.inspect stores.promote
+        secrets.rotate secrets.unlock secrets.export_keys
     """,
     "member": "cluster.join",
     "agent": "agents.enroll agents.sync agents.return services.sign_instance",
@@ -95,6 +96,7 @@ _ROUTINE = {
     "access.policies", "access.check", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
+    "stores.promote",
 }  # fmt: skip
 AUDITED = frozenset(
     {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _ROUTINE

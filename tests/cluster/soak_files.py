@@ -5,7 +5,8 @@
 Writers put, read, rename and delete files that share contents, while members are killed, paused, and lose
 chunks to flipped bits and deleted folders. A member loses chunks only when all copies were just there, so at
 least one right copy is left of each. In the end all members have the same tree, every file has an
-acknowledged content, and `fs fsck` is clean.
+acknowledged content, and `fs fsck` is clean. Every second member has a cold tier that demotes after a second.
+One file is edited and stored with content-defined chunks.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from tests.cluster.daemons import Cluster, running_cluster
 
 MEMBERS = 4
 REST_S = 2.0
+EDITED_BYTES = 12_000_000
 HEAL_S = 180.0
 DISK = "/var/tmp"  # noqa: S108 - on a real disk, unlike /tmp on many machines; a fresh folder is made in it
 
@@ -68,13 +70,19 @@ def soak(cluster: Cluster, seconds: float, seed: int, tell: Callable[[str], None
     dice = random.Random(seed)
     cluster.forgive("a chunk on this disk is damaged")
     wait_clean(cluster, cluster.members[0])
+    edited = dice.randbytes(EDITED_BYTES)
     until = time.monotonic() + seconds
     with FileWriters(cluster, seed) as writers:
         while time.monotonic() < until:
             writers.progress(5)
             strike, member = dice.choice(STRIKES), dice.choice(cluster.members)
             tell(f"{writers.acknowledged} changes; {strike.__name__} {member.name}")
-            strike(cluster, member, dice)
+            at = dice.randrange(len(edited))
+            edited = edited[:at] + b"inserted" + edited[at:]
+            with cluster.client(timeout_s=HEAL_S) as client:
+                client.files.put("/edited", edited)
+                strike(cluster, member, dice)
+                assert client.files.cat("/edited") == edited
             time.sleep(dice.uniform(0, REST_S))
     cluster.settle()  # All have one state, and so one tree.
     writers.check()
@@ -93,6 +101,8 @@ def main() -> int:
         tempfile.TemporaryDirectory(prefix="raftos-soak-", dir=DISK) as folder,
         running_cluster(Path(folder), MEMBERS) as cluster,
     ):
+        for member in cluster.members[::2]:
+            cluster.configure(member, cold_dir=folder, cold_after="1s")
         cluster.start()
         changes = soak(cluster, arguments.seconds, arguments.seed, lambda text: print(text, flush=True))
     print(f"{changes} acknowledged changes, and all of them are there")

@@ -11,7 +11,7 @@ from raftos.member import alarms
 from raftos.member.alarms import NAMES, RULES, AlarmInputs, Heard, raised
 from raftos.member.reports import Judgement, Machines, Reading, Verdict
 from raftos.rpc.chunks import StoreReport
-from raftos.rpc.cluster import Alarm
+from raftos.rpc.cluster import Alarm, Tiers
 from raftos.state.tally import STATE_BYTES
 from tests.unit.test_reports import A, report
 
@@ -97,6 +97,11 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"voters": (*VOTERS, "m4"), "readings": READINGS}, [("NO_SPARE", None)]),
     ({"readings": says(store=StoreReport(capacity_bytes=9, free_bytes=1))}, []),
     ({"readings": says(store=StoreReport(capacity_bytes=9))}, [("STORE_FULL", "n3")]),
+    ({"readings": says(store=StoreReport(tiers=Tiers(1, 2, 3)))}, []),
+    (
+        {"readings": says(store=StoreReport(tiers=Tiers(1, 2, 0, "the cold disk is full; enlarge it")))},
+        [("COLD_TIER", "n3")],
+    ),
     ({"readings": says(secret_key="the secrets are locked; unlock them")}, [("SECRET_KEY", "n3")]),
     (
         {"readings": says(machines=Machines(alarms=(Alarm("SUSPENDED", "no owner; chown it"),)))},
@@ -123,7 +128,7 @@ def test_every_known_alarm_is_in_the_table() -> None:
     """And what the rules can raise is known, so that metrics show it also while it is not raised."""
     tried = {alarm for _, expected in TABLE for alarm, _ in expected}
     assert tried == set(NAMES)
-    assert len(RULES) == 10
+    assert len(RULES) == 11
 
 
 def test_suspects_are_both_named() -> None:

@@ -39,6 +39,8 @@ FSCK_TIMEOUT_S = 600.0
 fs = Group(
     "fs",
     files={
+        "mount": "raftos_cli.fs.mount",
+        "warm": "raftos_cli.fs.warm",
         "put": "raftos_cli.fs.transfers",
         "get": "raftos_cli.fs.transfers",
         "cat": "raftos_cli.fs.transfers",
@@ -348,7 +350,7 @@ def _advice(found: Checked) -> str:
 
     if not found.lost:
         return "some chunks are not repaired yet; repair runs in the background, so run this again later"
-    start = f"start {', '.join(found.down)}, or " if found.down else ""
+    start = f"start {', '.join(found.down)} with all disks mounted, or " if found.down else ""
     return f"{counted(found.lost_versions, 'file version')} cannot be read; {start}{RESTORE_HINT}"
 
 

@@ -18,6 +18,7 @@ from raftos.api.http.responses import Outlet, Response, StreamAnswer, json_answe
 from raftos.chunks.content import CHUNK_BYTES, NAME_BYTES, Mistaken
 from raftos.errors import InvalidInput, NotReady, TooLarge
 from raftos.files.manager import Files
+from raftos.files.peers import CLIENT_READ
 from raftos.files.pools import Loan
 from raftos.files.spool import Receiver, Sender
 from raftos.rpc.chunks import Stored
@@ -82,7 +83,8 @@ class ChunkRoutes:
         loan = Loan(store.to_members if relay is None else store.to_readers)
         try:
             read = store.read if relay is None else partial(self._files.downloads.read, relay.group)
-            loan.content = memoryview(await read(name, await loan.take()))
+            for_client = CLIENT_READ.encode() in request.headers
+            loan.content = memoryview(await read(name, await loan.take(), for_client=for_client))
         except BaseException:
             loan.close()
             raise

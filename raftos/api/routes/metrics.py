@@ -112,6 +112,16 @@ class Metrics(Collector):
         }
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(f"raftos_storage_{name}", text, value=value)
+        if store.tiers:
+            tiers = GaugeMetricFamily("raftos_storage_tier_bytes", "Stored bytes, by tier.", labels=["tier"])
+            tiers.add_metric(["hot"], store.tiers.hot_bytes)
+            tiers.add_metric(["cold"], store.tiers.cold_bytes)
+            yield tiers
+            yield GaugeMetricFamily(
+                "raftos_storage_cold_free_bytes",
+                "Space left on the cold disk.",
+                value=store.tiers.cold_free_bytes,
+            )
 
     def _alarm_metric(self) -> Metric:
         family = GaugeMetricFamily(

@@ -65,7 +65,7 @@ _TABLE: dict[str, Rule] = {
     "chat.search": Rule(answer=chat.search),
     "beacons beacons.announce": Rule(chat.check_beacon),
     # Files
-    "files.open files.log files.policy chunks.replicas": needs("read", "files", "path"),
+    "files.open files.log files.policy files.warm chunks.replicas": needs("read", "files", "path"),
     "files.commit files.begin files.mkdir files.loosen files.remove": needs("write", "files", "path"),
     "chunks.group files.set_attributes": needs("write", "files", "path"),
     "files.commit_many": Rule(files.check_bundle),

@@ -147,6 +147,7 @@ CASES = [
     denied("files.check"),
     denied("chunks.group", path=FILE),
     denied("chunks.replicas", path=FILE),
+    denied("files.warm", path=FILE),
     denied("chunks.lacking", group=2, hashes=[HASH]),
     denied("chunks.store", group=2, contents=["x"]),
     # etcd

@@ -22,7 +22,6 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from raftos.client import Client
-from raftos.gateways.s3 import multipart
 from raftos.gateways.s3.call import Call
 from raftos.gateways.s3.gateway import PARTS
 from raftos.gateways.s3.xml import Document, Malformed, render
@@ -271,7 +270,7 @@ def test_a_part_may_come_again_while_its_object_is_made(s3: Any, monkeypatch: py
     named["UploadId"] = s3.create_multipart_upload(**named)["UploadId"]
     send = partial(s3.upload_part, **named, PartNumber=1, Body=b"hello")
     parts = [{"PartNumber": 1, "ETag": send()["ETag"]}]
-    read, late = multipart._parts, iter([send])
+    read, late = Call.parts_of, iter([send])
 
     async def read_before_it_comes(call: Call, content: int) -> dict[int, FilePart]:
         there = await read(call, content)
@@ -279,7 +278,7 @@ def test_a_part_may_come_again_while_its_object_is_made(s3: Any, monkeypatch: py
             await asyncio.to_thread(each)
         return there
 
-    monkeypatch.setattr(multipart, "_parts", read_before_it_comes)
+    monkeypatch.setattr(Call, "parts_of", read_before_it_comes)
     s3.complete_multipart_upload(**named, MultipartUpload={"Parts": parts})
     assert s3.get_object(Bucket="docs", Key="parts")["Body"].read() == b"hello"
     s3.delete_object(Bucket="docs", Key="parts")

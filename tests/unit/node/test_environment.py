@@ -46,6 +46,7 @@ def test_variable_is_parsed_by_type(setting, text, value):
     "assignment",
     [
         "HEARTBEAT_MS=1s", "HEARTBEAT_MS=900", "SNAPSHOT_KEEP=0", "LOG_LEVEL=loud", "ETCD_OPEN=maybe",
+        "COLD_AFTER=30", "COLD_AFTER=0d", "COLD_DIR=relative",
         "ETCD_LISTEN=2379", "ETCD_LISTEN=:2379", "NAMES=https://a", "LABELS=a", "LABELS=a=1,a=2",
         "LABELS=node=a", "LABELS={", "LABELS=a=\udcff", "RESOURCES=a=-1", "RESOURCES=a=b",
     ],

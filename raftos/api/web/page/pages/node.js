@@ -22,6 +22,7 @@ export function Node({ rest: [name] }) {
     ["Synced", number(node.synced_index)], ["Id", node.id],
     ["CPU forecast", node.forecast && forecastText(node.forecast)],
     ["Disk", node.load?.disk_total_bytes && `${bytes(node.load.disk_free_bytes)} free of ${bytes(node.load.disk_total_bytes)}`],
+    ...(node.tiers ? [["File tiers", `${bytes(node.tiers.hot_bytes)} hot, ${bytes(node.tiers.cold_bytes)} cold`]] : []),
   ];
   return html`
     <header class=${`verdict ${node.state === "alive" ? "ok" : "bad"}`}>

@@ -1,0 +1,153 @@
+"""Decides when this member's chunks move between the hot and the cold tier.
+
+Only reads by clients count as use; repair, scrubbing and backups do not. Moves run on their own threads, and
+a read never waits for the promotion that it causes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import TypeVar, TypeVarTuple
+
+import structlog
+
+from raftos.chunks.content import Damaged, Full
+from raftos.chunks.tiered import DEMOTE_ABOVE, TieredDisk
+from raftos.errors import RaftosError
+from raftos.rpc.cluster import Tiers
+
+CHECK_S = 1.0
+SCAN_REST = 100
+"""An idle scan is followed by a pause this many times its CPU time."""
+BATCH = 10_000
+MAX_PENDING_READS = 100_000
+DAY_S = 24 * 3600.0
+
+Given = TypeVarTuple("Given")
+Value = TypeVar("Value")
+
+_log = structlog.get_logger(__name__)
+
+
+class TierWorker:
+    def __init__(self, disk: TieredDisk, cold_after_s: float, on_damage: Callable[[bytes], None]) -> None:
+        self._disk = disk
+        self._cold = disk.cold
+        self._cold_after_s = cold_after_s
+        self._on_damage = on_damage
+        self._threads = ThreadPoolExecutor(3, "tiers")
+        self._reads: asyncio.Queue[bytes] = asyncio.Queue(MAX_PENDING_READS)
+        self._failure = ""
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def start(self, on_change: Callable[[], None]) -> None:
+        """`on_change` is called when the cold disk goes offline or comes back."""
+        self._tasks = [
+            asyncio.create_task(self._watch(on_change), name="watch cold disk"),
+            asyncio.create_task(self._balance(), name="demote chunks"),
+            asyncio.create_task(self._promote(), name="promote chunks"),
+        ]
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
+
+    def report(self) -> Tiers | None:
+        cold = self._cold
+        if not cold.is_in_use:
+            return None
+        return Tiers(self._disk.hot_bytes, cold.size_bytes, cold.free_bytes, cold.problem or self._failure)
+
+    def note_read(self, name: bytes) -> None:
+        with suppress(asyncio.QueueFull):  # The chunk stays readable where it is.
+            self._reads.put_nowait(name)
+
+    async def warm(self, names: Iterable[bytes]) -> int:
+        """Promote chunks, and return the bytes moved. Raises RaftosError."""
+        if self._cold.hides_chunks:
+            raise RaftosError(self._cold.problem)
+        try:
+            return sum([await self._move(self._disk.warm, name, 0.0) for name in names])
+        except OSError as error:
+            raise RaftosError(f"cannot move a chunk to the hot tier: {error}") from error
+
+    async def _promote(self) -> None:
+        precision_s = min(DAY_S, self._cold_after_s / 10)
+        while True:
+            try:
+                await self._move(self._disk.warm, await self._reads.get(), precision_s)
+            except (Full, OSError) as error:
+                _log.debug("a chunk stays in the cold tier", reason=str(error))
+
+    async def _watch(self, on_change: Callable[[], None]) -> None:
+        logged = ""
+        while self._cold.is_in_use:
+            was_online = self._cold.is_online
+            await self._run(self._cold.refresh)
+            if self._cold.problem not in {"", logged}:
+                _log.warning("the cold tier takes no chunks", reason=self._cold.problem)
+            logged = self._cold.problem
+            if was_online != self._cold.is_online:
+                on_change()
+            await asyncio.sleep(CHECK_S)
+
+    async def _balance(self) -> None:
+        while self._cold.is_in_use:
+            pause_s = 0.0
+            try:
+                for part in self._cold.uncounted_parts() if self._cold.is_online else ():
+                    await self._run(self._cold.count, part)
+                if self._cold.is_draining:
+                    await self._drain()
+                else:
+                    pause_s = await self._demote()
+                self._failure = ""
+            except (Full, OSError) as error:
+                self._failure = f"cannot move chunks between the tiers: {error}"
+                pause_s = 5 * CHECK_S
+            await self._rest(pause_s)
+
+    async def _rest(self, pause_s: float) -> None:
+        """Pause, but only until the hot disk is over its threshold and chunks can move."""
+        for _ in range(1 + int(pause_s / CHECK_S)):
+            await asyncio.sleep(CHECK_S)
+            if not (self._cold.problem or self._failure) and self._disk.is_above(DEMOTE_ABOVE):
+                return
+
+    async def _demote(self) -> float:
+        """Demote one batch, and return the pause before the next scan."""
+        began_s = time.process_time()
+        oldest = await self._run(self._disk.scan, BATCH)
+        pause_s = SCAN_REST * (time.process_time() - began_s)
+        for file in oldest:
+            is_due = file.read_s <= time.time() - self._cold_after_s or self._disk.is_above(DEMOTE_ABOVE)
+            if self._cold.problem or not is_due:
+                break
+            if await self._move(self._disk.demote, file.name, file.read_s):
+                self._disk.hot_bytes -= file.size_bytes
+        else:
+            return 0.0 if oldest else pause_s
+        return pause_s
+
+    async def _drain(self) -> None:
+        await self._run(self._disk.scan, 1)
+        for part in range(256) if self._cold.is_online else ():
+            for name in await self._run(self._cold.names, part):
+                self._disk.hot_bytes += await self._move(self._disk.warm, name, 0.0)
+        await self._run(self._cold.retire)
+
+    async def _move(self, move: Callable[[bytes, float], int], name: bytes, seconds: float) -> int:
+        try:
+            return await self._run(move, name, seconds)
+        except Damaged:
+            self._on_damage(name)
+            return 0
+
+    async def _run(self, job: Callable[[*Given], Value], *given: *Given) -> Value:
+        return await asyncio.get_running_loop().run_in_executor(self._threads, job, *given)

@@ -1,0 +1,146 @@
+"""Moves between the hot and the cold tier, on real directories."""
+
+import os
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from itertools import count
+
+import pytest
+
+from raftos.chunks.buffers import Buffers
+from raftos.chunks.cold import ColdTier
+from raftos.chunks.content import Damaged, name_of
+from raftos.chunks.tiered import TieredDisk
+
+BUFFERS = Buffers(2)
+CONTENT = random.Random(1).randbytes(70_001)
+NAME = name_of(CONTENT)
+ALWAYS = float("inf")
+
+
+def opened(folder):
+    for name in ("hot", "cold"):
+        (folder / name).mkdir(parents=True, exist_ok=True)
+    return closing(TieredDisk(folder / "hot", BUFFERS, 0, ColdTier(folder / "hot", str(folder / "cold"))))
+
+
+def keep(disk, content=CONTENT):
+    buffer = BUFFERS.take()
+    buffer[: len(content)] = content
+    disk.keep(name_of(content), buffer, len(content))
+
+
+def tiers_of(folder, name=NAME):
+    return [tier for tier in ("hot", "cold") if any((folder / tier).rglob(f"{name.hex()}*"))]
+
+
+@pytest.fixture
+def disk(tmp_path):
+    with opened(tmp_path) as found:
+        keep(found)
+        yield found
+
+
+@pytest.mark.parametrize("content", [CONTENT, b"text" * 50_000], ids=["plain", "compressed"])
+def test_chunk_is_found_in_either_tier(disk, tmp_path, content):
+    name = name_of(content)
+    keep(disk, content)
+    disk.cold.count(name[0])
+    for move, tier in ((disk.demote, "cold"), (disk.warm, "hot"), (disk.demote, "cold")):
+        assert move(name, ALWAYS) == len(content)
+        assert disk.read(name, BUFFERS.take()) == content
+        assert (disk.has([name]), disk.names(name[0]), tiers_of(tmp_path, name)) == ({name}, [name], [tier])
+        assert bool(disk.cold.size_bytes) == (tier == "cold")
+    disk.remove([name])
+    assert (tiers_of(tmp_path, name), disk.cold.size_bytes) == ([], 0)
+
+
+def test_read_after_the_scan_prevents_demotion(disk, tmp_path):
+    os.utime(next(tmp_path.rglob(NAME.hex())), (0, time.time() - 1000))
+    keep(disk, CONTENT[1:])
+    [oldest] = disk.scan(1)
+    assert oldest.name == NAME
+    disk.warm(NAME, 10)
+    assert disk.demote(NAME, oldest.read_s) == 0
+
+
+class Crash(BaseException):
+    pass
+
+
+def crash_at(patch, step):
+    """From this step on no system call has an effect, not even those of cleanup code."""
+    steps = count()
+
+    def guarded(call):
+        def run(*arguments, **options):
+            if next(steps) >= step:
+                raise Crash
+            return call(*arguments, **options)
+
+        return run
+
+    for name in ("open", "pwrite", "ftruncate", "fdatasync", "fsync", "mkdir", "replace", "unlink"):
+        patch.setattr(os, name, guarded(getattr(os, name)))
+
+
+@pytest.mark.parametrize("move", ["demote", "warm"])
+def test_crash_at_any_step_of_a_move_loses_nothing(tmp_path, move):
+    outcomes = set()
+    for step in count():
+        folder = tmp_path / str(step)
+        with opened(folder) as disk, pytest.MonkeyPatch.context() as patch:
+            keep(disk)
+            if move == "warm":
+                disk.demote(NAME, ALWAYS)
+            crash_at(patch, step)
+            try:
+                getattr(disk, move)(NAME, ALWAYS)
+                break
+            except Crash:
+                pass
+        outcomes.add(tuple(tiers_of(folder)))
+        with opened(folder) as disk:
+            assert disk.has([NAME])
+            assert disk.read(NAME, BUFFERS.take()) == CONTENT
+            disk.remove([NAME])
+        assert tiers_of(folder) == []
+    assert outcomes == {("hot",), ("hot", "cold"), ("cold",)}
+
+
+def test_moving_chunk_is_always_found(disk):
+    buffer = BUFFERS.take()
+    with ThreadPoolExecutor(1) as pool:
+        moving = pool.submit(lambda: [move(NAME, ALWAYS) for move in (disk.demote, disk.warm) * 20])
+        while not moving.done():
+            assert disk.has([NAME])
+            assert disk.read(NAME, buffer) == CONTENT
+    assert all(moving.result())
+
+
+def test_nothing_is_written_beneath_an_unmounted_disk(disk, tmp_path):
+    disk.demote(NAME, ALWAYS)
+    (tmp_path / "cold").rename(tmp_path / "away")
+    with opened(tmp_path) as restarted:
+        assert "is missing" in restarted.cold.problem
+        assert not restarted.has([NAME])
+        assert not restarted.is_empty()
+        keep(disk, CONTENT[1:])
+        with pytest.raises(FileNotFoundError):
+            disk.demote(name_of(CONTENT[1:]), ALWAYS)
+        assert not any((tmp_path / "cold").iterdir())
+        (tmp_path / "away").replace(tmp_path / "cold")
+        restarted.cold.refresh()
+        assert (restarted.cold.problem, restarted.has([NAME])) == ("", {NAME})
+
+
+def test_damaged_cold_copy_is_set_aside_until_replaced(disk, tmp_path):
+    disk.demote(NAME, ALWAYS)
+    next(tmp_path.rglob(NAME.hex())).write_bytes(CONTENT[::-1])
+    with pytest.raises(Damaged):
+        disk.warm(NAME)
+    assert (disk.damaged(), disk.has([NAME])) == ({NAME}, set())
+    keep(disk)
+    assert (disk.damaged(), tiers_of(tmp_path)) == (set(), ["hot"])
