@@ -200,11 +200,15 @@ def check(request: Request, pairs: Sequence[tuple[str, str]], claim: Claim, secr
     ]
     if unsigned or "host" not in claim.signed:
         raise S3Error("AccessDenied", f"{', '.join(unsigned) or 'host'} has to be signed too", 403)
-    text = "\n".join((ALGORITHM, claim.moment, claim.scope, _sha256(canonical(request, pairs, claim))))
-    for secret in secrets:
-        key = key_of(secret, claim.scope)
-        if hmac.compare_digest(signature(key, text).encode(), claim.signature.encode()):
-            return key
+    normalized = quote(unquote_to_bytes(request.path.encode("latin-1")), safe="/-_.~")
+    # rclone signs the path as it sends it, which can leave `+` unescaped. Both forms name the same object.
+    for path in dict.fromkeys((normalized, request.path)):
+        digest = _sha256(canonical(request, path, pairs, claim))
+        text = "\n".join((ALGORITHM, claim.moment, claim.scope, digest))
+        for secret in secrets:
+            key = key_of(secret, claim.scope)
+            if hmac.compare_digest(signature(key, text).encode(), claim.signature.encode()):
+                return key
     raise S3Error("SignatureDoesNotMatch", "the signature does not match this request and key", 403)
 
 
@@ -212,9 +216,8 @@ def signature(key: bytes, text: str) -> str:
     return hmac.digest(key, text.encode(), "sha256").hex()
 
 
-def canonical(request: Request, pairs: Sequence[tuple[str, str]], claim: Claim) -> str:
+def canonical(request: Request, path: str, pairs: Sequence[tuple[str, str]], claim: Claim) -> str:
     """The request as both sides write it down, whatever proxies did to spaces and order."""
-    path = quote(unquote_to_bytes(request.path.encode("latin-1")), safe="/-_.~")
     query = sorted(
         (quote(name, safe="-_.~"), quote(value, safe="-_.~"))
         for name, value in pairs

@@ -594,3 +594,12 @@ def test_copies_and_parts_report_checksums(s3):
         )["ObjectParts"]
         assert page["Parts"] == [{"PartNumber": after + 1, "Size": len(body), **checksum}]
         assert (page["TotalPartsCount"], page["IsTruncated"]) == (2, not after)
+
+
+def test_path_may_be_signed_as_it_is_sent(s3):
+    def unescape(request, **_):
+        request.url = request.url.replace("%2B", "+")
+
+    s3.meta.events.register("before-sign.s3.PutObject", unescape)
+    s3.put_object(Bucket="docs", Key="c++", Body=b"x")
+    assert s3.get_object(Bucket="docs", Key="c++")["Body"].read() == b"x"
