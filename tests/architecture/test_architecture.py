@@ -29,6 +29,7 @@ LONGEST_FILE_LINES = 600
 # What each part may import, in the order data flows, from the user to the disk. A dotted name is a part
 # within a folder: it answers for itself, and others may import it if they may import the folder.
 FOUNDATION = {
+    "cold_record",
     "cron",
     "config",
     "config_env",
@@ -117,7 +118,8 @@ MAY_IMPORT = {
     "security": set(),
     "ledger": {"state.domains", *FOUNDATION},
     "encryption": FOUNDATION,
-    "chunks": {"durable", "errors"},
+    "chunks": {"cold_record", "durable", "errors"},
+    "cold_record": {"errors"},
     "config_env": {"config", "errors"},
     "config": {"durable", "textinput", "errors"},
     "portable": {"errors"},

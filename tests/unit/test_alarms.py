@@ -104,7 +104,7 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ),
     ({"readings": says(secret_key="the secrets are locked; unlock them")}, [("SECRET_KEY", "n3")]),
     (
-        {"readings": says(machines=Machines(alarms=(Alarm("SUSPENDED", "no owner; chown it"),)))},
+        {"readings": says(machines=Machines(alarms=(Alarm("SUSPENDED", "its owner was removed"),)))},
         [("SUSPENDED", None)],
     ),
     ({"failing": {"n3": "no such folder"}}, [("NO_STARTS", "n3")]),
