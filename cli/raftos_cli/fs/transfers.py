@@ -277,7 +277,7 @@ def sync(
     exclude: tuple[str, ...],
     dry_run: bool,
 ) -> None:
-    """Copy changes from a local directory to a folder, or with --down the reverse.
+    """Upload changes in a directory, or download them with --down.
 
     Modes, modification times and empty directories are kept. Links to folders, broken links, special files
     and names that this system cannot store are skipped and reported, with exit code 1. Nothing at or beneath
