@@ -74,11 +74,11 @@ def install():
     return client
 
 
-def start_task(client, name):
+def start_task(client, name, losses=0):
     """Start a task that holds 40 of its 64 MiB, and return its id and pid."""
     link = SHARED / name
     argv = ["python3", "-c", ALLOCATE, str(link)]
-    task = client.tasks.submit(argv, needs={"cpu": 250, "memory": 64 * MIB}, losses=0)
+    task = client.tasks.submit(argv, needs={"cpu": 250, "memory": 64 * MIB}, losses=losses)
     pid = wait_for(f"task {name}", link.readlink)
     wait_for("its memory limit", lambda: has_limit(pid))
     return task.id, pid
@@ -114,6 +114,7 @@ def main():
     group = cgroup(pid)
     weight = (group / "cpu.weight").read_text()
     assert group.is_relative_to("/sys/fs/cgroup" + show("ControlGroup"))
+    check_session(client)
 
     for name, command in {"restart": ["restart"], "crash": ["kill", "--kill-whom=main", "-sKILL"]}.items():
         daemon = show("MainPID")
@@ -130,10 +131,10 @@ def main():
     # Memory that was allocated before the restart still counts.
     exceed_limit(client, task, "first")
     run("systemctl", "restart", AGENT)
-    start_task(client, "idle")
+    # No lease renewer runs for an idle agent, so a slow start can lose the first assignment.
+    start_task(client, "idle", losses=1)
     assert "219/CGROUP" not in run("journalctl", "--unit", AGENT)
 
-    check_session(client)
     node = client.machines.show("worker")
     assert node.capacity == {"cpu": 900, "memory": 500 * MIB}, node
     print(PASSED)
