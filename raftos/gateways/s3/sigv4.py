@@ -204,7 +204,7 @@ def check(request: Request, pairs: Sequence[tuple[str, str]], claim: Claim, secr
     # rclone signs the path as it sends it, which can leave `+` unescaped. Both forms name the same object.
     for path in dict.fromkeys((normalized, request.path)):
         digest = _sha256(canonical(request, path, pairs, claim))
-        text = "\n".join((ALGORITHM, claim.moment, claim.scope, digest))
+        text = f"{ALGORITHM}\n{claim.moment}\n{claim.scope}\n{digest}"
         for secret in secrets:
             key = key_of(secret, claim.scope)
             if hmac.compare_digest(signature(key, text).encode(), claim.signature.encode()):
