@@ -15,6 +15,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 |       |         | GPU load in heartbeats                                                            |
 | 4     | 0.3.0   | principals, task credentials, access policies, secrets, triggers, services        |
 |       |         | usage, budgets, the ledger, variable-size chunks, file attributes                 |
+|       |         | node addresses, group retries, containers, sessions, longer S3 keys               |
 
 A level on main never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
