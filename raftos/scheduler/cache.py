@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -127,6 +127,22 @@ class DemandQueue(msgspec.Struct):
         if len(self.order) > 2 * len(self.members) + 16:
             self.order = sorted(self.members)
             self.known = set(self.members)
+
+    def discard(self, number: int) -> None:
+        self.members.discard(number)
+        while self.order and self.order[0] not in self.members:
+            self.known.discard(heapq.heappop(self.order))
+
+    def oldest_first(self) -> Iterator[int]:
+        """Walk the heap in order without copying it, so that the cost depends on how many are taken."""
+        order = self.order
+        frontier = [(order[0], 0)] if order else []
+        while frontier:
+            number, position = heapq.heappop(frontier)
+            for child in range(2 * position + 1, min(2 * position + 3, len(order))):
+                heapq.heappush(frontier, (order[child], child))
+            if number in self.members:
+                yield number
 
 
 class SchedulerCache:
@@ -365,7 +381,7 @@ class SchedulerCache:
             self._leave_line(line, queue.number)
 
     def _leave_line(self, line: DemandQueue, number: int) -> None:
-        line.members.discard(number)
+        line.discard(number)
         if not line.members:
             del self.lines[line.key]
 

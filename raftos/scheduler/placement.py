@@ -121,11 +121,11 @@ class _Round:
         self._reserved: set[str] = set()
         self._reservations = 0
         self._placed: defaultdict[tuple[str, bool], list[int]] = defaultdict(list)
-        self._orders: dict[LineKey, list[int]] = {key: line.order.copy() for key, line in cache.lines.items()}
+        self._orders = {key: line.oldest_first() for key, line in cache.lines.items()}
         self._heads: list[tuple[int, int]] = []
         takers = sum(node.alive and not node.draining for node in cache.nodes.values()) or 1
         numbers = chain.from_iterable(line.members for line in cache.lines.values())
-        waiting = sum(len(cache.queues[number].waiting) for number in numbers)
+        waiting = sum(len(cache.queues[number].waiting) for number in islice(numbers, MOST_PLACED))
         self._level = (waiting + len(cache.places)) // takers
         """The number of tasks that each node would have if all had the same."""
         self._gone: defaultdict[int, set[int]] = defaultdict(set)
@@ -142,14 +142,10 @@ class _Round:
 
     def line_up(self, key: LineKey) -> None:
         """Let the next one of a line take part; a line whose head found no room has no next one."""
-        order, members = self._orders[key], self._cache.lines[key].members
-        while order:
-            number = heapq.heappop(order)
-            if number in members:
-                queue = self._cache.queues[number]
-                urgency = queue.demand.priority + (self._now_ms - queue.since_ms) // AGEING_MS
-                heapq.heappush(self._heads, (-urgency, number))
-                return
+        if (number := next(self._orders[key], None)) is not None:
+            queue = self._cache.queues[number]
+            urgency = queue.demand.priority + (self._now_ms - queue.since_ms) // AGEING_MS
+            heapq.heappush(self._heads, (-urgency, number))
 
     def next_queue(self) -> Queue | None:
         return self._cache.queues[heapq.heappop(self._heads)[1]] if self._heads else None

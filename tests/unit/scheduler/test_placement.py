@@ -292,3 +292,20 @@ def test_a_node_that_could_not_start_a_task_is_left_to_others(cluster: Cluster) 
     cluster.now_ms += placement.RESERVE_AFTER_MS
     other = cluster.submit()
     assert cluster.round() == {"n1": [other]}
+
+
+def test_a_round_does_not_look_at_every_queued_submission(cluster, monkeypatch):
+    class Counting(dict):
+        lookups = 0
+
+        def __getitem__(self, key):
+            self.lookups += 1
+            return super().__getitem__(key)
+
+    monkeypatch.setattr(placement, "MOST_PLACED", 10)
+    names = [cluster.submit() for _ in range(60)]
+    cluster.node("n1", cores=5)
+    queues = cluster.board.queues = Counting(cluster.board.queues)
+    started, *_ = placement.plan(cluster.board, cluster.now_ms)
+    assert list(started.tasks) == [task_of(name) for name in names[:5]]
+    assert queues.lookups < 30
