@@ -143,7 +143,7 @@ def _example(kind, generator):
     return generator.choice(choices[type(kind)])
 
 
-def _any_commands(generator):
+def any_commands(generator):
     kinds = [msgspec.inspect.type_info(kind) for domain in DOMAINS for kind in domain.commands] * 30
     generator.shuffle(kinds)
     return (_example(kind, generator) for kind in kinds)
@@ -166,8 +166,8 @@ def main(file):
         _replay(log, seen)
     logs += [
         _generated(_lock_commands, LEVEL),
-        _generated(_any_commands, 0),
-        _generated(_any_commands, LEVEL),
+        _generated(any_commands, 0),
+        _generated(any_commands, LEVEL),
     ]
     kept = [log for log in logs if log.entries]
     file.write_bytes(lzma.compress(msgspec.msgpack.encode(kept)))

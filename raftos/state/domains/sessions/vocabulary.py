@@ -88,6 +88,9 @@ class ExpireSession(Command, frozen=True, tag="sessions.expire"):
 
     id: SessionId
 
+    def validate(self) -> None:
+        check_id(self.id, whole=True)
+
 
 class ShowSession(Query, frozen=True, tag="sessions.show"):
     """One session. `not_found` if there is none."""
