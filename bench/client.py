@@ -39,12 +39,12 @@ def room(number: int) -> str:
     return f"room-{number}"
 
 
-async def worker(call: Call, number: int, stop_s: float, latencies_s: list[float]) -> int:
+async def worker(call: Call, number: int, stop_s: float, latencies_s: list[float], keys: int = KEYS) -> int:
     """Call until `stop_s` (of time.perf_counter); returns how many calls failed."""
     errors = turn = 0
     while (began_s := time.perf_counter()) < stop_s:
         try:
-            await call(key((number * 7919 + turn * 104729) % KEYS))
+            await call(key((number * 7919 + turn * 104729) % keys))
         except RaftosError:
             errors += 1
         else:
@@ -53,10 +53,10 @@ async def worker(call: Call, number: int, stop_s: float, latencies_s: list[float
     return errors
 
 
-async def closed_loop(call: Call, in_flight: int, seconds: float) -> Load:
+async def closed_loop(call: Call, in_flight: int, seconds: float, keys: int = KEYS) -> Load:
     latencies_s: list[float] = []
     began_s = time.perf_counter()
-    workers = [worker(call, number, began_s + seconds, latencies_s) for number in range(in_flight)]
+    workers = [worker(call, number, began_s + seconds, latencies_s, keys) for number in range(in_flight)]
     errors = sum(await asyncio.gather(*workers))
     return load_of(latencies_s, time.perf_counter() - began_s, errors)
 
@@ -131,7 +131,7 @@ async def run(arguments: argparse.Namespace) -> object:
         match arguments.op:
             case "put":
                 await client.kv.put(key(0), VALUE)
-                return await closed_loop(put, arguments.in_flight, arguments.seconds)
+                return await closed_loop(put, arguments.in_flight, arguments.seconds, arguments.keys)
             case "get":
                 await asyncio.gather(*(client.kv.put(key(number), VALUE) for number in range(KEYS)))
                 return await closed_loop(get, arguments.in_flight, arguments.seconds)
@@ -155,7 +155,7 @@ def main() -> None:
     parser.add_argument("--watch", help="the member to watch at")
     parser.add_argument("--in-flight", type=int, default=64)
     parser.add_argument("--seconds", type=float, default=4.0)
-    parser.add_argument("--keys", type=int, default=100_000)
+    parser.add_argument("--keys", type=int, default=KEYS)
     print(msgspec.json.encode(uvloop.run(run(parser.parse_args()))).decode(), flush=True)
 
 

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import msgspec
 
-from bench import contents, s3
+from bench import contents, s3, seaweedfs
 from bench.etcd import Etcd
 from bench.figures import (
     HEAD,
@@ -44,6 +44,7 @@ DATA_DIR = "/var/tmp"  # noqa: S108 - on the disk, unlike /tmp on many machines;
 IN_FLIGHT = (1, 64, 256)
 CONNECTIONS = 64
 WATCHERS = 1_000
+MANY_KEYS = 100_000
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -159,7 +160,11 @@ def measures(clusters: Clusters, seconds: float) -> list[dict[str, Callable[[], 
         "unwatched put 64": partial(ours.load, "put", CONNECTIONS, seconds),
         "watched put 64": partial(watched, ours, seconds),
     }
-    return [*groups, reads, watches, crowd]
+    scattered: dict[str, Callable[[], Load]] = {
+        "scattered": partial(ours.load, "put", 256, seconds, keys=MANY_KEYS),
+        "etcd scattered": partial(peer.load, "put", 256, seconds, keys=MANY_KEYS),
+    }
+    return [*groups, scattered, reads, watches, crowd]
 
 
 def watched(ours: Raftos, seconds: float) -> Load:
@@ -197,19 +202,20 @@ def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
         used = footprint(ours.pids(), 1)
     yield throughput("SDK writes, 1 in flight", load["put 1"], load["etcd put 1"], None)
     yield Row("SDK writes, 1 in flight, p50", load["put 1"].p50_ms, "ms",
-              peer=load["etcd put 1"].p50_ms, wanted=1.5, at_most=True)  # fmt: skip
-    yield throughput("SDK writes, 64 in flight", load["put 64"], load["etcd put 64"], 1.2)
-    yield throughput("SDK writes, 256 in flight", load["put 256"], load["etcd put 256"], 1.6)
+              peer=load["etcd put 1"].p50_ms, wanted=1.2, at_most=True)  # fmt: skip
+    yield throughput("SDK writes, 64 in flight", load["put 64"], load["etcd put 64"], 2.1)
+    yield throughput("SDK writes, 256 in flight", load["put 256"], load["etcd put 256"], 2.4)
+    yield throughput(f"the same, on {MANY_KEYS:,} keys", load["scattered"], load["etcd scattered"], 1.5)
     yield throughput("SDK writes, 256 in flight, a follower against our leader",
                      load["follower put 256"], load["put 256"], 0.7)  # fmt: skip
-    yield throughput("one JSON POST a write, 64 connections", load["post"], load["etcd put 64"], 1.2)
+    yield throughput("one JSON POST a write, 64 connections", load["post"], load["etcd put 64"], 1.3)
     yield throughput("SDK linearizable reads, 64 in flight", load["read"], load["etcd read"], 1.5)
     yield throughput("one GET a linearizable read, 64 connections", load["get"], load["etcd read"], 0.5)
     yield throughput(
         "SDK chat posts, 64 in flight, against our own puts", load["chat post"], load["put 64"], 0.8
     )
     yield Row("from a write's start to its event at a follower's watcher, p50", load["watch"].p50_ms, "ms",
-              peer=load["etcd watch"].p50_ms, wanted=1.5, at_most=True,
+              peer=load["etcd watch"].p50_ms, wanted=1.3, at_most=True,
               note=f"p99 {load['watch'].p99_ms:.1f} and {load['etcd watch'].p99_ms:.1f} ms")  # fmt: skip
     yield throughput(f"SDK writes, 64 in flight, {WATCHERS:,} watchers on one member, against none",
                      load["watched put 64"], load["unwatched put 64"], 0.6)  # fmt: skip
@@ -293,9 +299,10 @@ PARTS = {
     "footprints": footprints,
     "files": files,
     "s3": objects,
+    "seaweedfs": lambda folders, plan: seaweedfs.rows(folders.fresh, plan.rounds),
     "tasks": tasks,
 }
-WITHOUT_ETCD = {"files", "s3", "tasks", "tls"}
+WITHOUT_ETCD = {"files", "s3", "seaweedfs", "tasks", "tls"}
 
 
 def etcd_version() -> str:
@@ -318,6 +325,9 @@ def main() -> int:
     missing = [program for program in PROGRAMS if needs_etcd and shutil.which(program) is None]
     if missing:
         say(f"missing: {', '.join(missing)}; on Debian: apt-get install {PACKAGES}")
+        return 2
+    if "seaweedfs" in chosen and shutil.which("weed") is None:
+        say("missing: weed; install the package seaweedfs from conda-forge, and put it on PATH")
         return 2
     root = Path(tempfile.mkdtemp(prefix="raftos-bench-", dir=arguments.dir))
     measured_on = machine(*[etcd_version()] * needs_etcd)

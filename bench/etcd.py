@@ -116,9 +116,9 @@ class Etcd:
             subprocess.run([PEERS / "build.sh", self._generator], check=True)
         return [str(self._generator), "-op", op, "-endpoints", ",".join(endpoints), *options]
 
-    def load(self, op: str, in_flight: int, seconds: float) -> Load:
+    def load(self, op: str, in_flight: int, seconds: float, *, keys: int = 1_000) -> Load:
         """One closed-loop run of `put` or `get` against the leader."""
-        options = ("-in-flight", str(in_flight), "-duration", f"{seconds}s")
+        options = ("-in-flight", str(in_flight), "-keys", str(keys), "-duration", f"{seconds}s")
         command = self._generate([self.endpoints[self.leader()]], op, *options)
         return msgspec.json.decode(subprocess.run(command, check=True, capture_output=True).stdout, type=Load)
 

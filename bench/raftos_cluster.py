@@ -91,11 +91,20 @@ class Raftos:
         done = subprocess.run(command, check=True, stdout=subprocess.PIPE, env=environment)
         return msgspec.json.decode(done.stdout.splitlines()[-1], type=Load)
 
-    def load(self, op: str, in_flight: int, seconds: float, *, follower: bool = False) -> Load:
+    def load(
+        self, op: str, in_flight: int, seconds: float, *, follower: bool = False, keys: int = 1_000
+    ) -> Load:
         """One closed-loop run of `put` or `get` through the SDK, to the leader or to a follower."""
         node = self.nodes()[1 if follower else 0]
         command = self._client(
-            op, "--endpoint", node.endpoint, "--in-flight", str(in_flight), "--seconds", str(seconds)
+            op,
+            f"--keys={keys}",
+            "--endpoint",
+            node.endpoint,
+            "--in-flight",
+            str(in_flight),
+            "--seconds",
+            str(seconds),
         )
         return self._run_load(command, self._environment)
 

@@ -11,10 +11,14 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
+import uvloop
+
+from bench.contents import client_of
 from bench.figures import Row, median
 from bench.raftos_cluster import Raftos
+from raftos import AsyncClient
 
-DASK = Path(__file__).parent / "peers" / "dask_true.py"
+DASK = Path(__file__).parent / "peers" / "dask_tasks.py"
 AGENTS = 7
 """Machines that are no members: with the three members there are ten, as Dask has ten workers."""
 TASKS = 1_000
@@ -24,7 +28,7 @@ PEER_TASKS = 250
 
 @contextmanager
 def dask() -> Iterator[subprocess.Popen[str]]:
-    """Its cluster, which runs `PEER_TASKS` times `true` for each line it is sent."""
+    """Its cluster, which runs `PEER_TASKS` times `echo` for each line it is sent."""
     command = [sys.executable, str(DASK), "--tasks", str(PEER_TASKS)]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
@@ -38,27 +42,32 @@ def dask() -> Iterator[subprocess.Popen[str]]:
         process.stdin.close()
 
 
+async def tasks_per_s(client: AsyncClient) -> float:
+    async with client:
+        began_s = time.perf_counter()
+        done = await client.tasks.wait((await client.tasks.submit(["echo", "done"], count=TASKS)).id)
+        assert done.states == {"succeeded": TASKS}, done
+        return TASKS / (time.perf_counter() - began_s)
+
+
 def commands(cluster: Raftos, rounds: int) -> Iterator[Row]:
-    """`true` on ten machines, and on Dask's ten workers, in turns."""
+    """`echo` on ten machines, and on Dask's ten workers, in turns."""
     for _ in range(AGENTS):
         cluster.cli("dev", "add", "--agent")
     cluster.cli("bench", "tasks", "--tasks", "100")
     ours: list[float] = []
     peers: list[float] = []
-    failures = 0
     with dask() as peer:
         assert peer.stdin is not None
         assert peer.stdout is not None
         for _ in range(rounds):
-            figures = json.loads(cluster.cli("bench", "tasks", "--tasks", str(TASKS), "-o", "json"))
-            ours.append(figures["ended_per_s"])
-            failures += figures["failures"]
+            ours.append(uvloop.run(tasks_per_s(client_of(cluster))))
             peer.stdin.write("go\n")
             peer.stdin.flush()
             peers.append(json.loads(peer.stdout.readline())["per_s"])
-    yield Row("`true` on 10 machines, beside Dask's 10 workers", median(ours), "/s", peer=median(peers),
-              wanted=0.8, note=f"{failures} failed")  # fmt: skip
-    yield Row("`true` on 10 machines", median(ours), "/s", wanted=150)
+    yield Row("`echo` on 10 machines, beside Dask's 10 workers", median(ours), "/s", peer=median(peers),
+              wanted=1.2)  # fmt: skip
+    yield Row("`echo` on 10 machines", median(ours), "/s", wanted=150)
 
 
 def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
@@ -67,7 +76,7 @@ def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
     put, assigned = found["put"], found["assigned"]
     for part in ("p50_ms", "p99_ms"):
         yield Row(f"from submit to the machine, 300/s, against a put, {part[:3]}", assigned[part], "ms",
-                  peer=put[part], wanted=5, at_most=True)  # fmt: skip
+                  peer=put[part], wanted=3 if part == "p50_ms" else 5, at_most=True)  # fmt: skip
     lost = cluster.machines("lost", seconds)
     yield Row("from `down` of a machine until its last task runs elsewhere", lost["ms"], "ms", wanted=1_000,
               at_most=True, note=f"{lost['tasks']} tasks")  # fmt: skip

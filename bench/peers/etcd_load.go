@@ -22,11 +22,12 @@ import (
 )
 
 const (
-	keys            = 1000
 	maxConnections  = 8
 	requestTimeout  = 10 * time.Second
 	failoverTimeout = 200 * time.Millisecond
 )
+
+var keys = 1000
 
 func key(number int) string { return fmt.Sprintf("key-%012d", number) }
 
@@ -220,6 +221,7 @@ func main() {
 	duration := flag.Duration("duration", 4*time.Second, "how long (put, get, failover)")
 	size := flag.Int("value-bytes", 256, "size of a value")
 	fill := flag.Int("fill", 100000, "how many keys fill writes")
+	flag.IntVar(&keys, "keys", keys, "how many keys put and get use")
 	flag.Parse()
 	value := strings.Repeat("abcdefghijklmnopqrstuvwxyz", *size/26+1)[:*size]
 	list := strings.Split(*endpoints, ",")

@@ -1,6 +1,6 @@
-"""Dask distributed running `true`: ten workers on this machine, two commands at once on each.
+"""Dask distributed running `echo`: ten workers on this machine, two commands at once on each.
 
-    python bench/peers/dask_true.py --tasks 1000 --rounds 3
+    python bench/peers/dask_tasks.py --tasks 1000 --rounds 3
 
 Prints `ready`, and a rate as JSON for each line on stdin, so that it rests while others are measured.
 """
@@ -20,8 +20,8 @@ WORKERS = 10
 THREADS = 2
 
 
-def run_true(_number: int) -> int:
-    return subprocess.run(["true"], check=False).returncode
+def run_task(_number: int) -> int:
+    return subprocess.run(["echo", "done"], capture_output=True, check=False).returncode
 
 
 def main() -> None:
@@ -30,11 +30,11 @@ def main() -> None:
     tasks = parser.parse_args().tasks
     cluster = LocalCluster(n_workers=WORKERS, threads_per_worker=THREADS, dashboard_address=None)
     client = Client(cluster)
-    client.gather(client.map(run_true, range(WORKERS * 10), pure=False))
+    client.gather(client.map(run_task, range(WORKERS * 10), pure=False))
     print("ready", flush=True)
     for _ in sys.stdin:
         began_s = time.perf_counter()
-        codes = client.gather(client.map(run_true, range(tasks), pure=False))
+        codes = client.gather(client.map(run_task, range(tasks), pure=False))
         took_s = time.perf_counter() - began_s
         print(json.dumps({"per_s": tasks / took_s, "failures": sum(map(bool, codes))}), flush=True)
     # Its workers take seconds to say goodbye, and there is nothing to keep.
