@@ -21,7 +21,7 @@ import msgspec
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.transfer import atomic_file
-from raftos.errors import Conflict
+from raftos.errors import Conflict, InvalidInput
 from raftos.ledger.wallet import Wallet as Wallet
 from raftos.rpc import contracts
 from raftos.state.command import MAX_ROWS
@@ -50,6 +50,18 @@ _decode_contract = msgspec.msgpack.Decoder(ledger.Contract).decode
 def new_id() -> str:
     """A unique id. It begins with the time, which keeps the members' index compact."""
     return f"{time.time_ns() // 1_000_000:012x}{os.urandom(8).hex()}"
+
+
+def _arguments(args: Mapping[str, Any] | None) -> dict[str, Any]:
+    """The arguments of a contract's function. Raises InvalidInput."""
+    arguments = dict(args or {})
+    try:
+        msgspec.msgpack.encode(arguments)
+    except OverflowError:
+        raise InvalidInput("an integer in the arguments exceeds 64 bits; pass it as a JSON string") from None
+    except (TypeError, UnicodeError, RecursionError) as error:
+        raise InvalidInput(f"the arguments must be JSON values: {error}") from None
+    return arguments
 
 
 class AsyncLedger:
@@ -207,7 +219,7 @@ class AsyncLedger:
     ) -> Account:
         """Open an account that a Starlark script governs. Raises InvalidInput, Conflict, NotEnabled."""
         return await self._core.ask(
-            contracts.DEPLOY, contracts.DeployContract(name, source, unit, dict(args or {}))
+            contracts.DEPLOY, contracts.DeployContract(name, source, unit, _arguments(args))
         )
 
     async def call(
@@ -223,8 +235,10 @@ class AsyncLedger:
         """Call a contract, paying it `(account, amount)`. Raises Conflict if refused, or as `transfer`."""
         call_id = new_id() if id is None else id
         payment = None if pay is None else await self._signed(Transfer(pay[0], name, pay[1], call_id), wallet)
+        if payment is not None:
+            payment.validate()
         return await self._core.ask(
-            contracts.CALL, contracts.CallContract(name, function, call_id, dict(args or {}), payment)
+            contracts.CALL, contracts.CallContract(name, function, call_id, _arguments(args), payment)
         )
 
     async def contract(self, name: str) -> ledger.Contract:

@@ -135,6 +135,9 @@ def verify_lines(lines: Iterable[str], head: LedgerHead | None = None) -> Verifi
         raise InvalidInput(f"not the output of `raftos ledger export`: it lacks the {EXPORT_FORMAT} header")
     expected = [(header.height, header.hash, "export's header")]
     expected += [] if head is None else [(head.height, head.hash, "recorded head")]
+    for at, digest, source in expected:
+        if at == 0 and digest != GENESIS:
+            raise RaftosError(f"block 0 is invalid: the {source} is not that of an empty ledger")
     with closing(sqlite3.connect("")) as ids:  # An empty name is a temporary file.
         replay = _Replay(ids)
         for line in content:

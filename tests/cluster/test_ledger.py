@@ -60,6 +60,20 @@ def test_command_line_from_accounts_to_verification(single, tmp_path):
     assert [verified["balances"][name] for name in ("lab", "shop", "bill")] == [115, 175, 0]
 
 
+@pytest.mark.parametrize(
+    ("line", "stdin", "cause"),
+    [
+        ("transfer --file -", b'{"debit": "mint", "credit": "x", "amount": 1, "amount": 50}', "twice"),
+        (f"contract deploy x - --arg order={10**30}", b"def init(ctx): pass", "64 bits"),
+        (f"contract call x f --arg order=[{10**30}]", None, "64 bits"),
+        (f"contract call x f --pay mint {10**30}", None, "--pay"),
+    ],
+)
+def test_bad_input_names_its_cause(single, line, stdin, cause):
+    done = single.cli("ledger", *line.split(), stdin=stdin)
+    assert (done.exit_code, cause in done.output) == (2, True), done.output
+
+
 def test_forged_and_replayed_signatures_are_refused(single):
     wallet = Wallet()
     with single.client() as client:

@@ -14,7 +14,7 @@ import msgspec
 
 from raftos.errors import InvalidInput
 from raftos.textinput import name_of, read_lines
-from raftos_cli.kv.documents import MAX_DOCUMENT_BYTES, decode_document
+from raftos_cli.common.documents import MAX_DOCUMENT_BYTES, decode_document
 from raftos_cli.kv.txn import DocumentPut
 from raftos_cli.kv.values import text_or_base64
 

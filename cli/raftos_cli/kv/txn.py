@@ -15,9 +15,9 @@ from raftos.errors import InvalidInput
 from raftos.textinput import name_of, read_text
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.confirm import yes_option
+from raftos_cli.common.documents import MAX_DOCUMENT_BYTES, decode_document
 from raftos_cli.common.names import keys
 from raftos_cli.kv import compat
-from raftos_cli.kv.documents import MAX_DOCUMENT_BYTES, decode_document
 
 if TYPE_CHECKING:
     from raftos.state.domains.kv import Compare, TxnDelete, TxnDeleted, TxnPut, TxnWritten

@@ -14,6 +14,7 @@ import msgspec
 from raftos.errors import UNDECODABLE, InvalidInput
 from raftos.textinput import name_of, read_lines, read_text
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.documents import decode_document
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.ledger import accounts, contracts
 from raftos_cli.ledger.common import id_option, load_wallet, post, print_accounts, wallet_option
@@ -46,12 +47,14 @@ def _read_group(file: BinaryIO, text: str, group_id: str, memo: str) -> list[Tra
     transfers: list[Transfer] = []
     for number, line in enumerate(text.split("\n"), 1):
         if line.strip():
+            place = f"{name_of(file)}, line {number}"
+            fields = decode_document(line, dict, place)
             try:
                 defaults = {"id": f"{group_id}/{len(transfers) + 1}", "memo": memo}
-                transfers.append(msgspec.convert(defaults | msgspec.json.decode(line, type=dict), Transfer))
+                transfers.append(msgspec.convert(defaults | fields, Transfer))
                 transfers[-1].validate()
             except (InvalidInput, *UNDECODABLE) as error:
-                raise InvalidInput(f"{name_of(file)}, line {number}: {error}") from None
+                raise InvalidInput(f"{place}: {error}") from None
     return transfers
 
 

@@ -150,6 +150,8 @@ def test_verify_names_the_block_of_any_changed_digit_and_of_a_truncation(state):
         verify_lines(lines[:-1])
     with pytest.raises(RaftosError, match="block 3 is invalid"):
         verify_lines(lines, ledger.LedgerHead(3, "0" * 64))
+    with pytest.raises(RaftosError, match="block 0 is invalid"):
+        verify_lines(lines, ledger.LedgerHead(0, "1" * 64))
 
 
 def test_hashes_follow_the_documented_layout_across_pages(state):

@@ -1,4 +1,4 @@
-"""Strict decoding of the JSON that `kv txn` and `kv import` read."""
+"""Strict decoding of JSON input files."""
 
 from __future__ import annotations
 
