@@ -53,7 +53,7 @@ class WorkloadSigner:
         node = found(db, row[1])
         if not (who.may_learn_secret or (who.role == "agent" and node is not None and node.id == who.name)):
             raise Denied(f"only the node that runs the instance {instance} gets its certificate")
-        if reason := principals.launch_refusal(db, record.origin):
+        if reason := principals.role_refusal(db, record.origin):
             raise Denied(f"the service {record.name} gets no certificate: {reason}")
         return record.name
 

@@ -52,7 +52,7 @@ class SecretGate:
         cache.unchecked.clear()
 
     def _reason(self, db: sqlite3.Connection, wanted: Mapping[str, str], origin: Origin | None) -> str:
-        if origin and principals.launch_refusal(db, origin):
+        if origin and principals.role_refusal(db, origin):
             return ""  # Assigning it cancels it.
         try:
             secret_variables(self._member, wanted, origin, db)

@@ -8,6 +8,7 @@ from raftos.rpc.base import Identity
 from raftos.rpc.contracts import CallContract
 from raftos.state.domains import ledger, usage
 from raftos.state.domains.ledger import queries
+from raftos.state.domains.ledger.records import entries_with_id
 from raftos.state.domains.usage import records
 
 
@@ -15,6 +16,16 @@ def check_transfers(who: Identity, command: ledger.PostTransfers | ledger.PlaceH
     for transfer in (command.transfer,) if isinstance(command, ledger.PlaceHold) else command.transfers:
         who.grants.require("write", "ledger", transfer.debit)
         who.grants.require("read", "ledger", transfer.credit)
+
+
+def check_hold(
+    db: sqlite3.Connection, who: Identity, command: ledger.SettleHold | ledger.ReleaseHold
+) -> None:
+    """Ending a hold needs a write grant for either of its accounts."""
+    who.grants.require("read", "ledger", command.debit)
+    found = entries_with_id(db, command.debit, command.id)
+    if not any(who.grants.allows("write", "ledger", entry.credit) for entry, _ in found):
+        who.grants.require("write", "ledger", command.debit)
 
 
 def check_call(who: Identity, request: CallContract) -> None:

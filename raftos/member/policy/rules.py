@@ -83,7 +83,7 @@ _TABLE: dict[str, Rule] = {
     # The ledger and usage
     "ledger.open contracts.deploy": needs("write", "ledger", "name"),
     "ledger.transfer ledger.hold": Rule(ledger.check_transfers),
-    "ledger.settle ledger.release": needs("read", "ledger", "debit"),
+    "ledger.settle ledger.release": Rule(lookup=ledger.check_hold),
     "ledger.balance ledger.history ledger.contract": needs("read", "ledger", "name"),
     "ledger.accounts": Rule(answer=ledger.list_accounts),
     "ledger.blocks": Rule(ledger.check_all),

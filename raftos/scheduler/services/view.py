@@ -84,7 +84,7 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
             row = db.execute("SELECT kept FROM submissions WHERE id = ? >> 20", (instance.task,)).fetchone()
             footprints[instance.version] = _footprint(decode_kept(row[0])) if row else Footprint()
         instance.footprint = footprints[instance.version]
-    suspended = principals.launch_refusal(db, record.origin, spec.image)
+    suspended = records.suspension(db, record, spec)
     return ServiceView(record, instances, footprint=footprints[record.version], suspended=suspended)
 
 

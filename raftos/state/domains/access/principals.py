@@ -93,12 +93,19 @@ def lower_role(one: UserRole, other: UserRole) -> UserRole:
 
 def launch_refusal(db: sqlite3.Connection, origin: Origin, image: str | None = None) -> str:
     """Why the principal cannot launch tasks now; empty if it can. The text is stored, so it never changes."""
+    if reason := role_refusal(db, origin):
+        return reason
+    if origin.principal != CLUSTER_PRINCIPAL and db.execute(_EXHAUSTED, (origin.principal,)).fetchone():
+        return "its owner's budget is exhausted"
+    return image_refusal(db, origin, image)
+
+
+def role_refusal(db: sqlite3.Connection, origin: Origin) -> str:
+    """The part of `launch_refusal` that changes only with users and tokens."""
     role = role_of(db, origin)
     if role is None:
         return "its owner was revoked or has expired"
-    if origin.principal != CLUSTER_PRINCIPAL and db.execute(_EXHAUSTED, (origin.principal,)).fetchone():
-        return "its owner's budget is exhausted"
-    return "its owner now has the role viewer" if role == "viewer" else image_refusal(db, origin, image)
+    return "its owner now has the role viewer" if role == "viewer" else ""
 
 
 def image_refusal(db: sqlite3.Connection, origin: Origin, image: str | None) -> str:

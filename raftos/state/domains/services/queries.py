@@ -11,7 +11,6 @@ from msgspec.structs import asdict, replace
 
 from raftos.errors import NotFound
 from raftos.state.clock import wall_of
-from raftos.state.domains.access import principals
 from raftos.state.domains.agents.domain import decode_details
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import ServiceRecord
@@ -134,8 +133,8 @@ def _summary(db: sqlite3.Connection, record: ServiceRecord, instances: list[Serv
     updated = sum(each.version in {None, record.version} for each in healthy)
     if record.stopped or (record.settings.mode == "replicas" and not desired):
         state = "removing" if record.removing else "stopped"
-    elif (current := records.template_of(db, record.name, record.version)) and principals.launch_refusal(
-        db, record.origin, current.spec.image
+    elif (current := records.template_of(db, record.name, record.version)) and records.suspension(
+        db, record, current.spec
     ):
         state = "suspended"
     elif record.rollout.state == "running" or updated < len(healthy):

@@ -8,7 +8,8 @@ import msgspec
 
 from raftos.state.command import Ok, Rejected
 from raftos.state.domain import Context
-from raftos.state.domains.access import Origin
+from raftos.state.domains.access import Origin, principals
+from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.services.settings import (
     KEPT_VERSIONS,
     SERVICES,
@@ -134,3 +135,13 @@ def _drop_versions(db: sqlite3.Connection, name: str, rows: list[tuple[int, int]
     for version, size_bytes in rows:
         db.execute("DELETE FROM service_versions WHERE service = ? AND version = ?", (name, version))
         context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
+
+
+def suspension(db: sqlite3.Connection, record: ServiceRecord, spec: Spec) -> str:
+    """Why the owner cannot start instances now; empty if it can."""
+    if reason := principals.launch_refusal(db, record.origin, spec.image):
+        return reason
+    grants = grants_of(db, record.origin.principal)
+    if grants.allows("write", "tasks") and grants.allows("write", "service", record.name):
+        return ""
+    return f"its owner needs write grants for tasks and service:{record.name}"
