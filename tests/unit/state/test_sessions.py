@@ -6,7 +6,7 @@ from raftos.levels import LEVEL
 from raftos.state.domains.access import Origin, PutUser, RemoveUser
 from raftos.state.domains.agents import Mark, Register
 from raftos.state.domains.sessions import ExpireSession, ExtendSession, ListSessions, OpenSession, ShowSession
-from raftos.state.domains.tasks import Assign, Assignment, task_of
+from raftos.state.domains.tasks import Assign, Assignment, Show, task_of
 from tests.unit.enabling import enabled
 from tests.unit.state.test_tasks import refusal
 
@@ -68,3 +68,23 @@ def test_new_user_of_the_same_name_does_not_own_it(cluster, session):
     cluster.do(RemoveUser("dev"), PutUser("dev", "admin"))
     assert cluster.ask(ShowSession(session)).principal is None
     assert refusal(cluster, ExtendSession(session, 60_000, USER)) == "denied"
+
+
+def test_admin_session_avoids_nodes_where_users_share_a_uid(cluster):
+    def register(name, **labels):
+        labels |= {"tmux": "yes", "enforces": "cpu,memory,pids"}
+        capacity = {"cpu": 1000, "memory": 1 << 30}
+        cluster.ok(Register(term=1, id=name, name=name, capacity=capacity, labels=labels, level=LEVEL))
+
+    def needs_private_uids(**options):
+        opened = cluster.ok(OpenSession(origin=USER, **options))["id"]
+        return "private_uids" in cluster.ask(Show(opened)).where
+
+    register("admins-only")
+    assert not needs_private_uids()
+    register("shared", isolated="yes")
+    assert refusal(cluster, OpenSession(origin=USER)) == "conflict"
+    assert not needs_private_uids(where={"node": "admins-only"})
+    assert not needs_private_uids(unenforced=True)
+    register("private", isolated="yes", private_uids="yes")
+    assert needs_private_uids()

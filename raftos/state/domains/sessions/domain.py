@@ -42,7 +42,7 @@ _REMEDIES = {
     TMUX: "; install tmux on a node and restart its daemon",
     ISOLATED: "; add an agent that runs as root",
     ENFORCES: "; use --unenforced to run without kernel limits",
-    PRIVATE_UIDS: "; use --unenforced to share a uid with other users' tasks, which can then enter it",
+    PRIVATE_UIDS: "; set task_uid_base on a node, or use --unenforced to let other users' tasks enter it",
 }
 
 
@@ -56,6 +56,8 @@ def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -
         where |= {ISOLATED: "yes"} if command.unenforced else {ISOLATED: "yes", PRIVATE_UIDS: "yes"}
     if not command.unenforced:
         where[ENFORCES] = ALL_LIMITS
+        if _may_share_uid(db, where):
+            where[PRIVATE_UIDS] = "yes"
     spec = msgspec.structs.replace(command.task_spec(), where=where)
     if obstacle := _obstacle(db, spec):
         return Rejected("conflict", f"no node can run this session: {obstacle}")
@@ -69,11 +71,20 @@ def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -
     return Ok(queries.detail(db, str(context.revision)))
 
 
+def _may_share_uid(db: sqlite3.Connection, where: dict[str, str]) -> bool:
+    """Whether a matching node runs the tasks of non-admins under the uid that the session would have."""
+    return any(
+        node.labels.get(ISOLATED) == "yes" and node.labels.get(PRIVATE_UIDS) != "yes"
+        for node in everyone(db)
+        if where.items() <= {**node.labels, "node": node.name}.items()
+    )
+
+
 def _obstacle(db: sqlite3.Connection, spec: Spec) -> str:
     """The first requirement that leaves no node. Busy and offline nodes count: a session waits for them."""
     nodes = [node for node in everyone(db) if node.supported_level >= SESSIONS_SINCE]
     if not nodes:
-        return f"none with feature level {SESSIONS_SINCE} runs tasks"
+        return f"none with feature level {SESSIONS_SINCE} runs tasks; an upgraded node reaches it once idle"
     for label, value in spec.where.items():
         nodes = [node for node in nodes if {**node.labels, "node": node.name}.get(label) == value]
         if not nodes:
