@@ -209,10 +209,9 @@ def _wait(run: Invocation, client: Client, session_id: str) -> SessionDetail:
 def _attach(run: Invocation, client: Client, session_id: str) -> None:
     import asyncio
 
-    try:
-        from raftos_cli.session import terminal
-    except ModuleNotFoundError as error:  # Windows has no termios.
-        raise InvalidInput(f"attaching to session {session_id} needs a Unix terminal; use WSL") from error
+    if sys.platform == "win32":
+        raise InvalidInput(f"attaching to session {session_id} needs a Unix terminal; use WSL")
+    from raftos_cli.session import terminal
 
     _wait(run, client, session_id)
     try:

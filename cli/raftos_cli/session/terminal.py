@@ -15,6 +15,8 @@ from raftos.client.session_streams import AsyncSessionStream
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation
 
+assert sys.platform != "win32"  # For type checkers: there, importing termios has already failed.
+
 RESET = b"\x1b[r\x1b[m\x1b[?1l\x1b>\x1b[?1000;1002;1003;1004;1006;2004;1049l\x1b[?25h\r\n"
 """Undoes the modes that tmux sets, if the connection ends before tmux does so."""
 
