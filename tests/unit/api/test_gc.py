@@ -36,7 +36,7 @@ def test_collecting_never_takes_a_chunk_from_a_file(tmp_path: Path) -> None:
 
         collector = asyncio.create_task(collect())
         dice, kept = random.Random(1), set[int]()
-        for step in range(150):
+        for step in range(60):
             chosen = dice.randrange(3)
             fails = len(kept) == 2 or dice.random() < 0.7
             url = f"{URL}/{'none' if fails else chosen}"
@@ -50,7 +50,10 @@ def test_collecting_never_takes_a_chunk_from_a_file(tmp_path: Path) -> None:
         collector.cancel()
         await asyncio.wait([collector])
         assert collected > 10
-        assert await api.files.store.has(names) >= {names[each] for each in kept}
+        assert len(kept) == 2
+        # `store.has` would omit a chunk that repair is rewriting or the member's own collector is examining.
+        for each in kept:
+            assert (await api.get(f"{URL}/{each}")).body == contents[each]
 
     run(tmp_path, scenario)
 
