@@ -36,7 +36,7 @@ from raftos.client.transfer.upload import (
     file_source,
     upload,
 )
-from raftos.errors import Conflict, NotFound, RaftosError, error_for
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, error_for
 from raftos.rpc.chunks import CHECK, REPLICAS, WARM, Checked, CheckFiles, FindReplicas, LostVersion, WarmFile
 from raftos.state.domains.files import (
     CHUNK_BYTES,
@@ -439,6 +439,8 @@ class AsyncFiles:
         cluster has lost are sent again. Entries that cannot be stored are listed in `skipped`.
         Raises OSError, NotFound, Conflict, LimitReached.
         """
+        if down and not (local and remote):
+            raise InvalidInput("a path is empty; use . for the working directory, or / for the root folder")
         copy = (TreeDownload if down else TreeUpload)(
             self, self._core, self._sender, Path(local), remote, progress
         )

@@ -231,12 +231,18 @@ class TreeDownload(TreeCopy[Downloaded]):
         await self._each(_parents(names), self._make_writable)
         return await super().copy(names)
 
+    def _is_linked(self, name: str) -> bool:
+        """Whether the path leads through a link, so that its directory may be outside the destination."""
+        if self.target.nodes:  # A sync has skipped all links, and the user named its root.
+            return False
+        return any(self.local_path(each).is_symlink() for each in ("", *lineage(name)))
+
     def _make_writable(self, name: str) -> None:
         """Allow changes in a read-only directory, if `finish` restores its mode or it is deleted."""
         path, node = self.local_path(name), self.source.nodes.get(name)
         if (node is None or node.attributes.mode is not None) and path.is_dir():
             mode = path.stat().st_mode
-            if not mode & stat.S_IWUSR:
+            if not mode & stat.S_IWUSR and not self._is_linked(name):
                 path.chmod(stat.S_IMODE(mode) | stat.S_IRWXU)
 
     async def _create(self, folders: Sequence[str]) -> None:
@@ -265,7 +271,7 @@ class TreeDownload(TreeCopy[Downloaded]):
     async def finish(self, files: Sequence[str]) -> None:
         def update(name: str) -> None:
             path, node = self.local_path(name), self.source.nodes[name]
-            if path.is_dir() == node.is_folder:
+            if path.is_dir() == node.is_folder and not self._is_linked(name):
                 restore(path, node.attributes)
 
         await self._each([*files, *reversed(self.source.folders())], update)

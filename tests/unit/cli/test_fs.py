@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from raftos import Client
+from raftos.errors import InvalidInput
 from tests.unit.cli.conftest import Raftos
 
 pytestmark = pytest.mark.usefixtures("shelves")
@@ -177,3 +179,25 @@ def test_sync_down_replaces_other_kinds_but_never_follows_links(raftos, folder):
     done = raftos("fs", "sync", "--down", "--delete", "/www", "back")
     assert (done.exit_code, "/www/img" in done.stderr, (folder / "logo").exists()) == (1, True, False)
     assert (folder / "back/index.html").read_text() == "site/index.html"
+
+
+@pytest.mark.parametrize("arguments", [("/site", "copy"), ("/site/img", "copy/site")])
+def test_get_keeps_the_modes_of_directories_behind_a_link(raftos, folder, arguments):
+    for name in ("site/img/sub", "private/sub", "copy/site"):
+        Path(name).mkdir(parents=True)
+    for name in (".", "sub"):
+        Path("site/img", name).chmod(0o777)
+        Path("private", name).chmod(0o700)
+    Path("copy/site/img").symlink_to(folder / "private")
+    assert raftos("fs", "sync", "site", "/site").exit_code == 0
+    assert raftos("fs", "get", "-r", *arguments).exit_code == 0
+    assert Path("private/logo").read_text() == "site/img/logo"
+    assert [Path("private", name).stat().st_mode & 0o777 for name in (".", "sub")] == [0o700, 0o700]
+
+
+@pytest.mark.parametrize("paths", [("", "/site"), ("site", "")])
+def test_sdk_rejects_an_empty_path_in_a_download(raftos, folder, paths):
+    assert raftos("fs", "sync", "site", "/site").exit_code == 0
+    with Client() as client, pytest.raises(InvalidInput):
+        client.files.sync(*paths, down=True, delete=True)
+    assert Path("site/index.html").exists()
