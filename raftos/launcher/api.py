@@ -134,6 +134,10 @@ class Api(threading.local):
             if scheme == "https"
             else HTTPConnection(address, timeout=CONNECT_S, blocksize=BLOCK_BYTES)
         )
+        if scheme != "https":  # A frozen member accepts connections. With TLS, the handshake detects it.
+            with closing(connection):
+                connection.request("GET", "/livez")
+                connection.getresponse().read()
         connection.connect()
         connection.sock.settimeout(SILENCE_S)
         return connection

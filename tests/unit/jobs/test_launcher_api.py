@@ -1,0 +1,35 @@
+"""The launcher's HTTP client."""
+
+import asyncio
+import socket
+
+from raftos.launcher import api
+
+
+async def test_frozen_member_gets_only_a_probe(monkeypatch):
+    async def answer(reader, writer):
+        handlers.append(asyncio.current_task())
+        while line := await reader.readline():
+            if line == b"\r\n":
+                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n7")
+        writer.close()
+
+    def query():
+        client = api.Api()
+        try:
+            return client.query("status")
+        finally:
+            client._connection.close()
+
+    handlers = []
+    monkeypatch.setattr(api, "CONNECT_S", 0.5)
+    monkeypatch.setattr(api, "SILENCE_S", 5)
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        async with await asyncio.start_server(answer, "127.0.0.1", 0) as healthy:
+            endpoints = (f"http://127.0.0.1:{each.getsockname()[1]}" for each in (frozen, *healthy.sockets))
+            monkeypatch.setenv("RAFTOS_ENDPOINTS", ",".join(endpoints))
+            monkeypatch.setenv("RAFTOS_TOKEN", "token")
+            assert await asyncio.to_thread(query) == 7
+            await asyncio.gather(*handlers, return_exceptions=True)
+        with frozen.accept()[0] as connection:
+            assert connection.recv(1024).startswith(b"GET /livez ")
