@@ -71,10 +71,15 @@ class AsyncServices:
     ) -> ServiceChange:
         """Change the given options and keep the others; start the service if it is stopped.
 
-        `env`, `secrets`, `needs` and `where` are merged; `ports` and `routes` are replaced. Raises NotFound,
+        `env`, `secrets`, `needs` and `where` are merged; `ports` and `routes` are replaced. A new script or
+        command needs the `inputs` again, or `inputs=[]` to remove them. Raises NotFound,
         InvalidInput, Denied, and Conflict if another client changed the service meanwhile.
         """
-        return await self._put(definition_of(await self.show(name)), argv, options)
+        from raftos.client.files import AsyncFiles
+        from raftos.client.service.script import carry_over
+
+        base = definition_of(await self.show(name))
+        return await self._put(base, *await carry_over(AsyncFiles(self._core), base.spec.argv, argv, options))
 
     async def apply(
         self,

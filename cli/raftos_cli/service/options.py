@@ -98,8 +98,10 @@ def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
     given = {SDK_NAMES.get(name, name): value for name, value in options.items() if value not in (None, ())}
     given["needs"], given["where"] = demands(options)
     given["env"] = dict(options["env"])
-    if "routes" in given:
-        given["routes"] = list(filter(None, given["routes"]))
+    for name in given.keys() & {"routes", "inputs"}:
+        given[name] = list(filter(None, given[name]))
+    if given.get("keep_logs") is False:  # The flag was not given.
+        del given["keep_logs"]
     if "target" in given:
         metric, percent = given["target"][0], given["target"][1].removesuffix("%")
         if metric != "cpu" or not (percent.isascii() and percent.isdigit() and len(percent) < 6):
