@@ -39,10 +39,13 @@ from raftos.client.job.outputs import download_outputs
 from raftos.client.job.store import JobStore, escape
 from raftos.client.job.submission import with_group_secret
 from raftos.client.kv import AsyncKv
+from raftos.client.machines import AsyncMachines
 from raftos.client.tasks import AsyncTasks
 from raftos.client.transfer.upload import Progress
 from raftos.errors import Conflict, NotFound, RaftosError
 from raftos.launcher.layout import AFTER_VARIABLE, task_ids
+from raftos.rpc.access import WHOAMI, WhoAmI
+from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.vocabulary import TaskDetail
 
 RECORD_TTL_S = 30 * 86_400
@@ -54,13 +57,17 @@ class AsyncFlows:
     """`client.flows`: the caller's runs of jobs with dependencies."""
 
     def __init__(self, core: Core, kv: AsyncKv, files: AsyncFiles, tasks: AsyncTasks) -> None:
-        self._kv, self._files, self._tasks = kv, files, tasks
+        self._core, self._kv, self._files, self._tasks = core, kv, files, tasks
         self._store = JobStore(core, files)
 
     async def submit(self, file: str | Path, *, progress: Progress | None = None) -> FlowRun:
-        """Upload a flow's scripts and inputs, and submit its steps. Raises InvalidInput before any is."""
+        """Upload a flow's scripts and inputs, and submit its steps.
+
+        Before any is submitted, raises InvalidInput, or Conflict if no node may run the caller's tasks.
+        """
         folder = await self._store.folder()
         manifest, contents = await asyncio.to_thread(plan_flow, Path(file), folder)
+        await self._require_permitted_node()
         encoded = msgspec.json.encode(manifest)
         sha256 = hashlib.sha256(encoded).hexdigest()
         await self._store.upload(folder, {**contents, sha256: encoded}, progress)
@@ -155,6 +162,16 @@ class AsyncFlows:
         }
         await asyncio.to_thread(trace.export, record, trace.spans_of(record, status, tasks), endpoint)
         return record.trace_id
+
+    async def _require_permitted_node(self) -> None:
+        """Otherwise a scheduled flow would wait forever, and its trigger would skip all later runs."""
+        if (await self._core.ask(WHOAMI, WhoAmI())).role == "admin":
+            return
+        if not any(node.labels.get(ISOLATED) == "yes" for node in await AsyncMachines(self._core).list()):
+            raise Conflict(
+                "a flow from a trigger, a task or a non-admin needs an isolated node, and the cluster has "
+                "none; add one by running `raftos start --agent --join URL` as root"
+            )
 
     async def _key(self, run: str) -> str:
         return f".flows/{escape(await self._store.user())}/{run}"

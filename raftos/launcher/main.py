@@ -45,6 +45,7 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     env.update({"RAFTOS_OUTPUT": str(output), "RAFTOS_JOB_ROOT": root})
     if not os.access(env["HOME"], os.W_OK):  # As for `nobody`. Caches then last for one attempt.
         env["HOME"] = str(result.parent)
+    env["PATH"] += f":{Path(sys.executable).parent}"  # Finds `raftos` in the daemon's virtual environment.
     if "RAFTOS_TASK_HEAD_ADDRESS" not in env:
         env.update(_group_of_one())
     staged.extract({**_item_inputs(staged, manifest["shards"]), **manifest["files"]}, work)

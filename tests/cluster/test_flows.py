@@ -9,6 +9,7 @@ import pytest
 
 from raftos.client import Client
 from raftos.errors import Conflict
+from tests.cluster.agents import isolated_agent, needs_root
 from tests.trees import read, write
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180), pytest.mark.usefixtures("project")]
@@ -115,3 +116,21 @@ def test_longest_flow_is_submitted_and_cancelled(node, client):
     run = node.cli("flow", "run", "long.toml", "--detach").stdout.strip()
     assert node.cli("flow", "cancel", run, "-o", "json").exit_code == 0
     assert [step.state for step in client.flows.wait(run).steps] == ["cancelled"] * 1000
+
+
+@needs_root
+def test_scheduled_flow_is_refused_until_there_is_an_isolated_node(node, client, tmp_path):
+    before = client.flows.list()
+    command = ["raftos", "flow", "run", "f/flow.toml", "--detach"]
+    client.triggers.add("flow", command, cron="@yearly", inputs=["f"], env={"PATH": "/usr/bin:/bin"})
+    task = client.tasks.wait(client.triggers.fire("flow").id)
+    assert (task.exit_code, client.flows.list()) == (4, before)
+
+    write({"f/total.sh": "cp steps/parts.json $RAFTOS_RESULT"})
+    command = ["raftos", "flow", "run", "f/flow.toml"]
+    with isolated_agent(node, tmp_path / "agent"):
+        if client.machines.show("agent").labels["launcher"] != "yes":
+            pytest.skip("needs a python3 that other users can run")
+        client.triggers.add("isolated", command, cron="@yearly", inputs=["f"], where={"node": "n1"})
+        assert client.tasks.wait(client.triggers.fire("isolated").id).state == "succeeded"
+    assert client.flows.show(client.flows.list()[0].id).steps[-1].result == [2, 3]
