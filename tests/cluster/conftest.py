@@ -17,7 +17,6 @@ import pytest
 from tests.cluster.daemons import Cluster, running_cluster, wait_until
 from tests.cluster.disks import may_mount
 
-AGENTS = "/v1/agents/list"
 CALM_S = 1.5
 """Longer than a round of the leader's planners."""
 
@@ -41,7 +40,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three members for all tests of a file, ready and quiet: each has registered itself, and its agent."""
     with running_cluster(tmp_path_factory.mktemp("shared"), 3) as made:
         made.start()
-        wait_until("each runs tasks", lambda: len(made.request(made.members[0], AGENTS).json["items"]) == 3)
+        made.wait_registered()
         made.settle()
         wait_until("nothing more is agreed on", lambda: is_calm(made))
         yield made
@@ -52,6 +51,7 @@ def node(tmp_path_factory):
     """One member for all tests of a file."""
     with running_cluster(tmp_path_factory.mktemp("node"), 1) as made:
         made.start()
+        made.wait_registered()
         made.settle()
         yield made
 

@@ -290,6 +290,15 @@ class Cluster:
         assert len({stamp["hash"] for stamp in stamps}) == 1, status
         return status
 
+    def wait_registered(self) -> None:
+        """Wait for each member's agent to register its address, which follows the feature level."""
+
+        def registered() -> bool:
+            agents = self.request(self.members[0], "/v1/agents/list").json.get("items", ())
+            return sum("address" in each for each in agents) == len(self.members)
+
+        wait_until("all nodes have registered", registered)
+
     # Clients.
 
     @contextmanager

@@ -117,7 +117,10 @@ def test_the_main_job_of_a_new_user(terminal: Terminal) -> None:
     terminal.ok("dev", "restart", victim["name"].removeprefix("n"))
     nodes = terminal.json("status")["nodes"]
     assert [node["state"] for node in nodes] == ["alive"] * 3
-    assert len({node["applied_index"] for node in nodes}) == 1
+    deadline = time.monotonic() + 30
+    while len({node["applied_index"] for node in nodes}) != 1:  # The leader also writes in the background.
+        assert time.monotonic() < deadline, nodes
+        nodes = terminal.json("status")["nodes"]
     terminal.ok("dev", "stop")
     assert terminal.daemons() == []
 

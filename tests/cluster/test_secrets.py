@@ -3,6 +3,8 @@
 import json
 import os
 import time
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -46,6 +48,13 @@ def wait_success(client, task):
     wait_until("it succeeds", lambda: client.tasks.show(task).state == "succeeded")
 
 
+def file_contents(directory):
+    for parent, _, names in os.walk(directory):
+        for file in filter(Path.is_file, (Path(parent, name) for name in names)):
+            with suppress(FileNotFoundError):  # The supervisor still cleans up while its daemon is paused.
+                yield file.read_bytes()
+
+
 def alarms(cluster):
     return {each["alarm"] for each in cluster.status(cluster.members[0])["alarms"]}
 
@@ -61,7 +70,7 @@ def test_task_gets_the_value_and_nothing_stores_it(single, tmp_path):
     assert b"secrets.written" in state  # So it has the events too.
     single.pause(single.members[0])
     try:
-        disk = b"".join(file.read_bytes() for file in single.directory.rglob("*") if file.is_file())
+        disk = b"".join(file_contents(single.directory))
     finally:
         single.resume(single.members[0])
     for content in (state, disk):

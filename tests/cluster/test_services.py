@@ -26,13 +26,7 @@ QUICK = {"ports": ["http"], "check": "http:/health", "drain_s": 1, "min_healthy_
 @pytest.fixture
 def cluster(cluster):
     """A cluster whose nodes can all take instances."""
-
-    def registered():
-        return sum(
-            "address" in each for each in cluster.ask(cluster.members[0], "/v1/agents/list").json["items"]
-        )
-
-    wait_until("all nodes have registered", lambda: registered() == len(cluster.members))
+    cluster.wait_registered()
     return cluster
 
 

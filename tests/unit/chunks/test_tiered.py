@@ -36,6 +36,11 @@ def tiers_of(folder, name=NAME):
     return [tier for tier in ("hot", "cold") if any((folder / tier).rglob(f"{name.hex()}*"))]
 
 
+@pytest.fixture(autouse=True)
+def ignore_host_disk_usage(monkeypatch):
+    monkeypatch.setattr("raftos.chunks.tiered.PROMOTE_BELOW", 1.0)
+
+
 @pytest.fixture
 def disk(tmp_path):
     with opened(tmp_path) as found:

@@ -1,7 +1,8 @@
 """The leader deletes old job files, except those that a stored job may need."""
 
 from raftos.agent.load_sampler import LoadSampler
-from raftos.control.job_expiry import KEEP_MS
+from raftos.control import job_expiry
+from raftos.control.job_expiry import KEEP_MS, plan
 from raftos.node.background import Background
 from tests.unit.api.harness import Api
 
@@ -13,8 +14,7 @@ async def test_only_old_unused_files_expire(tmp_path, monkeypatch):
         return (await api.post("/v1/tasks/submit", {"spec": {"argv": ["raftos-job", manifest]}})).json["id"]
 
     async def left_after(time_ms):
-        now_ms = api.consensus.cluster_time_ms()
-        monkeypatch.setattr(api.consensus, "cluster_time_ms", lambda: monkeypatch.undo() or now_ms + time_ms)
+        monkeypatch.setattr(job_expiry, "plan", lambda ask, now_ms, used: plan(ask, now_ms + time_ms, used))
         await Background(api.member, LoadSampler()).expire_job_files()
         return {
             path
