@@ -12,6 +12,7 @@ import click
 
 from raftos.errors import InvalidInput, RaftosError
 from raftos.textinput import MAX_SECRET_BYTES, read_lines
+from raftos_cli.common.base import Invocation
 from raftos_cli.common.sanitizer import sanitize
 
 YES, NO = {"y", "yes"}, {"n", "no"}
@@ -24,6 +25,13 @@ def confirm(question: str, *, yes: bool) -> None:
     if yes or _answer(question) in YES:
         return
     raise RaftosError("cancelled; nothing was changed")
+
+
+def warn_before_deleting(run: Invocation, warning: str, *, yes: bool) -> None:
+    """Warn, and ask on a terminal. Scripts continue, and their stdin is not read."""
+    run.output.warn(warning)
+    if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
+        confirm("Delete anyway?", yes=yes)
 
 
 def _answer(question: str) -> str:

@@ -11,6 +11,7 @@ import click
 
 from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.common.base import Command, Invocation, WholeNumber, pass_invocation
+from raftos_cli.common.confirm import warn_before_deleting
 from raftos_cli.common.sizes import Progress, counted, progress_bar, readable_size
 from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths
 
@@ -288,6 +289,8 @@ def sync(
         raise click.UsageError("a path is empty; use . for the working directory, or / for the root folder")
     if not down and not Path(local).is_dir():
         raise click.UsageError(f"{local} is not a local directory; to download, add --down")
+    if delete and not folder and not dry_run:
+        warn_before_deleting(run, "an empty destination means /, so every other file is deleted", yes=False)
     with run.client() as client, progress_bar() as progress:
         done = client.files.sync(
             local,

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import click
 
 from raftos_cli.common.base import Invocation
-from raftos_cli.common.confirm import confirm
+from raftos_cli.common.confirm import warn_before_deleting
 
 if TYPE_CHECKING:
     from raftos.state.domains.kv import Compare
@@ -29,7 +28,7 @@ def parse_condition(text: str) -> Compare:
 
 def confirm_empty_prefix(run: Invocation, *, yes: bool) -> None:
     """Guard against an unset shell variable used as the prefix."""
-    _warn(run, "an empty prefix deletes every key; use --all if you mean that", yes=yes)
+    warn_before_deleting(run, "an empty prefix deletes every key; use --all if you mean that", yes=yes)
 
 
 def confirm_lock_deletion(run: Invocation, keys: Iterable[str], *, yes: bool) -> None:
@@ -37,11 +36,6 @@ def confirm_lock_deletion(run: Invocation, keys: Iterable[str], *, yes: bool) ->
     from raftos.state.domains.kv import LOCKED
 
     if any(key.startswith(LOCKED) for key in keys):
-        _warn(run, f"deleting a key under {LOCKED} frees a lock whose holder may still be running", yes=yes)
-
-
-def _warn(run: Invocation, warning: str, *, yes: bool) -> None:
-    """Warn, and ask on a terminal. Scripts continue, and their stdin is not read."""
-    run.output.warn(warning)
-    if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
-        confirm("Delete anyway?", yes=yes)
+        warn_before_deleting(
+            run, f"deleting a key under {LOCKED} frees a lock whose holder may still be running", yes=yes
+        )

@@ -131,6 +131,11 @@ def test_sync_delete_makes_trees_equal_when_kinds_change(raftos, folder):
     assert raftos("fs", "tree", "/www").stdout.split() == ["emptied/", "img", "index.html/", "y"]
 
 
+def test_sync_warns_before_deleting_under_an_empty_destination(raftos, folder):
+    assert "an empty destination means /" in raftos("fs", "sync", "site", "", "--delete").stderr
+    assert "empty destination" not in raftos("fs", "sync", "site", "/", "--delete").stderr
+
+
 def attributes(root):
     return {
         each.relative_to(root): (each.stat().st_mode, each.stat().st_mtime_ns)
