@@ -42,7 +42,7 @@ def visit(home: Path) -> Iterator[Visit]:
     """`/docs` of the first member, just opened."""
     member = json.loads(printed("raftos dev status -o json", home))["nodes"][0]
     # Swagger UI makes only those operations that are in sight.
-    with browser.page(height=12_000) as page:
+    with browser.page(height=24_000) as page:
         visit = Visit(page, member["endpoint"])
         visit.open()
         yield visit

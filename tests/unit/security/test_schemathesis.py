@@ -19,9 +19,9 @@ from tests.unit.api.test_roles import ROLES, token_of
 from tests.unit.security.conftest import Served
 
 PROGRAM = shutil.which("schemathesis")
-LEFT_OUT = ("/v1/events", "/v1/logout", "/v1/exec", "/v1/agents/sync")
-"""A stream has no end, the token is needed until the end, nobody shall run commands made at random, and no
-planner answers agents here."""
+LEFT_OUT = ("/v1/events", "/v1/logout", "/v1/exec", "/v1/agents/sync", "/v1/cluster/join")
+"""A stream has no end, the token is needed until the end, nobody shall run commands made at random, no
+planner answers agents here, and a member that joined would be dialled at a generated address."""
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
 EXAMPLES = 5
 """For each operation."""
