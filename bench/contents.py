@@ -153,7 +153,7 @@ async def put_many(ours: Raftos, files: dict[str, bytes]) -> float:
 
 
 def client_of(ours: Raftos) -> AsyncClient:
-    endpoints = [node.endpoint for node in ours.nodes()]
+    endpoints = [node.endpoint for node in ours.nodes() if node.endpoint]
     return AsyncClient(endpoints, token=ours.cli("token", "show").strip(), timeout_s=60)
 
 

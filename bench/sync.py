@@ -12,11 +12,13 @@ from unittest.mock import patch
 
 from bench.backup import measure, wait_for_replicas
 from bench.contents import made, processor_s
-from bench.figures import parse_when_idle
+from bench.figures import median, parse_when_idle
 from bench.raftos_cluster import Raftos
 from raftos import Client
 from raftos.client.transfer import chunker
 from raftos.levels import LEVEL
+
+ROUNDS, ROUND_BYTES = 6, 128 * 2**20
 
 
 def upload_s(cluster: Raftos, client: Client, file: Path) -> float:
@@ -35,14 +37,21 @@ def delta(cluster: Raftos, home: Path, size_bytes: int) -> None:
         Client([each.endpoint for each in cluster.nodes()]) as client,
     ):
         upload_s(cluster, client, made(file, 2**26))  # Warm up the buffers.
-        with patch.object(chunker, "VARIABLE_CHUNKS_SINCE", LEVEL + 1):
-            fixed_s = upload_s(cluster, client, made(file, size_bytes))
-        variable_s = upload_s(cluster, client, made(file, size_bytes))
+        ratios = []
+        for number in range(ROUNDS):
+            cpu_s = {}
+            for variable in (True, False) if number % 2 else (False, True):
+                with patch.object(chunker, "VARIABLE_CHUNKS_SINCE", LEVEL if variable else LEVEL + 1):
+                    cpu_s[variable] = upload_s(cluster, client, made(file, ROUND_BYTES))
+            ratios.append(cpu_s[True] / cpu_s[False])
+        client.files.put("/large", made(file, size_bytes))
         with file.open("rb") as source, changed.open("wb") as target:
             target.write(source.read(1000) + b"x")
             shutil.copyfileobj(source, target)
         sent_bytes = client.files.put("/large", changed).sent_bytes
-    print(f"first upload: {variable_s:.2f} s of CPU, {variable_s / fixed_s:.2f} x that with fixed chunks")
+    print(
+        f"first upload: {median(ratios):.2f} x the CPU of fixed chunks ({min(ratios):.2f} to {max(ratios):.2f})"
+    )
     print(f"one byte inserted: {sent_bytes / 2**20:.1f} MiB sent ({sent_bytes / size_bytes:.2%})")
 
 
