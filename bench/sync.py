@@ -50,7 +50,7 @@ def delta(cluster: Raftos, home: Path, size_bytes: int) -> None:
             shutil.copyfileobj(source, target)
         sent_bytes = client.files.put("/large", changed).sent_bytes
     print(
-        f"first upload: {median(ratios):.2f} x the CPU of fixed chunks ({min(ratios):.2f} to {max(ratios):.2f})"
+        f"first upload: {median(ratios):.2f} x the fixed-chunk CPU ({min(ratios):.2f} to {max(ratios):.2f})"
     )
     print(f"one byte inserted: {sent_bytes / 2**20:.1f} MiB sent ({sent_bytes / size_bytes:.2%})")
 
