@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import fcntl
+import gc
 import inspect
 import math
 import os
@@ -60,6 +61,13 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(pyfuncitem.obj).parameters}
     asyncio.run(pyfuncitem.obj(**arguments))
     return True
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _short_garbage_collections():
+    """Keep what earlier modules left out of full collections, whose pauses would exceed tests' deadlines."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture
