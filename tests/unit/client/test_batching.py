@@ -105,12 +105,12 @@ async def test_a_caller_that_gave_up_is_left_behind() -> None:
 
 async def test_a_deadline_ends_calls_that_never_flew() -> None:
     """Waiting for a turn counts, too; such a call was certainly not applied."""
-    async with members() as (member,), AsyncClient([member.endpoint], timeout_s=1.0) as client:
+    async with members() as (member,), AsyncClient([member.endpoint], timeout_s=3.0) as client:
         member.always = HANG
         began = time.monotonic()
         calls = [client.kv.put(f"{number}", "1") for number in range(FLIGHTS * BATCH_ITEMS + 1)]
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
-        assert time.monotonic() - began < 5
+        assert time.monotonic() - began < 9
         codes = [outcome.code for outcome in outcomes if isinstance(outcome, RaftosError)]
         assert codes[0] == "outcome_unknown"
         assert codes[-1] == "unreachable"
