@@ -78,15 +78,20 @@ async def latency(client: AsyncClient, actors: list[Actor], seconds: float) -> d
 
     assigned: dict[str, float] = {}
 
+    connected = asyncio.Event()
+
     async def watch() -> None:
-        async for event in client.events(["tasks.assigned"]):
-            assigned.update(dict.fromkeys(event.fields["tasks"], time.perf_counter()))
+        async with client.events(["tasks.assigned"]) as events:
+            connected.set()
+            async for event in events:
+                assigned.update(dict.fromkeys(event.fields["tasks"], time.perf_counter()))
 
     await put(0)
     puts = await paced(put, seconds)
     watching = asyncio.create_task(watch())
+    await asyncio.wait_for(connected.wait(), LIMIT_S)
     await paced(submit, seconds)
-    await until(lambda: began.keys() <= {task for task, _ in ran(actors)})
+    await until(lambda: began.keys() <= {task for task, _ in ran(actors)} & assigned.keys())
     watching.cancel()
     told = [at_s - began[task] for (task, _), at_s in ran(actors).items() if task in began]
     placed = [assigned[task] - at_s for task, at_s in began.items()]
