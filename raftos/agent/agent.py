@@ -16,6 +16,7 @@ has passed without a renewal, an urgent sync goes out beside it, which fails ove
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 import shutil
 import socket
@@ -59,8 +60,9 @@ from raftos.state.domains.tasks.spec import MAX_NAMES
 
 GATHER_S = 0.005
 """How long news waits for more of it."""
-BUSY_GATHER_S = 0.05
+BUSY_GATHER_S = 0.1
 """The same while this machine has more to do, so that nobody waits for its next task."""
+CLEAN_UP_S = 0.25
 HOLDING_WAIT_MS = 1_000
 """How long an answer may wait for news while leases depend on it."""
 WAIT_SHARE = 1 / 8
@@ -152,6 +154,7 @@ class Agent:
         """The sync under way that has ends or starts: what happens meanwhile goes with the next one."""
         self._chores: set[asyncio.Task[None]] = set()
         """Background work that ends with the agent."""
+        self._to_clean: list[Ended] = []
         self._sent = self._taken = 0
         """Numbers of syncs: the last one sent, and the last one whose answer counted."""
         self._last_regular = 0
@@ -228,6 +231,7 @@ class Agent:
                     await asyncio.wait(self._syncs, return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._instances.close()
+            self._to_clean.clear()  # The next start finds what they left.
             self._ports.retain(())
             tasks = (supervisor, *self._syncs, *self._chores)
             for task in tasks:
@@ -370,7 +374,7 @@ class Agent:
         taken = msgspec.structs.replace(
             taken,
             account=account,
-            folder="/" if spec.image else spec.cwd or str(self._settings.work / run),
+            folder="/" if spec.image else spec.cwd or f"{self._settings.work}/{run}",
             password=secrets.token_urlsafe(24) if taken.session else "",
         )
         variables = environment(
@@ -395,8 +399,8 @@ class Agent:
             environment={**defaults, **self._settings.task_env, **variables, **spec.env},
             user=account.user, uid=account.uid, home=account.home,
             folder=spec.cwd,
-            scratch=str(self._settings.work / run),
-            output=str(self.supervisor.folder / "output" / run),
+            scratch=f"{self._settings.work}/{run}",
+            output=f"{self.supervisor.folder}/output/{run}",
             until_s=until_s,
             time_limit_s=None if spec.time_limit_ms is None else spec.time_limit_ms / 1000,
             memory_bytes=needs.get("memory") or self._settings.memory_bytes,
@@ -446,10 +450,24 @@ class Agent:
             self._settings.containers.sweep_due.set()
         self._attempts.begin(boot_s())
         self._due.set()
-        if event.end.output_bytes:
-            self._spawn(asyncio.to_thread(self.output_store.ended, event.run), self._chores)
-        if (left := self._settings.work / event.run).exists():
-            self._spawn(asyncio.to_thread(shutil.rmtree, left, ignore_errors=True), self._chores)
+        if not self._to_clean:
+            self._spawn(self._clean_up_soon(), self._chores)
+        self._to_clean.append(event)
+
+    async def _clean_up_soon(self) -> None:
+        """Count the output of ended tasks and remove their files, in one handoff for many."""
+
+        def clean_up(events: Sequence[Ended]) -> None:
+            for event in events:
+                if os.access(left := f"{self._settings.work}/{event.run}", os.F_OK):
+                    shutil.rmtree(left, ignore_errors=True)
+            for event in events:
+                if event.end.output_bytes:
+                    self.output_store.ended(event.run)
+
+        await asyncio.sleep(CLEAN_UP_S if self._attempts.has_more else 0)
+        events, self._to_clean = self._to_clean, []
+        await asyncio.to_thread(clean_up, events)
 
     def _clear_work(self) -> None:
         """Remove what commands left in their folders that do not run any more.

@@ -256,8 +256,11 @@ class Attempts:
         for held in self._held.values():
             if held.state in {"running", "dropped"}:
                 _take(room, held.taken.needs)
+        too_much = None
         for run, held in ready:
-            if _fits(room, held.taken.needs):
+            if held.taken.needs == too_much or not _fits(room, held.taken.needs):
+                too_much = held.taken.needs
+            else:
                 assert held.assigned is not None
                 _take(room, held.taken.needs)
                 gpus = self._free_gpus(held.taken.needs.get("gpu", 0))
@@ -273,6 +276,8 @@ class Attempts:
                 held.end = Ended(held.attempt.task, held.attempt.attempt, started=False)
 
     def _free_gpus(self, count: int) -> tuple[int, ...]:
+        if not count:
+            return ()
         used = {gpu for held in self._held.values() for gpu in held.taken.gpus if held.state != "ended"}
         return tuple([gpu for gpu in self._gpus if gpu not in used][:count])
 

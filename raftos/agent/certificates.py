@@ -84,7 +84,7 @@ class InstanceCertificates:
 
     def forget(self, run: str) -> None:
         self._running.pop(run, None)
-        if self.folder(run).exists():
+        if os.access(f"{self._work}/{run}{TLS_SUFFIX}", os.F_OK):
             shutil.rmtree(self.folder(run), ignore_errors=True)
 
     async def keep_renewing(self) -> None:

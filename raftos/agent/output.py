@@ -49,7 +49,7 @@ class Piece(NamedTuple):
         return self.position + len(self.data) + self.missing_bytes
 
 
-def free_bytes(folder: Path) -> int:
+def free_bytes(folder: Path | str) -> int:
     """How much more may be written to the disk of a folder before less than a tenth of it is free."""
     disk = os.statvfs(folder)
     return (disk.f_bavail - int(disk.f_blocks * FREE_SHARE)) * disk.f_frsize
@@ -58,7 +58,7 @@ def free_bytes(folder: Path) -> int:
 class Writer:
     """The output of one command. Nothing is made before there is any."""
 
-    def __init__(self, folder: Path, limit_bytes: int | None = None) -> None:
+    def __init__(self, folder: Path | str, limit_bytes: int | None = None) -> None:
         self._folder = folder
         self._limit_bytes = limit_bytes
         self._later: list[Path] = []
@@ -88,12 +88,15 @@ class Writer:
 
     def _next_segment(self) -> None:
         self.close()
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        segment = self._folder / f"{self.position:012}"
+        try:
+            os.mkdir(self._folder, 0o700)
+        except OSError:
+            os.makedirs(self._folder, 0o700, exist_ok=True)
+        segment = f"{self._folder}/{self.position:012}"
         self._descriptor = os.open(segment, _NEW, 0o600)
         self._segment_bytes = 0
         if self.position:
-            self._later.append(segment)
+            self._later.append(Path(segment))
         # At most two, so that shrinking on a full disk never delays the keeper's loop.
         for _ in range(2):
             if not self._is_over_limit():

@@ -9,6 +9,7 @@ two of the files that a disk may have. Everything here touches the disk, so it i
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections import OrderedDict
@@ -128,6 +129,7 @@ class OutputStore:
 def size_of(folder: Path) -> int:
     """The bytes in the files of a folder; 0 if there is none."""
     try:
-        return sum(file.stat().st_size for file in folder.iterdir())
+        with os.scandir(folder) as files:
+            return sum(file.stat().st_size for file in files)
     except FileNotFoundError:
         return 0

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from raftos.agent.supervisor.containment import (
@@ -57,8 +57,11 @@ class V1Group:
     def first(self, pid: int | None) -> None:
         self._inner.first = pid
 
+    def entered(self) -> AbstractContextManager[None]:
+        return self._all_entered() if self._paths else self._inner.entered()
+
     @contextmanager
-    def entered(self) -> Iterator[None]:
+    def _all_entered(self) -> Iterator[None]:
         with self._inner.entered(), ExitStack() as stack:
             for path in self._paths.values():
                 os.makedirs(path, exist_ok=True)

@@ -251,8 +251,9 @@ def make_scratch(folder: str, of: User) -> None:
     the new folder, and be given what it leads to.
     """
     around = os.path.dirname(folder)
-    with suppress(FileExistsError):
-        os.mkdir(around, 0o711)
+    if not os.access(around, os.F_OK):
+        with suppress(FileExistsError):
+            os.mkdir(around, 0o711)
     if not is_own_folder(around):
         raise PermissionError(errno.EPERM, f"{around} belongs to another user; remove it")
     os.mkdir(folder, 0o700)

@@ -177,7 +177,10 @@ class Cgroups:
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
         path = f"{self._base}/{run}"
-        os.makedirs(path)
+        try:
+            os.mkdir(path)
+        except FileNotFoundError:
+            os.makedirs(path)
         return Cgroup(path, self._home, self._controllers)
 
     def suspend_limits(self) -> None:

@@ -54,6 +54,8 @@ PATIENCE_S = 10.0
 """How long the agent that had it started may take to connect."""
 STAND_IN_S = 1.0
 """How long a command has to run before a stand-in is started for the daemon."""
+RUNNING_DELAY_S = 0.02
+"""How long the event `running` waits for `ended`, so that a short task wakes its agent only once."""
 LATE_S = 0.15
 """How long after the end of a lease the guard acts, if the keeper has not."""
 
@@ -65,6 +67,8 @@ class Peer:
         self.socket = connection
         self.streams: list[int] = []
         self.unsent = bytearray()
+        self.flush_s = 0.0
+        """Until when `unsent` may wait; 0 if it may not."""
         self._received = b""
 
     def receive(self) -> list[dict[str, Any]] | None:
@@ -79,13 +83,19 @@ class Peer:
             return None
         self.streams += streams
         *lines, self._received = (self._received + received).split(b"\n")
-        return [json.loads(line) for line in lines] if received else None
+        return [json.loads(line.decode()) for line in lines] if received else None
 
     def send(self, message: dict[str, Any]) -> None:
         self.unsent += encode(message).encode() + b"\n"
         self.flush()
 
+    def send_soon(self, message: dict[str, Any]) -> None:
+        if not self.unsent:
+            self.flush_s = boot_s() + RUNNING_DELAY_S
+        self.unsent += encode(message).encode() + b"\n"
+
     def flush(self) -> None:
+        self.flush_s = 0.0
         with suppress(BlockingIOError, ConnectionError):
             while self.unsent:
                 del self.unsent[: self.socket.send(self.unsent)]
@@ -147,7 +157,10 @@ class Supervisor:
                 self._have_stand_in(now_s)
                 self._note_due()
                 for peer in list(self._peers):
-                    self._flush(peer)
+                    if peer.flush_s > now_s:
+                        self._next_s = min(self._next_s, peer.flush_s)
+                    elif peer.unsent:
+                        self._flush(peer)
 
     def _is_needed(self) -> bool:
         if self._peers:
@@ -204,6 +217,8 @@ class Supervisor:
         for message in messages:
             if message["do"] == "cover":
                 self._cover(message["runs"])
+            elif message["do"] == "forget" and not self._waiting:
+                self._forget(message["run"])
             else:
                 self._waiting.append((peer, message))
 
@@ -271,7 +286,8 @@ class Supervisor:
         """Tell everybody; of a command that belongs to a connection, only that one."""
         owner = self._owners.get(run)
         for peer in self._peers if owner is None else self._peers & {owner}:
-            peer.send(self._event(run))
+            may_wait = peer is self._daemon and run in self._commands.runs
+            (peer.send_soon if may_wait else peer.send)(self._event(run))
         if owner is not None and owner not in self._peers:  # No connection is left to acknowledge its end.
             self._forget(run)
 

@@ -11,6 +11,7 @@ import re
 import signal
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,6 +27,7 @@ class Seen(NamedTuple):
     started_ticks: int
 
 
+@cache
 def boot_id() -> str:
     """A name of this boot of the system; start times count from it."""
     return read("/proc/sys/kernel/random/boot_id").strip()

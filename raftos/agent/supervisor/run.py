@@ -21,7 +21,6 @@ import signal
 import stat
 import time
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from raftos.agent.output import STDERR, Writer
@@ -134,7 +133,7 @@ class Run:
         self.pid = group.first = pid
         self.state: Literal["running", "closing", "ended"] = "running"
         self.open_streams: set[int] = set()
-        self.output = None if order.output is None else Writer(Path(order.output), order.output_limit_bytes)
+        self.output = None if order.output is None else Writer(order.output, order.output_limit_bytes)
         self.usage = Usage()
         self.began_s = began_s
         self.began_ms = time.time_ns() // 1_000_000

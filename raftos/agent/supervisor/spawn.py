@@ -14,7 +14,7 @@ import resource
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 from raftos.agent.supervisor import diagnosis
@@ -159,8 +159,8 @@ def launch(
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(open_files or FILES, most), most))
     try:
         with place or nullcontext(), group.entered():
-            process = subprocess.Popen(
-                argv, env=environment, cwd=None if place else folder,
+            spawn = partial(
+                subprocess.Popen, argv, env=environment, cwd=None if place else folder,
                 stdin=stdin, stdout=stdout, stderr=stderr,
                 start_new_session=True, umask=UMASK,
                 close_fds=False,  # All others of the keeper's close by themselves.
@@ -168,6 +168,10 @@ def launch(
                 group=of.gid if changes else None,
                 extra_groups=of.groups if changes else None,
             )  # fmt: skip
+            try:
+                process = spawn(executable=_first_in_path(argv[0], environment["PATH"]))
+            except OSError:  # The full search skips files that the user cannot run.
+                process = spawn()
     except (OSError, ValueError) as error:
         raise _verdict(error, argv[0], folder, environment["PATH"], of) from error
     finally:
@@ -176,6 +180,16 @@ def launch(
     with suppress(OSError):
         write(f"/proc/{process.pid}/oom_score_adj", str(_oom_score()))
     return process.pid
+
+
+def _first_in_path(command: str, search_path: str) -> str | None:
+    """The first file that a search would try, which `subprocess` takes several times as long to find."""
+    for folder in () if "/" in command else search_path.split(":"):
+        if not folder.startswith("/"):  # It depends on the command's working directory.
+            break
+        if os.access(file := f"{folder}/{command}", os.F_OK):
+            return file
+    return None
 
 
 def _oom_score() -> int:
