@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache
 from typing import Any, TypeVar
 
 import msgspec
@@ -39,7 +38,15 @@ from raftos.scheduler.cache import (
 )
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
-from raftos.state.domains.tasks import RESULT_DROPPED, Ending, Starting, name_of, rank_of, without_hints
+from raftos.state.domains.tasks import (
+    RESULT_DROPPED,
+    Ending,
+    Starting,
+    name_of,
+    rank_of,
+    task_of,
+    without_hints,
+)
 from raftos.state.domains.tasks.queries import Work
 
 LEASE_SHARE = 0.8
@@ -54,9 +61,6 @@ MAX_PART_BYTES = 1024 * 1024
 may travel between members with many others."""
 MAX_DEPTH = 100
 MAX_REASON_CHARACTERS = 1_000
-
-task_of = lru_cache(100_000)(tasks.task_of)
-"""Agents name what they hold with every sync."""
 
 Item = TypeVar("Item")
 Key = tuple[int, int]
@@ -195,7 +199,11 @@ class HeartbeatTracker:
         name = self.cache.names.get(sync.agent)
         if name is None:
             return Told(introduce=True)
-        held = {(task_of(each.task), each.attempt) for each in sync.held}
+        heard = self._heard.get(sync.agent)
+        is_latest = heard is not None and heard.sync is sync
+        held = (
+            heard.held if heard and is_latest else {(task_of(each.task), each.attempt) for each in sync.held}
+        )
         ended = {(task_of(each.task), each.attempt) for each in sync.ends}
         wanted = {(task_of(each.task), each.attempt) for each in sync.starts}
         told = self._news(self.cache.nodes[name], held | wanted, ended)
@@ -205,8 +213,7 @@ class HeartbeatTracker:
             granted=tuple(_attempt(key) for key in sorted(wanted) if self._may_run(name, key)),
             noted=tuple(Attempt(each.task, each.attempt) for each in sync.ends),
         )
-        heard = self._heard.get(sync.agent)
-        if heard is not None and heard.sync is sync:
+        if heard and is_latest:
             heard.waits = sync.wait_ms > 0 and not told.brings_news()
         return told
 
@@ -284,7 +291,9 @@ class HeartbeatTracker:
         places, own = self.cache.places, self._own(node)
         stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
         new: list[Key] = []
-        for key in sorted(own - ended):
+        for key in sorted(
+            [key for key in own - ended if key not in held or places[key[0]].state == STOPPING]
+        ):
             if places[key[0]].state == STOPPING:
                 stop.append(Stop(name_of(key[0]), key[1], cancelled=True))
             elif key not in held and self._can_send(node, key[0]):

@@ -59,6 +59,8 @@ from raftos.state.tally import SCHEDULING
 
 AWAITING_RESTORE = "the restore to finish: `raftos backup restore TARGET --contents-only`"
 TICK_S = 0.2
+LIVENESS_S = 0.05
+"""Checking liveness visits every node, so rounds in quick succession skip it."""
 EXPLAIN_S = 1.0
 MOST_PLACING = 3
 RETRY_S = 0.1
@@ -87,7 +89,7 @@ class SchedulerTerm:
         self._notifying: set[asyncio.Task[None]] = set()
         self._placing: dict[asyncio.Task[bool], list[tasks.Assignment]] = {}
         """Rounds of placement that are being agreed on."""
-        self._explained_s = 0.0
+        self._explained_s = self._ticked_s = 0.0
         self._planned = -1
         """The `changes` of the board that the last whole round has seen."""
 
@@ -189,7 +191,9 @@ class SchedulerTerm:
         now_s, now_ms = time.monotonic(), self._member.consensus.cluster_time_ms()
         self._cache.release_due(now_ms)
         self._secrets.update(self._cache)
-        commands = self._agents.tick(now_s)
+        commands: list[Command] = []
+        if now_s - self._ticked_s >= LIVENESS_S:
+            self._ticked_s, commands = now_s, self._agents.tick(now_s)
         changes = self._cache.changes
         is_time = now_s - self._explained_s >= EXPLAIN_S
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
@@ -224,7 +228,7 @@ class SchedulerTerm:
 
     def _has_placed(self, task: asyncio.Task[bool]) -> None:
         del self._placing[task]
-        if not task.cancelled():  # After a failure the next try waits a moment.
+        if not task.cancelled() and self._cache.lines:  # After a failure the next try waits a moment.
             asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._stirred.set)
 
     def _forgotten(self) -> list[Command]:

@@ -11,6 +11,7 @@ in bytes, `gpu` and any other name in pieces. A task that does not name `cpu` ne
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Annotated, Literal
 
 import msgspec
@@ -69,6 +70,7 @@ def name_of(task: int) -> str:
     return f"{task >> NUMBER_BITS}.{number}" if number else str(task >> NUMBER_BITS)
 
 
+@lru_cache(100_000)  # Agents name all their tasks in every heartbeat.
 def task_of(name: str) -> int:
     """The integer of a task's name; raises ValueError for what is none."""
     submission, dot, number = name.partition(".")
