@@ -87,8 +87,12 @@ class Disk:
 
     def has(self, names: Collection[bytes]) -> set[bytes]:
         """Those that are here now, and would be after a power cut."""
-        found = {name for name in names if self._large.has(name)}
-        return found | self._small.has([name for name in names if name not in found])
+        found = self._small.has(names)
+        return found | {name for name in names if name not in found and self._large.has(name)}
+
+    def peek(self, name: bytes) -> Content | None:
+        """The content of a short chunk that is intact and can be read right now."""
+        return self._small.peek(name)
 
     def read(self, name: bytes, buffer: memoryview) -> Content:
         """The content of a chunk, in an aligned buffer or elsewhere.

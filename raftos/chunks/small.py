@@ -16,6 +16,7 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,8 +30,10 @@ CREATE TABLE IF NOT EXISTS chunks (
     name BLOB PRIMARY KEY,
     is_packed INTEGER NOT NULL,
     body BLOB NOT NULL
-) STRICT, WITHOUT ROWID;
+) STRICT;
 """
+"""Earlier versions made this table WITHOUT ROWID, where a search reads the body of every row that it passes.
+All statements work with both layouts."""
 _PRAGMAS = (
     "page_size = 8192",
     "auto_vacuum = INCREMENTAL",
@@ -39,12 +42,15 @@ _PRAGMAS = (
     # Debian's build overwrites deleted content with zeros unless told otherwise.
     "secure_delete = OFF",
 )
+_GET = "SELECT is_packed, body FROM chunks WHERE name = ?"
 _PUT = "INSERT OR REPLACE INTO chunks VALUES (?, ?, ?)"
-_FORWARD = "SELECT * FROM chunks WHERE name >= ? AND name < ? ORDER BY name"
-_BACKWARD = f"{_FORWARD} DESC"
+_ADD = "INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)"
+_BY_NAME = "SELECT * FROM chunks WHERE name >= ? AND name < ? ORDER BY name"
+_BY_ROWID = "SELECT * FROM chunks ORDER BY rowid"
 _DROP = "DELETE FROM chunks WHERE name = ?"
 _DROP_DAMAGED = "DELETE FROM chunks WHERE name = ? AND body = ?"
 _OF_THE_DISK = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN}
+SALVAGE_ROWS = 256
 FREED_PAGES = 2_000
 """So many pages at most go back to the file system after each removal."""
 _BROKEN = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
@@ -97,14 +103,24 @@ class Small:
                         found.add(name)
         return found
 
+    def peek(self, name: bytes) -> Content | None:
+        """The verified content, without waiting for another thread. After None, `read` finds the reason."""
+        if not self._reading.acquire(blocking=False):
+            return None
+        try:
+            row = self._reader.execute(_GET, (name,)).fetchone()
+            return verified(name, row[1], is_packed=row[0]) if row else None
+        except (sqlite3.DatabaseError, Damaged):
+            return None
+        finally:
+            self._reading.release()
+
     def read(self, name: bytes) -> Content:
         """Raises Missing, Damaged; a damaged copy does not count any more."""
         generation = self._generation
         try:
             with self._reading:
-                row = self._reader.execute(
-                    "SELECT is_packed, body FROM chunks WHERE name = ?", (name,)
-                ).fetchone()
+                row = self._reader.execute(_GET, (name,)).fetchone()
         except sqlite3.DatabaseError as error:
             if _is_broken(error):
                 self._thread.submit(self._replace, generation).result()
@@ -228,10 +244,10 @@ class Small:
             folder = self._folder / str(generation)
             with closing(sqlite3.connect(folder / "chunks.sqlite3", isolation_level=None)) as old:
                 try:
-                    for part in range(256):
-                        for order in (_FORWARD, _BACKWARD):
-                            rows = list(_readable(old, part, order))
-                            self._commit([_Change(_PUT, rows, Future())])
+                    for scan, bounds in _salvage_scans():
+                        found = _readable(old, scan, bounds)
+                        while rows := list(islice(found, SALVAGE_ROWS)):
+                            self._commit([_Change(_ADD, rows, Future())])
                 except (
                     sqlite3.OperationalError
                 ) as error:  # The disk, not the file: the next start tries again.
@@ -250,10 +266,19 @@ def _range(part: int) -> tuple[bytes, bytes]:
     return bytes([part]), bytes([part + 1]) if part < 255 else b"\xff" * 33
 
 
-def _readable(db: sqlite3.Connection, part: int, order: str) -> Iterator[tuple[bytes, int, bytes]]:
-    """The rows whose names begin with a byte, up to the first that cannot be read."""
+def _salvage_scans() -> Iterator[tuple[str, tuple[bytes, ...]]]:
+    """A scan ends at a damaged page, so read from both ends: the table, and each range of its index."""
+    for direction in ("ASC", "DESC"):
+        yield f"{_BY_ROWID} {direction}", ()
+        yield from ((f"{_BY_NAME} {direction}", _range(part)) for part in range(256))
+
+
+def _readable(
+    db: sqlite3.Connection, scan: str, bounds: tuple[bytes, ...]
+) -> Iterator[tuple[bytes, int, bytes]]:
+    """The intact rows of a scan, up to the first that cannot be read; none if it needs missing row ids."""
     try:
-        for name, is_packed, body in db.execute(order, _range(part)):
+        for name, is_packed, body in db.execute(scan, bounds):
             with suppress(Damaged):
                 verified(name, body, is_packed=is_packed)
                 yield name, is_packed, body

@@ -15,6 +15,7 @@ from functools import partial
 from typing import NamedTuple
 
 from raftos.chunks.content import Content
+from raftos.chunks.disk import SMALL_BYTES
 from raftos.errors import NotFound, RaftosError, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.peers import Peers
@@ -52,6 +53,14 @@ class Downloads:
         self._peers = peers
         self.on_loss: Callable[[int], None] = lambda _group: None
         """Hears of groups that this member holds, and of which it lacks a chunk."""
+
+    def peek(self, opened: files.Opened) -> bytes | None:
+        """A short file that this member can read without waiting, or None: then use `begin`."""
+        if opened.size_bytes >= SMALL_BYTES or len(opened.segments) != 1:
+            return None
+        name = self._groups.only_chunk(opened.segments[0])
+        content = self._store.peek(name) if name else None
+        return bytes(content) if content is not None and len(content) == opened.size_bytes else None
 
     async def begin(self, opened: files.Opened, start: int, stop: int) -> Download:
         """Get hold of the bytes from `start` up to `stop`; the first chunk is here when this returns.

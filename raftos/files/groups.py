@@ -20,7 +20,7 @@ from raftos.rpc.base import MEMBER
 from raftos.state.command import Command, Query
 from raftos.state.domains import files, members
 from raftos.state.domains.files.losses import Affected, versions_with
-from raftos.state.domains.files.queries import groups_in_use
+from raftos.state.domains.files.queries import groups_in_use, only_chunk
 from raftos.state.domains.files.replication import pending_chunks
 from raftos.state.events import EventBatch
 from raftos.state.limits import check_number
@@ -41,6 +41,7 @@ class Groups:
         self._table: dict[int, files.GroupHolders] | None = None
         self._reading = asyncio.Lock()
         self._changes = 0
+        self._last_answers: dict[type[Query], tuple[tuple[int, Query], Any]] = {}
         self.on_event: Listener = lambda _event: None
         self.on_leap: Callable[[], None] = lambda: None
         member.machine.on_events(self._hear)
@@ -88,6 +89,18 @@ class Groups:
         if isinstance(answer, RaftosError):
             raise answer
         return answer
+
+    async def ask_cached(self, query: Query) -> Any:
+        """As `ask`. Reuses the last answer if neither the query nor the state has changed since."""
+        key = self._member.machine.applied_index, query
+        last = self._last_answers.get(type(query))
+        if last is None or last[0] != key:
+            last = self._last_answers[type(query)] = key, await self.ask(query)
+        return last[1]
+
+    def only_chunk(self, piece: files.Piece) -> bytes | None:
+        """The name of a segment's chunk, if it has exactly one. Raises NotReady."""
+        return self._member.read_now(lambda db: only_chunk(db, piece))
 
     async def in_use(self) -> set[int]:
         """The groups that have any chunk, by this member's state. Raises NotReady."""

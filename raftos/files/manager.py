@@ -308,7 +308,7 @@ class Files:
         async with self.store.to_members.buffer() as buffer:
             for name in wanted.hashes:
                 with suppress(Missing, Damaged):
-                    found.append(bytes(await self.store.read(name, buffer)))
+                    found.append(bytes(self.store.peek(name) or await self.store.read(name, buffer)))
                 # The first one goes whatever its size: it is that of a claim, which may have been wrong.
                 if sum(map(len, found)) > verbs.MAX_TOGETHER_BYTES and len(found) > 1:
                     found.pop()

@@ -36,6 +36,8 @@ from raftos.state.domains import files, members
 
 PAGE = 400
 WORKERS = 2
+REST_S = 0.1
+"""A group rests this long after a pass, so that a stream of small uploads is fetched in batches."""
 FEW = 8
 """With more groups to look through, it is worth asking first which have any chunk."""
 FETCHES = 3
@@ -175,7 +177,12 @@ class RepairWorker:
                 _log.exception("looking through a group of files failed", group=group)
                 self._again(group)
             finally:
-                self._busy.discard(group)
+                asyncio.get_running_loop().call_later(REST_S, self._release, group)
+
+    def _release(self, group: int) -> None:
+        self._busy.discard(group)
+        if group in self._due:
+            self._change.set()
 
     def _again(self, group: int) -> None:
         if group in self._positions:

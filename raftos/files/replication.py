@@ -8,6 +8,7 @@ another holder is asked as well.
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -26,7 +27,7 @@ from raftos.member.member import Member
 from raftos.member.proposer import Write
 from raftos.state.command import Command
 from raftos.state.domains import files
-from raftos.state.domains.files.queries import claimed_chunks, moved_chunks
+from raftos.state.domains.files.queries import claimed_chunks, has_second_segment, moved_chunks
 
 SLOW_S = 2.0
 
@@ -149,9 +150,14 @@ class PreCommitRepair:
         assert isinstance(commit, files.Commit | files.CommitMany | files.Part)
         upload = commit.upload
         await self._member.consensus.read_barrier(deadline)
-        _, (names, moved) = await self._member.read_at_once(
-            lambda db: (claimed_chunks(db, upload), moved_chunks(db, upload))
-        )
+
+        def read(db: sqlite3.Connection) -> tuple[list[bytes], dict[int, list[bytes]]]:
+            return claimed_chunks(db, upload), moved_chunks(db, upload)
+
+        if self._member.read_now(lambda db: has_second_segment(db, upload)):
+            _, (names, moved) = await self._member.read_at_once(read)
+        else:
+            names, moved = self._member.read_now(read)
         for _, command in batch:  # These claims are not in the state yet.
             if isinstance(command, files.Claim | files.ClaimMany) and command.upload == upload:
                 names += command.hashes

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -31,6 +32,11 @@ from raftos.errors import NotReady
 from raftos.files.pools import BUFFERS, BufferPool
 
 THREADS = 4
+PEEK_S = 0.001
+PEEK_DEBT_S = 0.02
+PEEK_PAUSE_S = 1.0
+"""Short chunks are read on the event loop, which costs less than a handoff. Once reads have exceeded PEEK_S
+each by PEEK_DEBT_S in total, the disk is slow, and threads read for this long or ten times that debt."""
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
@@ -91,6 +97,7 @@ class Store:
         self.on_client_read: Callable[[bytes], None] = lambda _name: None
         self._threads = ThreadPoolExecutor(THREADS, "chunks")
         self._is_closed = False
+        self._peek_debt_s = self._peek_from_s = 0.0
         self._leaving: set[bytes] = set()
         self._asked: dict[object, set[bytes]] = {}
         """For each question under way, what has been leaving at any moment since it was asked."""
@@ -141,6 +148,17 @@ class Store:
         """Those that are here now, even if garbage collection is examining them."""
         with _typed():
             return await self.run(self.disk.has, names)
+
+    def peek(self, name: bytes) -> Content | None:
+        """A short chunk without waiting, or None: then use `read`."""
+        began_s = time.monotonic()
+        if self._is_closed or began_s < self._peek_from_s:
+            return None
+        content, now_s = self.disk.peek(name), time.monotonic()
+        self._peek_debt_s = max(0.0, self._peek_debt_s + now_s - began_s - PEEK_S)
+        if self._peek_debt_s > PEEK_DEBT_S:
+            self._peek_from_s, self._peek_debt_s = now_s + max(PEEK_PAUSE_S, 10 * self._peek_debt_s), 0.0
+        return content
 
     async def read(self, name: bytes, buffer: memoryview, *, for_client: bool = False) -> Content:
         """The content, in the buffer or elsewhere. Only a read `for_client` makes the chunk hot."""

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
+import posixpath
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -141,7 +142,7 @@ class Uploads:
         """
         files.check_file(path)
         files.check_headers(headers or {})
-        policy = await self._groups.ask(files.Policy(path))
+        policy = await self._groups.ask_cached(files.Policy(posixpath.dirname(path)))
         until_s, group = self._chosen.get(policy.copies, (0.0, 0))
         if time.monotonic() >= until_s:
             group = await choose(self._groups, policy.copies)

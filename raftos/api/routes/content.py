@@ -104,6 +104,8 @@ class ContentRoutes:
         response = StreamAnswer(status, b"", kind, headers, run=no_body, size_bytes=stop - start)
         if request.method == "HEAD":
             return response
+        if (content := self._files.downloads.peek(opened)) is not None:
+            return Response(status, content[start:stop], kind, headers)
         return with_body(response, await self._files.downloads.begin(opened, start, stop), opened.path)
 
     async def _open(self, request: Request) -> files.Opened:

@@ -1,7 +1,7 @@
 """Batches concurrent uploads of small files into one claim and one commit.
 
-A file that finds the line free leaves at once. While FLIGHTS bundles are under way others gather, and the
-next one takes up to a hundred of them. Each has its own answer, or its own error.
+A file that finds its line free leaves at once. Each bundle costs two log entries, so later files wait until
+they are as many as those in flight, or ENOUGH. Each has its own answer, or its own error.
 
 Clients and members have the same line; how commands are agreed on and chunks come to the disks is theirs
 (`BundleTransport`).
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -32,6 +32,7 @@ from raftos.state.domains.files import (
 )
 
 FLIGHTS = 4
+ENOUGH = 32
 BUNDLE_BYTES = 3 * 1024 * 1024
 """As much as travels in one request."""
 
@@ -75,7 +76,8 @@ class Bundler:
         self._way = way
         self._lines: dict[tuple[int, Any], deque[_Waiting]] = {}
         """By group and by whoever writes, in the order in which they came."""
-        self._flights: set[asyncio.Task[None]] = set()
+        self._flights: dict[asyncio.Task[None], Counter[tuple[int, Any]]] = {}
+        """With the number of files that each took from its line."""
         self._departing = False
 
     async def put(self, short: Short, group: int, who: Any = None) -> tuple[int, int]:
@@ -99,18 +101,21 @@ class Bundler:
     def _depart(self) -> None:
         self._departing = False
         while self._lines and len(self._flights) < FLIGHTS:
-            key = next(iter(self._lines))
+            flying = sum(self._flights.values(), Counter[tuple[int, Any]]())
+            due = (key for key, line in self._lines.items() if len(line) >= min(flying[key], ENOUGH))
+            if (key := next(due, None)) is None:
+                return
             line = self._lines.pop(key)
             taken = _together(line)
             if line:
                 self._lines[key] = line  # After the others.
             if taken:
                 flight = asyncio.create_task(self._fly(*key, taken))
-                self._flights.add(flight)
+                self._flights[flight] = Counter({key: len(taken)})
                 flight.add_done_callback(self._landed)
 
     def _landed(self, flight: asyncio.Task[None]) -> None:
-        self._flights.discard(flight)
+        del self._flights[flight]
         self._depart()
 
     async def _fly(self, group: int, who: Any, taken: list[_Waiting]) -> None:

@@ -100,7 +100,7 @@ class Call:
         self.space.member.allow(self.who, "files.stat")
         require_visible(self.who, query.path)
         try:
-            found = await self.files.groups.ask(query)
+            found = await self.files.groups.ask_cached(query)
         except NotFound:
             try:
                 found = await self.ask(query)

@@ -52,6 +52,8 @@ async def read(call: Call) -> Response:
     response = StreamAnswer(status, b"", kind, shown, no_store=False, run=no_body, size_bytes=stop - start)
     if call.request.method == "HEAD":
         return response
+    if (content := call.files.downloads.peek(opened)) is not None:
+        return Response(status, content[start:stop], kind, shown, no_store=False)
     return with_body(response, await call.files.downloads.begin(opened, start, stop), opened.path)
 
 

@@ -158,10 +158,15 @@ def _moment(request: Request) -> str:
         raise S3Error("AccessDenied", "x-amz-date is missing: the time of the signature", 403) from None
 
 
+@lru_cache(maxsize=64)
+def _parse_moment(moment: str) -> int:
+    return timegm(time.strptime(moment, _MOMENT))
+
+
 def check_time(claim: Claim, now_s: float) -> None:
     """Raises S3Error for a signature of another time than this."""
     try:
-        signed_s = timegm(time.strptime(claim.moment, _MOMENT))
+        signed_s = _parse_moment(claim.moment)
     except ValueError:
         raise S3Error(
             "AccessDenied", "the time of the signature must have the form 20270131T235959Z", 403

@@ -8,6 +8,7 @@ import signal
 import sqlite3
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -143,8 +144,46 @@ def test_flipped_bits_in_the_file_of_small_chunks_cost_only_what_they_hit(tmp_pa
         disk.close()
 
 
+def make_released_layout(folder):
+    (folder / "small" / "1").mkdir(parents=True)
+    with closing(sqlite3.connect(folder / "small" / "1" / "chunks.sqlite3")) as db:
+        db.executescript(
+            "PRAGMA page_size = 8192; PRAGMA auto_vacuum = INCREMENTAL; CREATE TABLE chunks "
+            "(name BLOB PRIMARY KEY, is_packed INTEGER NOT NULL, body BLOB NOT NULL) STRICT, WITHOUT ROWID"
+        )
+
+
+def test_broken_index_of_small_chunks_loses_nothing(tmp_path):
+    contents = {name_of(each): each for each in (made(700, seed) for seed in range(300))}
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        disk.keep_small(list(contents.items())).result()
+        [(page,)] = disk._small._reader.execute("SELECT rootpage FROM sqlite_schema WHERE type = 'index'")
+    with (tmp_path / "small" / "1" / "chunks.sqlite3").open("r+b") as opened:
+        opened.seek((page - 1) * 8192)
+        opened.write(b"\xff" * 8192)
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        assert disk.peek(next(iter(contents))) is None
+        assert {name: disk.peek(name) for part in range(256) for name in disk.names(part)} == contents
+
+
+@pytest.mark.parametrize("is_released", [True, False])
+def test_peek_returns_only_verified_content(tmp_path, is_released):
+    if is_released:
+        make_released_layout(tmp_path)
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        name = keep(disk, made(SHORT))
+        assert disk.peek(name) == made(SHORT)
+        with disk._small._reading:
+            assert disk.peek(name) is None
+        disk._small._writer.execute("UPDATE chunks SET body = zeroblob(1000)")
+        assert disk.peek(name) is None
+        with pytest.raises(Damaged):
+            read(disk, name)
+
+
 def test_a_broken_page_of_small_chunks_is_found_by_whoever_lists_them(tmp_path: Path) -> None:
     """A member does so when it starts, and it has to start to get its copies back."""
+    make_released_layout(tmp_path)
     disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
     contents = [made(700, seed) for seed in range(300)]
     disk.keep_small([(name_of(content), content) for content in contents]).result()

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -38,3 +39,17 @@ def test_a_disk_that_fails_is_one_that_does_not_answer(
         await store.close()
 
     asyncio.run(run())
+
+
+def test_slow_disk_is_not_read_on_the_event_loop(tmp_path, monkeypatch):
+    clock = iter([0, 0.0001, 1, 1.05, 1.5, 3, 3.0001])
+    monkeypatch.setattr("raftos.files.store.time", SimpleNamespace(monotonic=lambda: next(clock)))
+
+    async def run():
+        store = Store(tmp_path, 0)
+        await store.keep_small([(name_of(b"a"), b"a")])
+        found = [store.peek(name_of(b"a")) for _ in range(4)]
+        await store.close()
+        return found
+
+    assert asyncio.run(run()) == [b"a", b"a", None, b"a"]

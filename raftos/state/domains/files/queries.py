@@ -239,6 +239,13 @@ def segment(db: sqlite3.Connection, query: Segment) -> SegmentChunks:
     return SegmentChunks(row[0], hashes, groups, tuple(stored_sizes(db, number, enabled_level(db))))
 
 
+def only_chunk(db: sqlite3.Connection, piece: Piece) -> bytes | None:
+    """The name of a segment's chunk, if it has exactly one."""
+    row = db.execute(_SEGMENT, (piece.content << SEGMENT_BITS | piece.number,)).fetchone()
+    names = hashes_in(row[1]) if row else []
+    return names[0] if len(names) == 1 else None
+
+
 def begun_file(db: sqlite3.Connection, query: Begun) -> BegunFile:
     found = begun(db, query.upload)
     if found is None:
@@ -291,6 +298,11 @@ def groups_in_use(db: sqlite3.Connection) -> set[int]:
 
 def any_chunk(db: sqlite3.Connection) -> bool:
     return db.execute("SELECT 1 FROM file_chunks LIMIT 1").fetchone() is not None
+
+
+def has_second_segment(db: sqlite3.Connection, upload: bytes) -> bool:
+    row = db.execute(_UPLOAD, (upload,)).fetchone()
+    return bool(row and db.execute(_SEGMENT, (row[0] << SEGMENT_BITS | 1,)).fetchone())
 
 
 def claimed_chunks(db: sqlite3.Connection, upload: bytes) -> list[bytes]:

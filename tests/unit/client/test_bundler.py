@@ -1,0 +1,28 @@
+"""Small files wait for a bundle that is worth its log entries, but not for another writer's."""
+
+import asyncio
+
+from raftos.client.transfer.bundler import Bundler, Chunk, Short
+
+
+def test_bundles_grow_while_earlier_ones_are_in_flight():
+    claims = []
+
+    class Stalled:
+        async def submit(self, who, command, answer):
+            claims.append((who, len(command.hashes)))
+            await asyncio.Event().wait()
+
+    async def run():
+        bundler, puts = Bundler(Stalled()), []
+        for number, who in enumerate("aaaaaab"):
+            short = Short(f"/{number}", Chunk(bytes(32), memoryview(b"x")), "")
+            puts.append(asyncio.create_task(bundler.put(short, 0, who)))
+            for _ in range(4):
+                await asyncio.sleep(0)
+        for put in puts:
+            put.cancel()
+        await bundler.close()
+
+    asyncio.run(run())
+    assert claims == [("a", 1), ("a", 1), ("a", 2), ("b", 1)]
