@@ -26,6 +26,9 @@ from raftos.errors import ErrorBody, Expired, Fault, OutcomeUnknown, RaftosError
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query
 
 FLIGHTS = 2
+SPLIT_ITEMS = 192
+"""The callers of a lone batch this large are resumed in two loop iterations. Their next calls then form two
+batches, so the client and the members work at the same time. Calls made together still leave together."""
 BATCH_ITEMS = 512
 BATCH_BYTES = 1024 * 1024
 CALL_BYTES = 4 * 1024 * 1024 - 1024
@@ -176,7 +179,7 @@ class Batcher:
             if self._closed:
                 return
             try:
-                served = self._served(endpoint, batch, answer)
+                served = self._served(endpoint, batch, answer, may_split=len(self._flights) == 1)
             except Exception as error:
                 self._fail(flight, error)
                 raise
@@ -232,14 +235,26 @@ class Batcher:
         remaining_s = max([call.deadline for call in batch]) - time.monotonic()
         return max(0.001, min(self._attempt_timeout_s, remaining_s))
 
-    def _served(self, endpoint: Endpoint, batch: Sequence[Call], answer: Answer | RaftosError) -> bool:
+    def _served(
+        self,
+        endpoint: Endpoint,
+        batch: Sequence[Call],
+        answer: Answer | RaftosError,
+        *,
+        may_split: bool = False,
+    ) -> bool:
         """Give the calls what came of an attempt. Returns whether the member could serve all of them."""
         outcomes: Sequence[Outcome]
         try:
             outcomes = _outcomes(answer, len(batch))
         except RaftosError as error:
             outcomes = [error] * len(batch)
-        trouble = self._settle(batch, outcomes)
+        if may_split and len(batch) >= SPLIT_ITEMS and set(map(type, outcomes)) == {msgspec.Raw}:
+            half = len(batch) // 2
+            trouble = self._settle(batch[:half], outcomes[:half])
+            self._loop.call_soon(self._settle, batch[half:], outcomes[half:])
+        else:
+            trouble = self._settle(batch, outcomes)
         self._pool.learn(endpoint, trouble)
         return trouble is None
 

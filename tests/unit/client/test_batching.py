@@ -181,3 +181,16 @@ def test_a_client_belongs_to_one_event_loop() -> None:
 
     asyncio.run(use())
     asyncio.run(use_again())
+
+
+async def test_many_callers_form_two_batches_but_calls_made_together_stay_in_order():
+    async with members() as (member,), AsyncClient([member.endpoint]) as client:
+
+        async def caller(name):
+            first = await client.kv.put("shared", "1")
+            await client.kv.put(str(name), "1")
+            return first.version
+
+        await client.kv.put("connect", "1")
+        assert await asyncio.gather(*map(caller, range(256))) == list(range(1, 257))
+        assert member.batches == [1, 256, 128, 128]
