@@ -17,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
-SMALL_BYTES = 4 * 1024
+SMALL_BYTES = 32 * 1024
 QUICK_S = 0.001
 LONG_S = 0.05
 """A sync that took so long is believed at once."""

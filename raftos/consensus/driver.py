@@ -36,6 +36,7 @@ from raftos.consensus.raft.core import Output, Timings
 from raftos.consensus.raft.messages import Answered, Asked, Malformed, Message, SnapshotPiece, SnapshotWanted
 from raftos.consensus.raft.replica import Replica
 from raftos.consensus.raft.replication import NOTICE_S
+from raftos.consensus.saves import SaveSchedule
 from raftos.consensus.snapshots import Stored
 from raftos.consensus.snapshots.manager import HeldSnapshot, Policy, SnapshotManager
 from raftos.consensus.snapshots.worker import Worker
@@ -98,6 +99,7 @@ class Driver:
         self._disk: Disk
         self._removals: Removals
         self._writing = False
+        self._saves = SaveSchedule(self._machine)
         self._troubles = Troubles()
         self._stuck: list[tuple[int, bytes]] = []
         self._kicked = self._running = self._waking = self._stopped = self._started = False
@@ -163,7 +165,7 @@ class Driver:
             version=self._version,
         )
         await self._transport.start()
-        self._started = True
+        self._started = self._machine.write_behind = True
         self._tick()
 
     def _peers(self) -> dict[str, str]:
@@ -179,6 +181,7 @@ class Driver:
     async def stop(self) -> None:
         self._stopped = True
         self._calls.abandon()
+        self._machine.try_save()
         if self._timer is not None:
             self._timer.cancel()
         self._peer_rpc.stop()
@@ -313,6 +316,8 @@ class Driver:
             now = time.monotonic()
             self._replica.see_clock(now, _wall_ms())
             self._replica.tick(now)
+            if self._saves.is_due(now):
+                self._trouble("save", self._machine.try_save())
             self._snapshot_manager.tick()
             if self._machine.sync_trouble and not self.failed.done():
                 self._fail(CannotApply(self._machine.sync_trouble))

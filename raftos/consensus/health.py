@@ -5,6 +5,7 @@
 | `distrust` | a state that was found wrong                  | a new member           |
 | `disk`     | a journal that could not be written           | the next write         |
 | `apply`    | entries that could not be applied             | the next entry applied |
+| `save`     | a state that could not be committed           | the next commit        |
 
 A member in trouble does not lead, acknowledges what is durable, and says why it serves nothing.
 """
@@ -13,8 +14,8 @@ from __future__ import annotations
 
 from typing import Literal
 
-Reason = Literal["distrust", "disk", "apply"]
-GRAVEST_FIRST: tuple[Reason, ...] = ("distrust", "disk", "apply")
+Reason = Literal["distrust", "disk", "apply", "save"]
+GRAVEST_FIRST: tuple[Reason, ...] = ("distrust", "disk", "apply", "save")
 
 
 class Troubles:

@@ -43,6 +43,7 @@ from raftos.errors import (
 )
 from raftos.levels import FIRST_LEVEL, LEVEL, POLICIES_SINCE
 from raftos.member import agent_calls, agent_relay, beacons, load_history, ownership
+from raftos.member.admission import Admission, in_order
 from raftos.member.authorizer import Authorizer
 from raftos.member.batcher import CallBatcher
 from raftos.member.credentials import Credentials
@@ -64,12 +65,12 @@ from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Leader, StateHash, Status
 from raftos.state import events
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
-from raftos.state.domains import access, agents, chat, files, ledger, members, secrets, tasks, triggers, usage
+from raftos.state.domains import access, agents, chat, ledger, members, secrets, tasks, triggers, usage
 from raftos.state.domains.access.domain import find
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import owners
 from raftos.state.features import required_level
-from raftos.state.machine import Machine
+from raftos.state.machine import Machine, Reader
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
@@ -133,7 +134,7 @@ class Member:
         """Sees to it that there are enough copies of what an upload sent, before a file is made of it."""
         self.report_store: Callable[[], StoreReport | None] = lambda: None
         """Says how the chunks do that this member keeps."""
-        self._loop_reader = machine.reader()
+        self._loop_reader = machine.local_reader()
         self._thread_reader = machine.reader()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
         self._proposer = Proposer(consensus)
@@ -170,39 +171,48 @@ class Member:
 
         A command comes with its request id, or with None to have one made (`proposer.py`).
         """
-        admitted: dict[int, Write] = {}
-        uploads: dict[int, Command] = {}
-        lookups: dict[int, tuple[Rule, Command]] = {}
-        refused: dict[int, RaftosError] = {}
-        for place, (request_id, command) in enumerate(writes):
+        batch = await self._admit_all(who, writes, deadline)
+        refused, others = batch.refused, batch.others
+        if others:
+            refused |= await self.authorizer.look_up(who, self._secret_lookups(who, others), deadline)
+            refused |= await ownership.refusals(who, others, self.consensus, self.read_now, deadline)
+        if batch.lookups:  # These errors replace those of the ownership check, which name other users.
+            refused |= await self.authorizer.look_up(who, batch.lookups, deadline)
+        if batch.uploads and self.settle:
+            refused |= await unsettled(self.settle, batch.uploads, writes, deadline)
+        accepted = batch.accepted()
+        outcomes = in_order(refused, await self._proposer.propose(accepted, deadline) if accepted else [])
+        for place in sorted({*others, *refused}):
+            (_, command), outcome = writes[place], outcomes[place]
+            self.done(
+                who, tag_of(type(command)), command, outcome if isinstance(outcome, RaftosError) else None
+            )
+        return outcomes
+
+    async def _admit_all(self, who: Identity, writes: Sequence[Write], deadline: float) -> Admission:
+        batch = Admission()
+        for place, write in enumerate(writes):
+            request_id, command = write
             try:
                 if request_id is not None and len(request_id) != REQUEST_ID_BYTES:
                     raise InvalidInput(f"`request_id` has to be a version 7 UUID of {REQUEST_ID_BYTES} bytes")
+                if (rule := batch.simple.get(type(command))) is not None:
+                    if rule.check:
+                        rule.check(who, command)
+                    command.validate()
+                    batch.admitted[place] = write
+                    continue
                 rule = self.allow(who, tag_of(type(command)), command, internal=command.internal)
                 wanted = self._admit(who, command)
                 if rule.lookup:
-                    lookups[place] = rule, command
+                    batch.lookups[place] = rule, command
                 if isinstance(command, _PREPARED):
+                    batch.simple.clear()  # The credential may expire during the wait.
                     await self._prepare(command, deadline)
-                elif isinstance(command, files.Commit | files.CommitMany | files.Part):
-                    uploads[place] = command
-                admitted[place] = (request_id, wanted)
+                batch.admit(place, (request_id, wanted), rule, self.machine.level)
             except RaftosError as error:
-                refused[place] = error
-        refused |= await self.authorizer.look_up(who, self._secret_lookups(who, admitted), deadline)
-        refused |= await ownership.refusals(who, admitted, self.consensus, self.read_now, deadline)
-        # These errors replace those of the ownership check, which name other users.
-        refused |= await self.authorizer.look_up(who, lookups, deadline)
-        if uploads and self.settle:
-            refused |= await unsettled(self.settle, uploads, writes, deadline)
-        if refused:
-            admitted = {place: write for place, write in admitted.items() if place not in refused}
-        agreed = await self._proposer.propose(list(admitted.values()), deadline) if admitted else []
-        outcomes = _in_order(refused, agreed)
-        for (_, command), outcome in zip(writes, outcomes, strict=True):
-            if (tag := tag_of(type(command))) in roles.AUDITED:
-                self.done(who, tag, command, outcome if isinstance(outcome, RaftosError) else None)
-        return outcomes
+                batch.refused[place] = error
+        return batch
 
     async def check_write(self, who: Identity, command: Command, deadline: float) -> None:
         """Check a command's permission, fields and secrets without proposing it. Raises RaftosError."""
@@ -280,7 +290,7 @@ class Member:
                 admitted.append(Guarded(query, who, rule) if rule.lookup or rule.answer else query)
             except RaftosError as error:
                 refused[place] = error
-        return _in_order(refused, await self._answer(admitted, consistency, deadline) if admitted else [])
+        return in_order(refused, await self._answer(admitted, consistency, deadline) if admitted else [])
 
     async def _answer(
         self, queries: Sequence[Admitted], consistency: Consistency, deadline: float
@@ -312,7 +322,7 @@ class Member:
 
     async def due(self, now_ms: int) -> list[Command]:
         """What the domains want proposed because it is `now_ms` of cluster time; from this member's state."""
-        return await self._on_thread(self._thread_reader.due, now_ms)
+        return await self._scan(Reader.due, now_ms)
 
     async def past_events(
         self, after_revision: int, most_bytes: int, wants: Wants | None = None
@@ -322,7 +332,7 @@ class Member:
         With `wants`, those it accepts come with what they are about, while that is still there.
         """
         self._require_trust()
-        return await self._on_thread(self._thread_reader.events, after_revision, most_bytes, wants)
+        return await self._scan(Reader.events, after_revision, most_bytes, wants)
 
     def latest_events(self, after_revision: int, most_bytes: int, wants: Wants | None = None) -> events.Page:
         """The same without waiting: up to the last one applied, unless it says that there are more."""
@@ -331,7 +341,7 @@ class Member:
 
     async def read_at_once(self, read: Callable[[sqlite3.Connection], Value]) -> tuple[int, Value]:
         """Read several things from one state of this member; the result has its revision. Raises NotReady."""
-        return await self._on_thread(self._thread_reader.at_once, read)
+        return await self._scan(lambda reader: reader.at_once(read))
 
     def read_now(self, read: Callable[[sqlite3.Connection], Value]) -> Value:
         """Read a few rows by their keys, without waiting. Raises NotReady."""
@@ -354,10 +364,15 @@ class Member:
                 return answer_all(self._loop_reader, queries)
             with self._loop_reader.together():
                 return answer_all(self._loop_reader, queries)
-        return await self._on_thread(answer_all, self._thread_reader, queries)
+        return await self._scan(answer_all, queries)
 
-    def _on_thread(self, read: Callable[[*Given], Value], *given: *Given) -> asyncio.Future[Value]:
-        return asyncio.get_running_loop().run_in_executor(self._thread, read, *given)
+    async def _scan(self, read: Callable[[Reader, *Given], Value], *given: *Given) -> Value:
+        """Read on the thread, whose connection sees only saved entries; with a full disk, on the loop."""
+        if self.machine.is_save_failing or self.machine.try_save():
+            return read(self._loop_reader, *given)
+        return await asyncio.get_running_loop().run_in_executor(
+            self._thread, read, self._thread_reader, *given
+        )
 
     def _note_freshness(self, _applied_index: int) -> None:
         status = self.consensus.status()
@@ -576,11 +591,3 @@ class Member:
         self._thread.shutdown(cancel_futures=True)
         self._thread_reader.close()
         self._loop_reader.close()
-
-
-def _in_order(refused: Mapping[int, RaftosError], outcomes: Sequence[Value]) -> list[Value | RaftosError]:
-    """The outcomes of what was let through, with the refusals in their places."""
-    if not refused:
-        return list(outcomes)
-    others = iter(outcomes)
-    return [refused.get(place) or next(others) for place in range(len(refused) + len(outcomes))]

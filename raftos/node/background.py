@@ -148,7 +148,7 @@ class Background:
 
     async def _checkpoint(self) -> None:
         machine = self._member.machine
-        index = machine.applied_index
+        index = machine.saved_index
         if index == self._checkpointed_index:
             return
         try:

@@ -1,7 +1,6 @@
-"""Applies a batch of log entries in one SQLite transaction.
+"""Applies a batch of log entries inside the open SQLite transaction.
 
-A turn holds everything that is not saved yet, so that giving it up means forgetting it. For each
-request of an entry, in order:
+For each request of an entry, in order:
 
 1. its id is looked up in the memory of recent requests: refused, answered as the first time, or new;
 2. a new command is held against its domain's limits and the space left, then applied by its domain;
@@ -42,6 +41,7 @@ from raftos.state.compat import first_release, level2
 from raftos.state.dedup import DedupTable, join_results
 from raftos.state.domain import Apply, Context, Domain, decoder_of
 from raftos.state.events import EventBatch
+from raftos.state.row_buffer import RowBuffer
 from raftos.state.storage import CannotApply, is_own_trouble
 from raftos.state.tally import CLUSTER_LEVEL, STATE_BYTES, Tallies
 
@@ -95,12 +95,13 @@ class Vocabulary:
         self.grows: dict[type, Callable[[Any], bool]] = {}
         for domain in domains:
             self.grows.update(domain.grows)
+        self.buffered = {apply: short for domain in domains for apply, short in domain.buffered.items()}
         self.decode: Callable[[msgspec.Raw], Any] = decoder_of(self.apply).decode
         self.first_release_apply = {**self.apply, **first_release.APPLY}
 
 
 class ApplyBatch:
-    """Entries applied but not yet saved."""
+    """The entries of one call of `Machine.apply`. A guarded batch takes no `rows`."""
 
     def __init__(
         self,
@@ -113,6 +114,7 @@ class ApplyBatch:
         *,
         guarded: bool,
         with_contents: bool = False,
+        rows: RowBuffer | None = None,
     ) -> None:
         self._db = db
         self._vocabulary = vocabulary
@@ -123,16 +125,18 @@ class ApplyBatch:
         self._decode = vocabulary.decode
         self._memory = memory
         self._tallies = tallies
-        self._execute = self._guarded if guarded else self._plain
+        self._is_guarded = guarded
+        self._rows = rows or RowBuffer()
+        self._buffered = vocabulary.buffered if rows else {}
         noted.clear()
         contents: list[bytes | None] | None = [] if with_contents else None
         self._context = Context(db, noted, tallies, start.time_ms, start.revision + 1, contents)
         self._index = start.applied_index
         self._hash = start.state_hash
         self.told: list[EventBatch] = []
-        """What to tell the watchers once the turn is saved."""
+        """What to tell the watchers once the turn has succeeded."""
         self.stamps: list[Stamp] = []
-        """What to remember of the hash once the turn is saved."""
+        """What to remember of the hash once the turn has succeeded."""
         self.faults = 0
 
     def position(self) -> Position:
@@ -185,7 +189,7 @@ class ApplyBatch:
     def _answer(self, requests: Requests) -> tuple[list[bytes], bytes]:
         """One result for each request, and the ids and checksums of those that were new."""
         time_ms, known = self._context.time_ms, self._memory.known
-        execute, decode = self._execute, self._decode
+        execute, decode = self._guarded if self._is_guarded else self._plain, self._decode
         lowest, highest = self._memory.window(time_ms)
         answers: list[bytes] = []
         fresh: dict[bytes, int] = {}
@@ -235,8 +239,15 @@ class ApplyBatch:
             return encode_result(_not_enabled(kind))
         if context.counts[STATE_BYTES] >= context.most[STATE_BYTES] and self._is_refused(command):
             return _NO_SPACE
+        apply = self._apply[kind]
+        if (shortcut := self._buffered.get(apply)) and (ok := shortcut(self._rows, command, context)):
+            context.revision += 1
+            return _OK_PREFIX + _encode(ok.value)
+        if self._rows.known:
+            self._rows.flush(db)
+            self._rows.clear()
         changes = db.total_changes
-        result = self._apply[kind](db, command, context)
+        result = apply(db, command, context)
         if type(result) is Ok:
             answer = _OK_PREFIX + _encode(result.value)
             context.revision += 1
@@ -290,7 +301,7 @@ class ApplyBatch:
         """Roll the hash on. Commands count by their id and checksum: hashing them whole cost 6 % more."""
         context = self._context
         if context.counts[CLUSTER_LEVEL] >= ERROR_CODES_SINCE:
-            answers = [each if each[:4] == _OK_PREFIX else _error_code(each) for each in answers]
+            answers = [each if each.startswith(_OK_PREFIX) else _error_code(each) for each in answers]
         head = struct.pack(">QQQQ", self._index, context.time_ms, context.revision, len(ids))
         parts = (self._hash, head, ids, join_results(answers), body)
         self._hash = blake2b(b"".join(parts), digest_size=HASH_BYTES).digest()

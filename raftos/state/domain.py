@@ -30,8 +30,9 @@ import msgspec
 
 from raftos import levels
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound
-from raftos.state.command import Answers, Command, Event, Query, Rejected, Result
+from raftos.state.command import Answers, Command, Event, Ok, Query, Rejected, Result
 from raftos.state.migrations import migrate
+from raftos.state.row_buffer import RowBuffer
 from raftos.state.storage import CannotApply
 from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies, Tally
 
@@ -100,6 +101,7 @@ def deposed(term: int, context: Context) -> Rejected | None:
 
 
 Apply = Callable[[sqlite3.Connection, Any, Context], Result]
+BufferedApply = Callable[[RowBuffer, Any, Context], Ok | None]
 Ask = Callable[[sqlite3.Connection, Any], msgspec.Struct]
 Due = Callable[[sqlite3.Connection, int], Iterable[Command]]
 ContentOf = Callable[[sqlite3.Connection, Mapping[str, Any], int], bytes | None]
@@ -132,6 +134,8 @@ class Domain:
     """Each is one SELECT, so that it sees one state; raises NotFound or InvalidInput."""
     answers: Answers
     """What `Ok.value` of a command, or a query, looks like."""
+    buffered: Mapping[Apply, BufferedApply] = field(default_factory=dict)
+    """Shortcuts for apply functions. Each has exactly the same effect, or does nothing and returns None."""
     events: Sequence[type[Event]] = ()
     contents: Mapping[type[Event], ContentOf] = field(default_factory=dict)
     """Events emitted with their content, and how to read that later, by the event's fields and its revision:

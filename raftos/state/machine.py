@@ -3,8 +3,12 @@
 The same entries give the same tables, the same results and the same `state_hash` on every member,
 whether they are applied one by one or many at once, and wherever the process was restarted.
 
-One call of `apply` is one SQLite transaction, in which position, revision and hash are saved as well
-(`apply_batch.py` says what happens inside). What can go wrong, and what becomes of it:
+A transaction holds whole entries with their position, revision and hash (`writer.py`). By default each call
+of `apply` commits. With `write_behind` the transaction stays open until `save`, so there are two positions:
+`applied_index`, which `local_reader` sees, and `saved_index`, which other connections see and a restart
+resumes from. The journal has every entry in between.
+
+What can go wrong, and what becomes of it:
 
 | what                                   | becomes                                                    |
 |----------------------------------------|------------------------------------------------------------|
@@ -27,23 +31,19 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
-import msgspec
-
 from raftos.durable import sync_folder
 from raftos.state import clock, dedup, events, snapshot, storage, tally
-from raftos.state.apply_batch import STAMPS, ApplyBatch, Position, Stamp, Vocabulary
+from raftos.state.apply_batch import STAMPS, Stamp, Vocabulary
 from raftos.state.db_files import Place, current_file, put_in_place, remove
 from raftos.state.domain import Domain, upgrades_of
 from raftos.state.domains.table import DOMAINS
 from raftos.state.events import EventBatch
-from raftos.state.reader import Reader
+from raftos.state.reader import LocalReader, Reader
 from raftos.state.snapshot import Copied
-from raftos.state.storage import CannotApply, StateIncomplete, is_own_trouble
+from raftos.state.storage import CannotApply, StateIncomplete
+from raftos.state.writer import StateWriter
 
 __all__ = ["CannotApply", "Copied", "Machine", "Reader", "StateIncomplete"]
-
-_LOAD = "SELECT applied_index, time_ms, revision, horizon_ms, state_hash FROM machine"
-_SAVE = "UPDATE machine SET applied_index = ?, time_ms = ?, revision = ?, horizon_ms = ?, state_hash = ?"
 
 Seen = TypeVar("Seen")
 
@@ -78,9 +78,9 @@ class Machine:
             )
         )
         self._upgrades = upgrades_of(domains)
-        self._noted: list[int] = []
         self._copy_lock = threading.Lock()
         self._is_copying = False
+        self._lock_wanted = threading.Event()
         self._synced_folder_of: Path | None = None
         self._sync_trouble = ""
         self._disk_lock = threading.Lock()
@@ -89,6 +89,8 @@ class Machine:
         self._replaced_listeners: list[Callable[[], None]] = []
         self.tells_contents = False
         """Whether listeners are given what events are about, too: as long as somebody wants to know."""
+        self.write_behind = False
+        """Whether `apply` leaves the commit to `save`, which the owner then calls regularly."""
         self.faults = 0
         """Commands that ended `Failed` since this process opened the state; above 0 health is red."""
         self._db = storage.open_state(path, cluster_id, self._schema, self._upgrades)
@@ -102,12 +104,11 @@ class Machine:
     def _load(self, path: Path) -> None:
         """Read into memory what is kept there, from the file that is open. Raises StartupError."""
         with storage.startup_sentences(path):
-            self._db.create_function("noted", 1, self._noted.append)
-            self._position = Position(*self._db.execute(_LOAD).fetchone())
-            self._stamps = deque([(self._position.applied_index, self._position.state_hash)], STAMPS)
-            self._memory = dedup.DedupTable(self._db, self._position.horizon_ms, self._max_requests)
             declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
-            self._tallies = tally.Tallies(self._db, declared)
+            self._writer = StateWriter(
+                self._db, self._vocabulary, declared, self._max_requests, self._note_lost_sync
+            )
+            self._stamps = deque([(self.applied_index, self.state_hash)], STAMPS)
 
     @property
     def folder(self) -> Path:
@@ -116,13 +117,28 @@ class Machine:
 
     @property
     def applied_index(self) -> int:
-        """The log index of the last entry applied and saved; 0 before the first."""
-        return self._position.applied_index
+        """The log index of the last entry applied; 0 before the first."""
+        return self._writer.applied.applied_index
+
+    @property
+    def saved_index(self) -> int:
+        """The log index of the last entry that is committed to the file."""
+        return self._writer.saved.applied_index
+
+    @property
+    def is_save_urgent(self) -> bool:
+        """Whether a checkpoint waits for the open transaction's lock."""
+        return self._lock_wanted.is_set()
+
+    @property
+    def is_save_failing(self) -> bool:
+        """Whether applied entries could not be committed. Each retry applies them again."""
+        return self._writer.has_failed and self.saved_index < self.applied_index
 
     @property
     def time_ms(self) -> int:
         """Cluster time of the last applied entry; 0 before the first."""
-        return self._position.time_ms
+        return self._writer.applied.time_ms
 
     @property
     def ahead_ms(self) -> int:
@@ -132,22 +148,22 @@ class Machine:
     @property
     def revision(self) -> int:
         """How many commands have succeeded."""
-        return self._position.revision
+        return self._writer.applied.revision
 
     @property
     def state_hash(self) -> bytes:
         """A rolling hash over index, payload, results and events of every entry up to `applied_index`."""
-        return self._position.state_hash
+        return self._writer.applied.state_hash
 
     @property
     def tallies(self) -> Mapping[str, int]:
         """What is counted (`state/tally.py`), as of the last applied entry."""
-        return self._tallies.values
+        return self._writer.tallies.values
 
     @property
     def limits(self) -> Mapping[str, int]:
         """How high each tally may be."""
-        return self._tallies.most
+        return self._writer.tallies.most
 
     @property
     def level(self) -> int:
@@ -160,7 +176,7 @@ class Machine:
         return tuple(self._stamps)
 
     def on_events(self, listener: Callable[[Sequence[EventBatch]], None]) -> None:
-        """Call `listener(told)` with the events of each turn, right after it was saved."""
+        """Call `listener(told)` with the events of each turn, right after it was applied."""
         self._listeners.append(listener)
 
     def on_replaced(self, listener: Callable[[], None]) -> None:
@@ -184,7 +200,7 @@ class Machine:
             raise
         except Exception:  # noqa: BLE001 - A bug in domain code, whatever it raises; the guarded turn logs it.
             results, told = self._take_turn(entries, guarded=True)
-        # Not within the turn: it is saved, and what a listener raises must not have it taken again.
+        # Not within the turn: it is applied, and what a listener raises must not have it taken again.
         for listener in self._listeners if told else ():
             listener(told)
         return results
@@ -192,51 +208,36 @@ class Machine:
     def _take_turn(
         self, entries: Sequence[tuple[int, bytes]], *, guarded: bool
     ) -> tuple[list[list[bytes]], Sequence[EventBatch]]:
-        try:
-            self._end_transaction()
-            self._db.execute("BEGIN IMMEDIATE")
-            turn = ApplyBatch(
-                self._db,
-                self._vocabulary,
-                self._memory,
-                self._tallies,
-                self._position,
-                self._noted,
-                guarded=guarded,
-                with_contents=self.tells_contents,
-            )
-            results = [turn.entry(index, payload) for index, payload in entries]
-            position = turn.position()
-            self._tallies.save()
-            self._db.execute(_SAVE, msgspec.structs.astuple(position))
-            self._db.execute("COMMIT")
-        except BaseException as error:  # A bug as well: what memory holds has to be what is saved.
-            self._memory.rollback()
-            self._tallies.rollback()
-            with suppress(sqlite3.Error):  # Then the next turn tries again, and says why it cannot.
-                self._end_transaction()
-            if is_own_trouble(error):
-                self._note_lost_sync(error)
-                raise CannotApply(
-                    f"cannot apply log entry {self.applied_index + 1}: {error}; this member retries until "
-                    "its disk is writable"
-                ) from error
-            raise
-        self._memory.commit()
-        self._tallies.commit()
-        self._position = position
-        self._stamps.extend(turn.stamps)
-        self.faults += turn.faults
-        return results, turn.told
+        may_defer = self.write_behind and not self.is_save_urgent
+        batch, results = self._writer.apply(
+            entries, guarded=guarded, with_contents=self.tells_contents, may_defer=may_defer
+        )
+        self._stamps.extend(batch.stamps)
+        self.faults += batch.faults
+        return results, batch.told
 
-    def _end_transaction(self) -> None:
-        # On some errors SQLite has rolled back by itself.
-        if self._db.in_transaction:
-            self._db.execute("ROLLBACK")
+    def save(self) -> None:
+        """Commit what is applied. Call it where `apply` is called. Raises CannotApply, and may be retried."""
+        self._writer.save()
+
+    def try_save(self) -> str | None:
+        """`save`, returning why it failed instead of raising."""
+        try:
+            self.save()
+        except CannotApply as error:
+            return str(error)
+        return None
 
     def reader(self) -> Reader:
-        """Another connection for queries; the caller closes it."""
+        """Another connection, which sees what is saved; the caller closes it."""
         return Reader(self._place, self._domains)
+
+    def local_reader(self) -> Reader:
+        """A reader that also sees unsaved entries. Use it only where `apply` is called."""
+        return LocalReader(self._place, self._domains, self._connection)
+
+    def _connection(self) -> sqlite3.Connection:
+        return self._writer.connection()
 
     def checkpoint(self) -> None:
         """Move the write-ahead log into the database file; call it on a thread. Raises CannotApply."""
@@ -245,12 +246,14 @@ class Machine:
             # What the log lacks on the disk must not be moved: a power cut would leave half of it.
             self._refuse_unsynced()
             try:
-                storage.checkpoint(path, in_full=not self._is_copying)
+                storage.checkpoint(path, in_full=not self._is_copying, before_locking=self._lock_wanted.set)
             except (sqlite3.Error, OSError) as error:
                 if path != self._place.path:
                     return  # Replaced meanwhile: there is nothing to move in the old one.
                 self._note_lost_sync(error)
                 raise CannotApply(f"cannot write the state to disk: {error}; free some space") from error
+            finally:
+                self._lock_wanted.clear()
 
     def copy_to(self, path: Path) -> Copied:
         """Copy the state as of one moment into the file `path`; call it on a thread, while others apply.
@@ -277,14 +280,14 @@ class Machine:
                     raise CannotApply(f"cannot copy the state: {error}; free some space") from error
 
     def sync(self) -> int:
-        """Make durable what is applied; up to which log index it is. Call it on a thread.
+        """Make durable what is saved; up to which log index it is. Call it on a thread.
 
         Raises CannotApply. After a failed sync it does so for ever, as `checkpoint` does: see `sync_trouble`.
         """
         with self._disk_lock:
             while True:
                 self._refuse_unsynced()
-                path, index = self._place.path, self.applied_index
+                path, index = self._place.path, self.saved_index
                 try:
                     storage.sync_log(path)
                     if self._synced_folder_of != path:
@@ -331,7 +334,7 @@ class Machine:
         found = snapshot.refuse_unfit(incoming, self._cluster_id, self.applied_index)
         old, old_path = self._db, self._place.path
         try:
-            self._end_transaction()
+            self._writer.end_transaction()
             path = put_in_place(self._place.folder, incoming)
             self._db = storage.open_file(path, self._cluster_id, self._schema, self._upgrades, found.format)
             self._load(path)
@@ -369,7 +372,8 @@ class Machine:
 
     def check(self) -> None:
         """Raise AssertionError with one sentence for each invariant that does not hold."""
-        wrong = [*self._memory.check(), *events.check(self._db, self.revision)]
+        self.save()
+        wrong = [*self._writer.requests.check(), *events.check(self._db, self.revision)]
         domains = [domain for domain in self._domains if domain.since <= tally.enabled_level(self._db)]
         for domain in domains:
             wrong += [f"{domain.name}: {sentence}" for sentence in domain.check(self._db)]
@@ -380,6 +384,7 @@ class Machine:
             raise AssertionError("; ".join(wrong))
 
     def close(self) -> None:
+        """Close the file, without saving."""
         if self._sync_trouble:
             storage.close_unmoved(self._db)
         else:

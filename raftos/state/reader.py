@@ -73,14 +73,16 @@ class Reader:
     @contextmanager
     def together(self) -> Iterator[None]:
         """Answer the queries made meanwhile from one state, which spares each of them half of its time."""
-        with suppress(sqlite3.Error):  # Then each query says by itself what is wrong.
+        begun = None
+        with suppress(sqlite3.Error, NotReady):  # Then each query says by itself what is wrong.
             self._follow()
-            self._db.execute("BEGIN")
+            if not self._db.in_transaction:
+                begun = self._db.execute("BEGIN").connection
         try:
             yield
         finally:
             with suppress(sqlite3.Error):
-                if self._db.in_transaction:  # Not if the state was replaced meanwhile.
+                if begun is self._db and self._db.in_transaction:  # Not if the state was replaced meanwhile.
                     self._db.execute("ROLLBACK")
 
     def due(self, now_ms: int) -> list[Command]:
@@ -123,12 +125,15 @@ class Reader:
         self._ticks = -sys.maxsize
         try:
             self._follow()
-            self._db.execute("BEGIN")
+            begins = not self._db.in_transaction
+            if begins:
+                self._db.execute("BEGIN")
             try:
                 [revision] = self._db.execute("SELECT revision FROM machine").fetchone()
                 return revision, read(self._db)
             finally:
-                self._db.execute("ROLLBACK")
+                if begins:
+                    self._db.execute("ROLLBACK")
         except sqlite3.Error as error:
             raise NotReady(f"this member cannot read its state: {error}") from error
 
@@ -165,3 +170,25 @@ class Reader:
 
     def close(self) -> None:
         self._db.close()
+
+
+class LocalReader(Reader):
+    """Reads through the writer's connection, between two turns. Without a budget: for small reads only."""
+
+    def __init__(
+        self, place: Place, domains: Sequence[Domain], connection: Callable[[], sqlite3.Connection]
+    ) -> None:
+        self._connection = connection
+        super().__init__(place, domains)
+
+    def _opened(self) -> sqlite3.Connection:
+        try:
+            return self._connection()
+        except storage.CannotApply as error:
+            raise NotReady(f"{error}; try another member") from error
+
+    def _follow(self) -> None:
+        self._db = self._opened()
+
+    def close(self) -> None:
+        """Do nothing: the machine owns the connection."""

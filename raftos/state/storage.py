@@ -22,7 +22,7 @@ import errno
 import os
 import sqlite3
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
@@ -277,7 +277,9 @@ def sync_log(path: Path) -> None:
         os.close(descriptor)
 
 
-def checkpoint(path: Path, *, in_full: bool = True) -> None:
+def checkpoint(
+    path: Path, *, in_full: bool = True, before_locking: Callable[[], None] = lambda: None
+) -> None:
     """Move the WAL into the database file, on a connection of its own.
 
     A passive checkpoint holds nobody up, but SQLite starts the WAL again from its beginning only when
@@ -286,7 +288,8 @@ def checkpoint(path: Path, *, in_full: bool = True) -> None:
     before, and the short rest is moved while the writer waits.
 
     While somebody reads for long, the rest cannot be moved, and the writer would wait in vain until a lock
-    times out: then `in_full` has to be false, and the log grows.
+    times out: then `in_full` has to be false, and the log grows. `before_locking` asks the writer to end
+    its transaction.
     """
     # It has to exist: a checkpoint must not create the file that a replacement has just removed.
     uri = f"{path.resolve().as_uri()}?mode=rw"
@@ -297,6 +300,7 @@ def checkpoint(path: Path, *, in_full: bool = True) -> None:
         frames = _move(db, "PASSIVE")
         if not in_full or frames * page_bytes < WAL_KEEP_BYTES:
             return
+        before_locking()
         for _ in range(CHECKPOINT_ROUNDS):
             before, frames = frames, _move(db, "PASSIVE")
             if frames - before < SHORT_REST_FRAMES:

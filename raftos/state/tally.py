@@ -93,11 +93,12 @@ class Tallies:
         for name, value, most in db.execute(_LOAD):
             self.values[name] = value
             self.most[name] = most
-        self.commit()
+        self._saved = self.written = self.copy()
+        """As committed, and as in the open transaction."""
 
     def save(self) -> None:
         """Write what the turn changed."""
-        values, most = self._saved
+        values, most = self.written
         if self.values != values or self.most != most:
             changed = [
                 (self.values[name], limit, name)
@@ -105,12 +106,14 @@ class Tallies:
                 if self.values[name] != values[name] or limit != most[name]
             ]
             self._db.executemany(_SAVE, changed)
+            self.written = self.copy()
 
     def commit(self) -> None:
-        self._saved = self.copy()
+        self._saved = self.written = self.copy()
 
     def rollback(self) -> None:
         self.restore(self._saved)
+        self.written = self._saved
 
     def copy(self) -> tuple[dict[str, int], dict[str, int]]:
         return dict(self.values), dict(self.most)

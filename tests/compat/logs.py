@@ -43,9 +43,11 @@ def machine_at(folder, level):
         from raftos.state.migrations import migrate
 
         migrate(machine._db, level)
-    machine._tallies.values["cluster.level"] = level
-    machine._tallies.save()
-    machine._tallies.commit()
+    # This also runs inside released versions.
+    tallies = machine._writer.tallies if hasattr(machine, "_writer") else machine._tallies
+    tallies.values["cluster.level"] = level
+    tallies.save()
+    tallies.commit()
     return machine
 
 

@@ -15,6 +15,7 @@ from random import Random
 from raftos.consensus.journal import CorruptJournal, Identity, Journal
 from raftos.consensus.raft.guard import Rules
 from raftos.consensus.raft.replica import Replica
+from raftos.consensus.saves import SaveSchedule
 from raftos.consensus.snapshots import SnapshotStore
 from raftos.consensus.startup import Opened, open_member
 from raftos.errors import StartupError
@@ -25,6 +26,7 @@ from tests.simulation.disks import Disks
 from tests.simulation.history import History, Violation
 from tests.simulation.node import Node
 from tests.simulation.plan import Plan
+from tests.simulation.saves import interrupt
 from tests.simulation.shelves import Shelf
 from tests.simulation.storage import SimulatedStorage
 from tests.simulation.timeline import Timeline
@@ -71,6 +73,7 @@ class Lives:
             lambda: CLUSTER_EPOCH_MS + time.random.randrange(WALL_CLOCKS_DIFFER_MS)
         )
         """What the wall clock of each member would have shown at time 0."""
+        self._saves: dict[str, SaveSchedule] = {}
         self.refused = 0
         """How many members refused a damaged journal."""
 
@@ -139,7 +142,9 @@ class Lives:
         node.machine = opened.machine
         node.machine.on_events(lambda told: self._turns.told(node, told))
         node.machine.on_replaced(lambda: _send_away(node))
-        node.reader = node.machine.reader()
+        node.machine.write_behind = True
+        self._saves[node.name] = SaveSchedule(node.machine)
+        node.reader = node.machine.local_reader()
         return opened
 
     def _open_machine(self, folder: Path) -> Machine:
@@ -149,6 +154,8 @@ class Lives:
         is_calm = node.replica.core.leader is not None
         node.later(CALM_TICK_S if is_calm else TICK_S, lambda: self._tick(node))
         node.replica.tick(self._time.now)
+        if self._saves[node.name].is_due(self._time.now):
+            node.machine.save()
         node.shelf.tick()
         if node.replica.core.expelled is not None:
             self.retire(node.name)
@@ -196,7 +203,7 @@ class Lives:
         node.incarnation += 1
         for stream in list(node.streams):
             stream.cut()
-        node.close()
+        interrupt(node, self._time.happened)
 
     def pause(self, name: str) -> None:
         self._time.note("pause", name)

@@ -10,10 +10,10 @@ from raftos.state.tally import CLUSTER_LEVEL
 
 def enabled(machine: Machine) -> Machine:
     """The same machine, without the entries that would have led there."""
-    machine._tallies.values[CLUSTER_LEVEL] = LEVEL
+    machine._writer.tallies.values[CLUSTER_LEVEL] = LEVEL
     machine._db.execute("BEGIN")
     migrate(machine._db, LEVEL)
-    machine._tallies.save()
+    machine._writer.tallies.save()
     machine._db.execute("COMMIT")
-    machine._tallies.commit()
+    machine._writer.tallies.commit()
     return machine

@@ -15,6 +15,7 @@ handed over) and `Changes` (members that come and go).
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Hashable, Sequence
 from random import Random
 
@@ -48,12 +49,13 @@ from raftos.consensus.raft.messages import (
     VoteRequest,
 )
 from raftos.consensus.raft.proposals import Proposals, entry_payload
-from raftos.consensus.raft.replication import Replication
+from raftos.consensus.raft.replication import NOTICE_S, Replication
 from raftos.consensus.raft.transfer import Transfer
 
 ANSWERS = frozenset((Acknowledged, Confirmed, PreVoteAnswer, StaleTerm, VoteGranted))
 """What counts only from members of the configuration in force. Questions and appends of others are heard:
 they may belong to a later configuration, and this member learns of it only from them."""
+SYNCING_DELAY_S = 0.02
 MAX_APPLY_BYTES, MAX_APPLY_ENTRIES = 2**20, 1_000
 """About how much is handed over for applying at once."""
 
@@ -105,7 +107,9 @@ class Replica:
         self.handover = Transfer(core, self.replication, self.proposals)
         self.changes = Changes(core, self.replication)
         self.barriers.applied_index = applied_index
-        self._handed_over = applied_index
+        self._handed_over, self._handed_over_at = applied_index, -math.inf
+        self._called_at = -math.inf
+        """When the last write or read barrier began on this member."""
         self._stamp_ms = time_ms
         self._time_ms, self._time_at = time_ms or wall_ms, now
         self._wall_ms, self._wall_at = wall_ms, now
@@ -184,12 +188,12 @@ class Replica:
 
     def propose(self, now: float, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
         """Agree on `requests`; ends as `(token, [result, ...])` or `(token, error)`."""
-        self.core.now = now
+        self.core.now = self._called_at = now
         self.proposals.propose(token, requests, deadline)
 
     def read_barrier(self, now: float, token: Hashable, deadline: float) -> None:
         """Ends as `(token, index)` once this member has applied that read index, or `(token, NoQuorum)`."""
-        self.core.now = now
+        self.core.now = self._called_at = now
         self.barriers.read(token, deadline)
 
     def transfer(self, now: float, token: Hashable, target: str | None, deadline: float) -> None:
@@ -249,7 +253,7 @@ class Replica:
         core.release()
         if not core.others:
             self._tick_needed = True
-        return self._tick_needed or self.replication.has_waiting or self._handed_over < core.commit_index
+        return self._tick_needed or self.replication.has_waiting or self._is_apply_due()
 
     def applied(self, now: float, results: Sequence[tuple[int, list[bytes]]], time_ms: int) -> None:
         """Entries of `Output.committed` were applied, with the encoded results of each index."""
@@ -335,13 +339,24 @@ class Replica:
 
     def _hand_over(self) -> None:
         """One part at a time: a machine that cannot apply for now must not make a queue of all it misses."""
-        commit = self.core.commit_index
-        if self.barriers.applied_index == self._handed_over < commit:
+        if self.barriers.applied_index == self._handed_over and self._is_apply_due():
             start = self._handed_over + 1
-            stop = min(commit + 1, start + MAX_APPLY_ENTRIES)
+            stop = min(self.core.commit_index + 1, start + MAX_APPLY_ENTRIES)
             entries = self._journal.entries(start, stop, MAX_APPLY_BYTES)
             self.core.output.committed.extend((entry[1], entry_payload(entry[0])) for entry in entries)
-            self._handed_over = entries[-1][1]
+            self._handed_over, self._handed_over_at = entries[-1][1], self.core.now
+
+    def _is_apply_due(self) -> bool:
+        """In a stream of writes, a follower without clients acknowledges first, and applies in batches."""
+        core, journal, commit = self.core, self._journal, self.core.commit_index
+        if self._handed_over >= commit:
+            return False
+        if core.is_leader or commit == journal.last_index:
+            return True
+        if self.watching or core.now - self._called_at < core.timings.election_s:
+            return True
+        delay_s = NOTICE_S if journal.synced_index == journal.last_index else SYNCING_DELAY_S
+        return not 0 < core.now - self._handed_over_at < delay_s
 
     def _reachable_leader(self) -> str | None:
         core = self.core

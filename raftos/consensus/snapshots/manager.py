@@ -236,6 +236,9 @@ class SnapshotManager:
         return mark.payload if mark else self._first
 
     def _make(self) -> None:
+        if problem := self._machine.try_save():
+            self._failed(NotReady(problem))
+            return
         self._making = True
         self._world.work(lambda: self._machine.copy_to(self._copy), self._copied)
 

@@ -8,8 +8,11 @@ import time
 import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RateLimited
+from raftos.member.admission import SIMPLE
 from raftos.member.policy.rate import RateLimiter
+from raftos.rpc import roles
 from raftos.rpc.base import Identity
+from raftos.state.command import tag_of
 from raftos.state.domains.access import SetPolicy
 from raftos.state.domains.access.grants import Grants, compile_grants, parse_resource
 from tests.unit.api.policy_cases import base64
@@ -281,3 +284,20 @@ def test_chat_names_cannot_be_forged(tmp_path):
             await admin.access.create_token("user", name="ann")
 
     run(tmp_path, scenario)
+
+
+def test_every_write_of_a_batch_is_checked(tmp_path):
+    async def scenario(api, admin):
+        token = await restricted_token(admin, write=["kv:own/"])
+        async with client_of(api, token.token) as bot:
+            puts = (bot.kv.put(key, "1") for key in ("own/a", "other", "own/b", "lock/a"))
+            outcomes = await asyncio.gather(*puts, return_exceptions=True)
+        assert [isinstance(each, Denied) for each in outcomes] == [False, True, False, True]
+
+    run(tmp_path, scenario)
+
+
+def test_simple_commands_need_none_of_the_checks_they_skip():
+    for kind in SIMPLE:
+        assert tag_of(kind) not in {*roles.AUDITED, *roles.OWNED, *roles.SIGNED}
+        assert not {"origin", "spec"}.intersection(kind.__struct_fields__)

@@ -270,3 +270,17 @@ def test_the_sync_of_a_lone_voter_asks_for_a_step() -> None:
     wire.members["a"].disk_stuck = True
     wire.propose("a", "x")
     assert sync(wire, "a")
+
+
+def test_only_followers_without_clients_batch_their_applies():
+    wire = elected()
+    wire.read("c")
+    wire.pass_time(0.15)
+    for _ in range(4):
+        wire.tick("a", after_s=NOTICE_S / 10)
+        commit(wire)
+    leader, idle, busy = (wire.members[name].applied_index for name in "abc")
+    assert (idle, busy) == (leader - 3, leader - 1)
+    wire.isolate("a")
+    wire.tick("b", after_s=NOTICE_S)
+    assert wire.members["b"].applied_index == busy

@@ -192,7 +192,7 @@ def test_a_quarter_million_ids_take_at_most_40_mb(feeder: Feeder) -> None:
     for at in range(0, len(payloads), 500):
         feeder.apply(*payloads[at : at + 500])
     del payloads
-    assert len(feeder.machine._memory) == dedup.MAX_REQUESTS
+    assert len(feeder.machine._writer.requests) == dedup.MAX_REQUESTS
     feeder.machine.close()
     tracemalloc.start()
     feeder.machine = type(feeder.machine)(feeder.folder)

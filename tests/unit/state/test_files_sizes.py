@@ -41,9 +41,9 @@ def test_sizes_and_attributes_are_counted_and_released(tmp_path):
         opened = cluster.ask(files.Open("/f"))
         assert opened.headers == {"etag": "e", "mode": "640"}
         assert cluster.ask(files.Segment(opened.content)).sizes == (1, 2, 3)
-        assert machine._tallies.values[STATE_BYTES] == kept_bytes(machine._db)
+        assert machine._writer.tallies.values[STATE_BYTES] == kept_bytes(machine._db)
         cluster.ok(files.Remove("/f"))
         for _ in range(2):
             cluster.now_ms += files.KEEP_MS
             settle(cluster)
-        assert machine._tallies.values[STATE_BYTES] == kept_bytes(machine._db) == 0
+        assert machine._writer.tallies.values[STATE_BYTES] == kept_bytes(machine._db) == 0

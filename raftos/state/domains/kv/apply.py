@@ -38,6 +38,7 @@ from raftos.state.domains.kv.vocabulary import (
     Written,
 )
 from raftos.state.limits import shown
+from raftos.state.row_buffer import RowBuffer
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _LAST_CHARACTER = "\U0010ffff"
@@ -54,6 +55,7 @@ _WRITE = """
     version = ifnull(noted(version + 1 << 21 | length(value)), version + 1),
     revision = ?2, expires_ms = ?3, value = ?4
 """
+_REWRITE = "UPDATE kv SET version = ?2, revision = ?3, expires_ms = ?4, value = ?5 WHERE key = ?1"
 _TOUCH = "UPDATE kv SET expires_ms = ? WHERE key = ?"
 _DELETE = "DELETE FROM kv WHERE key = ?"
 _HAS_VALUE = "SELECT value = ? FROM kv WHERE key = ?"
@@ -151,6 +153,25 @@ def apply_put(db: sqlite3.Connection, command: Put, context: Context) -> Result:
     if refusal is None and context.counts[KEYS] + context.counts[LOCKS] >= context.most[KEYS]:
         refusal = _crowded(db, context, [command.key])
     return refusal or Ok(Written(command.key, _write(context, command), context.revision))
+
+
+def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
+    """An unconditional put below the quota. The first one for a key goes to the table, to get its version."""
+    counts = context.counts
+    if command.expect_version is not None or counts[KEYS] + counts[LOCKS] >= context.most[KEYS]:
+        return None
+    key, value, revision, known = command.key, command.value, context.revision, rows.known[_REWRITE]
+    expires_ms = None if command.ttl_ms is None else context.time_ms + command.ttl_ms
+    if (row := known.get(key)) is None:
+        version = _write(context, command)
+        known[key] = key, version, revision, expires_ms, value
+    else:
+        _, version, _, _, replaced = row
+        version += 1
+        known[key] = rows.dirty[_REWRITE][key] = key, version, revision, expires_ms, value
+        counts[STATE_BYTES] += len(value) - len(replaced)
+        context.emit(KeyWritten(key, version), value)
+    return Ok(Written(key, version, revision))
 
 
 def apply_delete(db: sqlite3.Connection, command: Delete, context: Context) -> Result:

@@ -17,6 +17,7 @@ from raftos.state.domains.kv.apply import (
     apply_touch,
     apply_txn,
     apply_unlock,
+    buffer_put,
 )
 from raftos.state.domains.kv.queries import due, get, holder_of, list_keys, value_of
 from raftos.state.domains.kv.vocabulary import (
@@ -106,6 +107,7 @@ DOMAIN = Domain(
         Unlock: apply_unlock,
         Expire: apply_expire,
     },
+    buffered={apply_put: buffer_put},
     queries={Get: get, List: list_keys},
     answers=ANSWERS,
     events=(KeyWritten, KeyDeleted, LockTaken, LockFreed),

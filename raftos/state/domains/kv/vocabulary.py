@@ -120,7 +120,7 @@ def _check_expected(version: int | None, revision: int | None) -> None:
 
 
 def _check_write(put: Put | TxnPut) -> None:
-    check_key(put.key)
+    check_name("key", put.key, MAX_KEY_BYTES)
     if len(put.value) > MAX_VALUE_BYTES:
         raise TooLarge(
             f"the value has {len(put.value)} bytes, at most {MAX_VALUE_BYTES} are allowed; split it"
@@ -153,7 +153,8 @@ class Put(Command, frozen=True, tag="kv.put"):
 
     def validate(self) -> None:
         _check_write(self)
-        _check_expected(self.expect_version, None)
+        if self.expect_version is not None:
+            _check_expected(self.expect_version, None)
 
 
 class Delete(Command, frozen=True, tag="kv.delete"):

@@ -1,0 +1,172 @@
+"""Applies log entries to one state file, and decides what its open transaction holds.
+
+A commit holds exactly the entries up to `saved`, in all tables. The entries from there to `applied` are in
+the open transaction or the row buffer, and are also kept in memory. After a rollback, whether for a bug, a
+full disk or by SQLite itself, they are applied again; their results and events are not reported twice.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from raftos.state.apply_batch import ApplyBatch, Position, Vocabulary
+from raftos.state.dedup import DedupTable
+from raftos.state.row_buffer import RowBuffer
+from raftos.state.storage import CannotApply, is_own_trouble
+from raftos.state.tally import Tallies, Tally
+
+MAX_UNSAVED_BYTES = 4 << 20
+"""Bounds the entries in memory, and the time to commit or replay them."""
+
+Entries = Sequence[tuple[int, bytes]]
+
+_LOAD = "SELECT applied_index, time_ms, revision, horizon_ms, state_hash FROM machine"
+_SAVE = "UPDATE machine SET applied_index = ?, time_ms = ?, revision = ?, horizon_ms = ?, state_hash = ?"
+
+
+class StateWriter:
+    """Not thread-safe. `on_error` gets each disk error before it is raised as CannotApply."""
+
+    def __init__(
+        self,
+        db: sqlite3.Connection,
+        vocabulary: Vocabulary,
+        declared: Mapping[str, Tally],
+        max_requests: int,
+        on_error: Callable[[BaseException], None],
+    ) -> None:
+        self._db = db
+        self._vocabulary = vocabulary
+        self._on_error = on_error
+        self._noted: list[int] = []
+        db.create_function("noted", 1, self._noted.append)
+        self.applied = self.saved = Position(*db.execute(_LOAD).fetchone())
+        self.requests = DedupTable(db, self.saved.horizon_ms, max_requests)
+        self.tallies = Tallies(db, declared)
+        self.has_failed = False
+        """Set by a rollback. Until a commit succeeds, no further entry is left unsaved."""
+        self._applied_tallies = self.tallies.written
+        self._rows = RowBuffer()
+        self._unsaved: list[tuple[int, bytes]] = []
+        self._unsaved_bytes = 0
+        self._is_flushed = True
+        self._needs_rollback = False
+
+    def apply(
+        self, entries: Entries, *, guarded: bool, with_contents: bool, may_defer: bool
+    ) -> tuple[ApplyBatch, list[list[bytes]]]:
+        """Apply all of the entries or none. Raises CannotApply, and unless `guarded` a domain's bug."""
+        size_bytes = self._unsaved_bytes + sum([len(payload) for _, payload in entries])
+        try:
+            self._begin()
+            batch, results = self._run(self.applied, entries, guarded=guarded, with_contents=with_contents)
+            position = batch.position()
+            if may_defer and not self.has_failed and size_bytes < MAX_UNSAVED_BYTES:
+                self._unsaved += entries
+                self._unsaved_bytes = size_bytes
+            else:
+                self._commit(position)
+        except BaseException as error:
+            self._roll_back(error)
+            raise
+        self.applied, self._applied_tallies = position, self.tallies.written
+        return batch, results
+
+    def save(self) -> None:
+        """Commit what is applied. Raises CannotApply, and may be retried."""
+        if self._unsaved:
+            try:
+                self._begin()
+                self._commit(self.applied)
+            except BaseException as error:
+                self._roll_back(error)
+                raise
+
+    def connection(self) -> sqlite3.Connection:
+        """The connection, showing every applied entry and no other. Raises CannotApply."""
+        try:
+            if self._unsaved:
+                self._begin()
+                self._flush(self.applied)
+            elif self._needs_rollback:
+                self.end_transaction()
+        except BaseException as error:
+            self._roll_back(error)
+            raise
+        return self._db
+
+    def end_transaction(self) -> None:
+        """Roll back, unless SQLite has done so. Raises sqlite3.Error."""
+        self._rows.clear()
+        if self._db.in_transaction:
+            self._db.execute("ROLLBACK")
+        self._needs_rollback = False
+
+    def _begin(self) -> None:
+        """Have an open transaction with exactly the unsaved entries."""
+        if self._unsaved and not self._needs_rollback and self._db.in_transaction:
+            return
+        self.end_transaction()
+        self._db.execute("BEGIN IMMEDIATE")
+        if self._unsaved:
+            self.requests.rollback()
+            self.tallies.rollback()
+            batch, _ = self._run(self.saved, self._unsaved, guarded=False, with_contents=False)
+            if batch.position() != self.applied:
+                raise CannotApply("entries gave another result when applied again; restart this member")
+
+    def _run(
+        self, start: Position, entries: Entries, *, guarded: bool, with_contents: bool
+    ) -> tuple[ApplyBatch, list[list[bytes]]]:
+        self._is_flushed = False
+        if guarded:  # A savepoint cannot undo a change to the buffer.
+            self._rows.flush(self._db)
+            self._rows.clear()
+        batch = ApplyBatch(
+            self._db,
+            self._vocabulary,
+            self.requests,
+            self.tallies,
+            start,
+            self._noted,
+            guarded=guarded,
+            with_contents=with_contents,
+            rows=None if guarded else self._rows,
+        )
+        results = [batch.entry(index, payload) for index, payload in entries]
+        self.tallies.save()
+        return batch, results
+
+    def _flush(self, position: Position) -> None:
+        if not self._is_flushed:
+            self._rows.flush(self._db)
+            self._db.execute(_SAVE, msgspec.structs.astuple(position))
+            self._is_flushed = True
+
+    def _commit(self, position: Position) -> None:
+        self._flush(position)
+        self._db.execute("COMMIT")
+        self._rows.clear()
+        self.requests.commit()
+        self.tallies.commit()
+        self.saved, self._unsaved, self._unsaved_bytes, self.has_failed = position, [], 0, False
+
+    def _roll_back(self, error: BaseException) -> None:
+        """Return the file to the saved state. Raises CannotApply if the error is this member's own."""
+        self._needs_rollback = self.has_failed = True
+        self.requests.rollback()
+        self.tallies.rollback()
+        if self._unsaved:  # The level and the counts must not appear to go back.
+            self.tallies.restore(self._applied_tallies)
+        with suppress(sqlite3.Error):  # The next use tries again, and reports the error.
+            self.end_transaction()
+        if is_own_trouble(error):
+            self._on_error(error)
+            raise CannotApply(
+                f"cannot apply log entry {self.saved.applied_index + 1}: {error}; this member retries until "
+                "its disk is writable"
+            ) from error

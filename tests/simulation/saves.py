@@ -1,0 +1,26 @@
+"""Ends a member before or in the middle of a save."""
+
+import shutil
+from random import Random
+
+from raftos.state.db_files import beside, current_file
+
+
+def interrupt(node, happened):
+    """Close the state. With unsaved entries, its write-ahead log often ends with a part of their commit."""
+    machine = node.machine
+    dice = Random(machine.state_hash)
+    if machine.saved_index == machine.applied_index or dice.random() < 0.3:
+        happened["crashes before a save"] += machine.saved_index < machine.applied_index
+        node.close()
+        return
+    happened["crashes during a save"] += 1
+    log, image = beside(current_file(node.folder), "-wal"), node.folder.with_name(f"{node.name}-image")
+    before = log.stat().st_size
+    machine.save()
+    shutil.copytree(node.folder, image)  # Closing would checkpoint the log.
+    node.close()
+    shutil.rmtree(node.folder)
+    image.rename(node.folder)
+    with log.open("r+b") as file:
+        file.truncate(dice.randrange(before, log.stat().st_size))

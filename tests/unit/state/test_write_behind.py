@@ -1,0 +1,133 @@
+"""A machine that commits late ends with the same tables as one that commits every entry."""
+
+import random
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from raftos.consensus.saves import SAVE_INTERVAL_S, SaveSchedule
+from raftos.errors import NotFound
+from raftos.state import writer
+from raftos.state.domains import kv
+from raftos.state.machine import CannotApply
+
+
+def refuse_commits(action, verb, *_):
+    return (
+        sqlite3.SQLITE_DENY if (action, verb) == (sqlite3.SQLITE_TRANSACTION, "COMMIT") else sqlite3.SQLITE_OK
+    )
+
+
+def any_command(rng):
+    key, value = rng.choice(["a", "é", "lock/a"]), rng.randbytes(rng.randrange(4))
+    if rng.random() < 0.7:
+        return kv.Put(key, value, ttl_ms=rng.choice([None, 50]))
+    return rng.choice(
+        [
+            kv.Put(key, value, expect_version=rng.randrange(4)),
+            kv.Delete(key),
+            kv.DeletePrefix(key),
+            kv.Touch(key, ttl_ms=70),
+            kv.Txn(writes=(kv.TxnPut(key, value),)),
+        ]
+    )
+
+
+def test_only_saved_entries_are_durable_or_visible_to_other_connections(feeders):
+    state = feeders()
+    machine = state.machine
+    machine.write_behind = True
+    state.do(kv.Put("a", b"1"))
+    local = machine.local_reader()
+    with closing(machine.reader()) as other:
+        with local.together():
+            assert local.query(kv.Get("a")).value == b"1"
+        with pytest.raises(NotFound):
+            other.query(kv.Get("a"))
+        assert (machine.applied_index, machine.sync()) == (1, 0)
+        machine.save()
+        assert (other.query(kv.Get("a")).value, machine.sync()) == (b"1", 1)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_failed_saves_rollbacks_and_crashes_lose_nothing(feeders, seed):
+    rng, plain, late, log, told = (
+        random.Random(seed),
+        feeders(max_requests=8),
+        feeders(max_requests=8),
+        [],
+        [],
+    )
+    expected = []
+    plain.machine.on_events(expected.extend)
+    plain.machine._vocabulary.buffered.clear()
+    for index in range(1, 150):
+        machine = late.machine
+        if not machine.write_behind:
+            machine.write_behind = True
+            machine.on_events(told.extend)
+        plain.now_ms += 10
+        log.append(
+            (index, plain.entry(*[(plain.new_id(), any_command(rng)) for _ in range(rng.randint(1, 4))]))
+        )
+        fault = rng.choice(["none", "none", "none", "read", "save", "full disk", "rollback", "crash"])
+        if fault == "full disk" and machine.saved_index < machine.applied_index:
+            machine._db.set_authorizer(refuse_commits)
+            assert machine.try_save()
+            assert machine.tallies == plain.machine.tallies
+            with pytest.raises(CannotApply):
+                machine.apply(log[-1:])
+            assert machine.local_reader().query(kv.List()) == plain.ask(kv.List())
+            machine._db.set_authorizer(None)
+        assert machine.apply(log[-1:]) == plain.machine.apply(log[-1:])
+        if fault == "save":
+            machine.check()
+        elif fault == "read":
+            assert machine.local_reader().query(kv.List()) == plain.ask(kv.List())
+        elif fault == "rollback":  # As SQLite does by itself on some errors.
+            machine._db.rollback()
+        elif fault == "crash":
+            late.reopen()
+            assert late.machine.applied_index == machine.saved_index
+            late.machine.apply(log[machine.saved_index :])
+    late.machine.check()
+    assert late.rows() == plain.rows()
+    assert (told, late.machine.state_hash) == (expected, plain.machine.state_hash)
+
+
+def test_rewritten_key_costs_two_statements(feeders):
+    state, statements = feeders(), []
+    state.machine.write_behind = True
+    state.machine._db.set_trace_callback(statements.append)
+    for number in range(20):
+        state.do(kv.Put("a", b"%d" % number))
+    state.machine.save()
+    assert sum(" kv " in each for each in statements) == 2
+    assert state.ask(kv.Get("a")) == kv.Item("a", 20, 20, b"19", None)
+
+
+def test_unsaved_entries_are_bounded(feeders, monkeypatch):
+    monkeypatch.setattr(writer, "MAX_UNSAVED_BYTES", 2_500)
+    state = feeders()
+    state.machine.write_behind = True
+    for _ in range(4):
+        state.do(kv.Put("a", bytes(1_000)))
+    assert (state.machine.saved_index, state.machine.applied_index) == (3, 4)
+
+
+def test_saves_follow_a_pause_or_the_interval_and_back_off_after_a_failure(feeders):
+    state = feeders()
+    state.machine.write_behind = True
+    schedule = SaveSchedule(state.machine)
+
+    def is_due_after_write(intervals):
+        state.do(kv.Put("a", b"1"))
+        return schedule.is_due(intervals * SAVE_INTERVAL_S)
+
+    assert [is_due_after_write(each) for each in (0, 0.5, 1)] == [True, False, True]
+    assert schedule.is_due(1.1 * SAVE_INTERVAL_S)
+    state.machine._db.set_authorizer(refuse_commits)
+    assert state.machine.try_save()
+    assert [schedule.is_due(each * SAVE_INTERVAL_S) for each in (1.2, 3)] == [False, True]
+    state.machine._db.set_authorizer(None)
