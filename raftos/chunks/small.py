@@ -13,12 +13,12 @@ from __future__ import annotations
 import shutil
 import sqlite3
 import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import structlog
 
@@ -33,7 +33,7 @@ CREATE TABLE IF NOT EXISTS chunks (
 ) STRICT;
 """
 """Earlier versions made this table WITHOUT ROWID, where a search reads the body of every row that it passes.
-All statements work with both layouts."""
+Both layouts are supported."""
 _PRAGMAS = (
     "page_size = 8192",
     "auto_vacuum = INCREMENTAL",
@@ -42,13 +42,21 @@ _PRAGMAS = (
     # Debian's build overwrites deleted content with zeros unless told otherwise.
     "secure_delete = OFF",
 )
-_GET = "SELECT is_packed, body FROM chunks WHERE name = ?"
+_BODY = "CAST(ifnull(body, '') AS BLOB)"
+"""A flipped bit can change the type of a value."""
+_GET = f"SELECT is_packed, {_BODY} FROM chunks WHERE name = ?"  # noqa: S608 - constants only
+_HAS = "SELECT 1 FROM chunks WHERE name = ?"
+_HAS_ROW = """
+SELECT name = (SELECT name FROM chunks WHERE rowid = entry.rowid) FROM chunks AS entry WHERE name = ?
+"""
+"""With row ids the index is separate, and can name a row that is unreadable or belongs to another chunk."""
+_WITHOUT_ROWID = "SELECT wr FROM pragma_table_list('chunks')"
 _PUT = "INSERT OR REPLACE INTO chunks VALUES (?, ?, ?)"
 _ADD = "INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)"
-_BY_NAME = "SELECT * FROM chunks WHERE name >= ? AND name < ? ORDER BY name"
-_BY_ROWID = "SELECT * FROM chunks ORDER BY rowid"
+_BY_NAME = "SELECT name FROM chunks WHERE name >= ? AND name < ? ORDER BY name"
+_BY_ROWID = f"SELECT name, is_packed, {_BODY} FROM chunks ORDER BY rowid"  # noqa: S608 - constants only
 _DROP = "DELETE FROM chunks WHERE name = ?"
-_DROP_DAMAGED = "DELETE FROM chunks WHERE name = ? AND body = ?"
+_DROP_DAMAGED = f"{_DROP} AND {_BODY} = ?"
 _OF_THE_DISK = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN}
 SALVAGE_ROWS = 256
 FREED_PAGES = 2_000
@@ -78,6 +86,7 @@ class Small:
         self._writer: sqlite3.Connection
         self._reader: sqlite3.Connection
         self._generation = 0
+        self._has_query = _HAS
         try:
             self._open(max(self._generations(), default=1))
             self._take_over()
@@ -93,15 +102,31 @@ class Small:
     def remove(self, names: Iterable[bytes]) -> Future[None]:
         return self._change(_DROP, [(name,) for name in names])
 
-    def has(self, names: Iterable[bytes]) -> set[bytes]:
-        """Those that are there, durably."""
-        found = set()
+    def has(self, names: Collection[bytes]) -> set[bytes]:
+        """Those that are there, durably. Replaces the file if a lookup shows that it is broken."""
+        generation = self._generation
+        found, is_broken = self._find(names)
+        if is_broken:
+            with suppress(sqlite3.Error, OSError):  # On a full disk, the next lookup tries again.
+                self._thread.submit(self._replace, generation).result()
+            found, _ = self._find(names)
+        return found
+
+    def _find(self, names: Iterable[bytes]) -> tuple[set[bytes], bool]:
+        """The names that have a row, and whether a page or an index entry is damaged."""
+        found, is_broken = set(), False
         with self._reading:
             for name in names:
-                with suppress(sqlite3.DatabaseError):
-                    if self._reader.execute("SELECT 1 FROM chunks WHERE name = ?", (name,)).fetchone():
-                        found.add(name)
-        return found
+                try:
+                    row = self._reader.execute(self._has_query, (name,)).fetchone()
+                except sqlite3.DatabaseError as error:
+                    is_broken |= _is_broken(error)
+                    continue
+                if row and row[0]:
+                    found.add(name)
+                elif row:
+                    is_broken = True
+        return found, is_broken
 
     def peek(self, name: bytes) -> Content | None:
         """The verified content, without waiting for another thread. After None, `read` finds the reason."""
@@ -130,6 +155,9 @@ class Small:
         try:
             return verified(name, row[1], is_packed=row[0])
         except Damaged:
+            if self._find([name])[1]:  # Deleting by name could remove another chunk's row.
+                self._thread.submit(self._replace, generation).result()
+                raise
             with suppress(OSError):  # On a full disk, say: the right copy of another member matters more.
                 (self._aside / name.hex()).write_bytes(row[1])
             self._change(_DROP_DAMAGED, [(name, row[1])]).result()
@@ -212,12 +240,14 @@ class Small:
             for pragma in _PRAGMAS:
                 writer.execute(f"PRAGMA {pragma}").fetchall()
             writer.executescript(_SCHEMA)
+            has_query = _HAS if writer.execute(_WITHOUT_ROWID).fetchall()[0][0] else _HAS_ROW
             sync_folder(folder)
             reader = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
         except BaseException:
             writer.close()
             raise
         self._writer, self._reader, self._generation = writer, reader, generation
+        self._has_query = has_query
 
     def _close(self) -> None:
         with self._reading:
@@ -244,10 +274,9 @@ class Small:
             folder = self._folder / str(generation)
             with closing(sqlite3.connect(folder / "chunks.sqlite3", isolation_level=None)) as old:
                 try:
-                    for scan, bounds in _salvage_scans():
-                        found = _readable(old, scan, bounds)
-                        while rows := list(islice(found, SALVAGE_ROWS)):
-                            self._commit([_Change(_ADD, rows, Future())])
+                    found = _salvage(old)
+                    while rows := list(islice(found, SALVAGE_ROWS)):
+                        self._commit([_Change(_ADD, rows, Future())])
                 except (
                     sqlite3.OperationalError
                 ) as error:  # The disk, not the file: the next start tries again.
@@ -266,22 +295,29 @@ def _range(part: int) -> tuple[bytes, bytes]:
     return bytes([part]), bytes([part + 1]) if part < 255 else b"\xff" * 33
 
 
-def _salvage_scans() -> Iterator[tuple[str, tuple[bytes, ...]]]:
+def _salvage(db: sqlite3.Connection) -> Iterator[tuple[bytes, int, bytes]]:
+    """The intact rows of a damaged file, some of them repeatedly."""
+    db.text_factory = bytes
+    for name, is_packed, body in _reachable(db):
+        with suppress(Damaged):
+            verified(name, body, is_packed=is_packed)
+            yield name, bool(is_packed), body
+
+
+def _reachable(db: sqlite3.Connection) -> Iterator[tuple[Any, ...]]:
     """A scan ends at a damaged page, so read from both ends: the table, and each range of its index."""
     for direction in ("ASC", "DESC"):
-        yield f"{_BY_ROWID} {direction}", ()
-        yield from ((f"{_BY_NAME} {direction}", _range(part)) for part in range(256))
+        yield from _readable(db, f"{_BY_ROWID} {direction}")
+    for part in range(256):
+        scans = (_readable(db, f"{_BY_NAME} {direction}", *_range(part)) for direction in ("ASC", "DESC"))
+        for (name,) in dict.fromkeys(chain(*scans)):  # One by one, so that a damaged row hides no others.
+            yield from ((name, *row) for row in _readable(db, _GET, name))
 
 
-def _readable(
-    db: sqlite3.Connection, scan: str, bounds: tuple[bytes, ...]
-) -> Iterator[tuple[bytes, int, bytes]]:
-    """The intact rows of a scan, up to the first that cannot be read; none if it needs missing row ids."""
+def _readable(db: sqlite3.Connection, query: str, *parameters: bytes) -> Iterator[tuple[Any, ...]]:
+    """The rows of a query, up to the first that cannot be read; none if it needs missing row ids."""
     try:
-        for name, is_packed, body in db.execute(scan, bounds):
-            with suppress(Damaged):
-                verified(name, body, is_packed=is_packed)
-                yield name, is_packed, body
+        yield from islice(db.execute(query, parameters), None)  # Hides `close`, which fails after `db.close`.
     except sqlite3.DatabaseError as error:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in _OF_THE_DISK:
             raise

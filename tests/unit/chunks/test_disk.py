@@ -321,3 +321,49 @@ def test_an_old_file_of_small_chunks_is_taken_over_at_the_start(
     assert read(disk, name) == made(SHORT)
     assert [entry.name for entry in (tmp_path / "small").iterdir()] == ["2"]
     disk.close()
+
+
+def damage_small_chunks(folder, damage):
+    """Store 300 chunks and let `damage(raw, contents)` edit their file. Returns them by name."""
+    contents = {name_of(each): each for each in (made(700, seed) for seed in range(300))}
+    with closing(Disk(folder, BUFFERS, floor_bytes=0)) as disk:
+        disk.keep_small(list(contents.items())).result()
+    file = folder / "small" / "1" / "chunks.sqlite3"
+    raw = bytearray(file.read_bytes())
+    damage(raw, contents)
+    file.write_bytes(raw)
+    return contents
+
+
+def test_broken_table_pages_are_noticed_and_lose_only_their_rows(tmp_path):
+    intact = set()
+
+    def damage(raw, contents):
+        for content in list(contents.values())[20::30]:
+            start = raw.index(content) // 8192 * 8192
+            raw[start : start + 8192] = bytes(8192)
+        intact.update(name for name, content in contents.items() if content in raw)
+
+    contents = damage_small_chunks(tmp_path, damage)
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        assert disk.has(contents) == intact
+        assert all(read(disk, name) == contents[name] for name in intact)
+
+
+@pytest.mark.parametrize("first", ["has", "read"])
+def test_index_entry_with_wrong_row_id_loses_nothing(tmp_path, first):
+    name = name_of(made(700, 49))
+
+    def damage(raw, _contents):
+        raw[:] = raw.replace(name + bytes([50]), name + bytes([51]))
+
+    contents = damage_small_chunks(tmp_path, damage)
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        assert disk.peek(name) is None
+        if first == "has":
+            assert disk.has([name]) == {name}
+        else:
+            with pytest.raises(Damaged):
+                read(disk, name)
+        assert {each: read(disk, each) for each in contents} == contents
+        assert not disk.damaged()
