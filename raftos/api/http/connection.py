@@ -115,6 +115,8 @@ class Connection(asyncio.Protocol):
         """Grows with every head and every body that begins or ends: whoever drips bytes makes no steps."""
         self._stood = (-1, 0.0)
         """The steps there were at the last look, and since when. At a new connection nobody has looked."""
+        self._unsent: tuple[int, float] | None = None
+        """The buffered bytes of plain responses, and since when. None if there are none, or in a stream."""
         self._writable = asyncio.Event()
         self._writable.set()
         self._transport: asyncio.Transport
@@ -187,6 +189,7 @@ class Connection(asyncio.Protocol):
         if self._transport.is_closing():
             return
         self._transport.write(render(answer, last=self._ending, with_body=True))
+        self._unsent = (0, 0.0)
         if self._ending:
             self._transport.close()
         elif self._held:
@@ -303,6 +306,9 @@ class Connection(asyncio.Protocol):
 
     def look(self, now_s: float) -> None:
         """End the connection if what it waits for takes too long. To be called every second or so."""
+        if self._is_unread(now_s):
+            self._transport.abort()  # `close` would wait for the client.
+            return
         if self._waiter is None or self._taken or self._ending or self._steps != self._stood[0]:
             self._stood = (self._steps, now_s)
             return
@@ -312,6 +318,15 @@ class Connection(asyncio.Protocol):
                 self._transport.close()
         elif stood_s > (BODY_S if self._in_body else HEAD_S):
             self._refuse(TookTooLong("timed out reading the request"))
+
+    def _is_unread(self, now_s: float) -> bool:
+        """Whether the client has read nothing of a buffered response for IDLE_S."""
+        if self._unsent is None:
+            return False
+        size_bytes = self._transport.get_write_buffer_size()
+        since_s = self._unsent[1] if size_bytes == self._unsent[0] else now_s
+        self._unsent = (size_bytes, since_s) if size_bytes else None
+        return size_bytes > 0 and now_s - since_s > IDLE_S
 
     # Serving.
 
@@ -350,6 +365,7 @@ class Connection(asyncio.Protocol):
             unread = request.intake is not None and not request.intake.is_read
             goes_on = request.keep_alive and not unread and not (self._ending and not self._queue)
             if isinstance(answer, StreamAnswer) and request.method != "HEAD":
+                self._unsent = None
                 with closing(answer):
                     if answer.size_bytes is None or not goes_on:
                         await self._stream_last(answer)
@@ -357,6 +373,7 @@ class Connection(asyncio.Protocol):
                     await self._stream(answer, answer.size_bytes)
             else:
                 self._transport.write(render(answer, last=not goes_on, with_body=request.method != "HEAD"))
+                self._unsent = (0, 0.0)
             if not self._writable.is_set():
                 await self._writable.wait()
             if request.intake is not None and not self._transport.is_closing():

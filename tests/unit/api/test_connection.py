@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -20,6 +21,7 @@ from raftos.api.http.connection import (
     chunk,
 )
 from raftos.api.http.responses import Outlet, Response, StreamAnswer
+from tests.unit.agent.kept import until
 from tests.unit.api.harness import Peer
 
 Scenario = Callable[[Peer], Awaitable[None]]
@@ -391,3 +393,29 @@ def test_who_drips_or_says_nothing_is_sent_away() -> None:
         server.close()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("header", [b"", b"Connection: close\r\n"])
+@pytest.mark.parametrize("size_bytes", [60_000, 1_000_000])
+async def test_unread_response_times_out_but_a_slow_reader_does_not(header, size_bytes):
+    async def answer(_request):
+        return Response(200, bytes(size_bytes))
+
+    connections = set()
+    ours, theirs = socket.socketpair()
+    ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    with theirs:
+        transport, served = await asyncio.get_running_loop().connect_accepted_socket(
+            lambda: Connection(answer, connections), ours
+        )
+        theirs.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n%b\r\n" % header)
+        await until(transport.get_write_buffer_size)
+        served.look(0)
+        unsent_bytes = transport.get_write_buffer_size()
+        theirs.recv(16_384)
+        await until(lambda: transport.get_write_buffer_size() < unsent_bytes)
+        served.look(1_000)
+        assert transport.get_write_buffer_size()
+        served.look(2_000)
+        assert not transport.get_write_buffer_size()
+        await until(lambda: not connections)
