@@ -44,6 +44,8 @@ from raftos.state.domains import files
 
 ENROLL_RETRY_S = 1.0
 FOLLOW_RETRY_S = 1.0
+PEEKS_PER_TURN = 16
+"""The most chunks that one request reads before it yields to the event loop."""
 FILL_S = 0.2
 
 _log = structlog.get_logger(__name__)
@@ -306,7 +308,9 @@ class Files:
         verbs.check_hashes(wanted.hashes)
         found: list[bytes] = []
         async with self.store.to_members.buffer() as buffer:
-            for name in wanted.hashes:
+            for count, name in enumerate(wanted.hashes, 1):
+                if count % PEEKS_PER_TURN == 0:
+                    await asyncio.sleep(0)
                 with suppress(Missing, Damaged):
                     found.append(bytes(self.store.peek(name) or await self.store.read(name, buffer)))
                 # The first one goes whatever its size: it is that of a claim, which may have been wrong.

@@ -86,6 +86,8 @@ class RepairWorker:
         self._backoffs: dict[int, _Backoff] = {}
         self._looks = 0
         self._busy: set[int] = set()
+        self._unchecked: set[int] = set()
+        """Groups that were due when the placement changed. They count as lacking until their next pass."""
         self._change = asyncio.Event()
         self.lacking: dict[int, int] = {}
         """By group, how many chunks this member is to have and has not; those not looked through count as 1.
@@ -127,6 +129,9 @@ class RepairWorker:
             for known in (self._positions, self._due, self._backoffs, self.lacking, self.sizes):
                 known.pop(group, None)
             self.looked_through.discard(group)
+        for group in self._due:  # Delays `node remove`: that member may have the only copy of a new chunk.
+            self._unchecked.add(group)
+            self.lacking.setdefault(group, 1)
         self.look_through([group for group in held if group not in self._positions])
 
     def look_through(self, groups: Collection[int]) -> None:
@@ -232,6 +237,7 @@ class RepairWorker:
 
     async def _catch_up(self, group: int) -> None:
         """Go through a group from where it was left, and fetch what is not here."""
+        self._unchecked.discard(group)
         position = begin = self._positions[group]
         backoff = self._backoffs.get(group, _Backoff())
         deferred = backoff.names if time.monotonic() < backoff.retry_s else frozenset()
@@ -258,7 +264,7 @@ class RepairWorker:
             self._back_off(group, frozenset(lacking), was_retried=not deferred)
             return
         self._backoffs.pop(group, None)
-        if self._positions[group] is begin:
+        if self._positions[group] is begin and group not in self._unchecked:
             self.lacking.pop(group, None)
 
     def _back_off(self, group: int, names: frozenset[bytes], *, was_retried: bool) -> None:
