@@ -460,7 +460,7 @@ class Agent:
         def clean_up(events: Sequence[Ended]) -> None:
             for event in events:
                 if os.access(left := f"{self._settings.work}/{event.run}", os.F_OK):
-                    shutil.rmtree(left, ignore_errors=True)
+                    _remove_tree(left)
             for event in events:
                 if event.end.output_bytes:
                     self.output_store.ended(event.run)
@@ -481,7 +481,14 @@ class Agent:
                 return
             for folder in work.iterdir():
                 if not self._attempts.is_running(folder.name.removesuffix(TLS_SUFFIX)):
-                    shutil.rmtree(folder, ignore_errors=True)
+                    _remove_tree(str(folder))
+
+
+def _remove_tree(folder: str) -> None:
+    try:
+        shutil.rmtree(folder, ignore_errors=True)
+    except RecursionError:
+        _log.warning("a task's directory is nested too deeply; remove it with `rm -r`", folder=folder)
 
 
 def _stand_in(settings: Settings) -> tuple[Sequence[str], str] | None:

@@ -206,3 +206,17 @@ async def test_exec_left_by_a_dead_keeper_does_not_stop_the_agent(tmp_path):
         desk.submit("1", "true")
         assert (await desk.end("1")).exit_code == 0
         await until(lambda: not (tmp_path / "record").read_text())
+
+
+async def test_deeply_nested_leftovers_block_neither_startup_nor_cleanup(tmp_path):
+    desk, work = Desk(), tmp_path / "work"
+    nested = "d/" * 1_100
+    try:
+        async with agent(tmp_path, desk) as made:
+            desk.submit("1", "sh", "-c", f"mkdir -p {nested}; echo done")
+            await until(lambda: made.output_store._total)
+        desk = Desk()
+        async with agent(tmp_path, desk):
+            await until(lambda: desk.syncs)
+    finally:
+        await (await asyncio.create_subprocess_exec("rm", "-rf", work)).wait()

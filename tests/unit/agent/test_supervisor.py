@@ -8,6 +8,7 @@ import resource
 import signal
 import subprocess
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import msgspec
@@ -361,3 +362,34 @@ async def test_a_command_has_a_higher_oom_score_than_its_supervisor(tmp_path: Pa
         procfs.write(f"/proc/{await machine.keeper()}/oom_score_adj", "998")
         pid = await machine.pid(machine.start("sleep", "60"))
         assert int(procfs.read(f"/proc/{pid}/oom_score_adj")) == 1000
+
+
+def make_tools(root):
+    Path(root).chmod(0o755)
+    for name in ("a", "b", "plain", "private"):
+        tool = Path(root, name, "tool")
+        tool.parent.mkdir()
+        tool.parent.chmod(0o700 if name == "private" else 0o755)
+        tool.write_text(f"#!/bin/sh\necho {name}\n")
+        tool.chmod(0o644 if name == "plain" else 0o755)
+
+
+@pytest.mark.parametrize(
+    ("search_path", "expected"),
+    [
+        ("@/missing:@/a:@/b", "a"),
+        ("@/plain:@/b:@/a", "b"),
+        ("b:@/a", "b"),
+        pytest.param("@/private:@/b", "b", marks=pytest.mark.skipif(os.geteuid() != 0, reason="needs root")),
+    ],
+)
+async def test_path_search_runs_the_first_file_that_the_user_may_run_once(tmp_path, search_path, expected):
+    with TemporaryDirectory(dir="/tmp") as root:  # Other users cannot enter `tmp_path`.
+        make_tools(root)
+        async with kept(tmp_path) as machine:
+            user = "nobody" if os.geteuid() == 0 else None
+            run = machine.start(
+                "tool", folder=root, user=user, environment={"PATH": search_path.replace("@", root)}
+            )
+            assert (await machine.end(run)).exit_code == 0
+            assert machine.printed(run) == f"{expected}\n".encode()
