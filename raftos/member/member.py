@@ -369,6 +369,7 @@ class Member:
     async def _scan(self, read: Callable[[Reader, *Given], Value], *given: *Given) -> Value:
         """Read on the thread, whose connection sees only saved entries; with a full disk, on the loop."""
         if self.machine.is_save_failing or self.machine.try_save():
+            await asyncio.sleep(0)  # A caller that reads page after page must not block consensus.
             return read(self._loop_reader, *given)
         return await asyncio.get_running_loop().run_in_executor(
             self._thread, read, self._thread_reader, *given

@@ -334,7 +334,7 @@ class Machine:
         found = snapshot.refuse_unfit(incoming, self._cluster_id, self.applied_index)
         old, old_path = self._db, self._place.path
         try:
-            self._writer.end_transaction()
+            self._writer.discard()
             path = put_in_place(self._place.folder, incoming)
             self._db = storage.open_file(path, self._cluster_id, self._schema, self._upgrades, found.format)
             self._load(path)

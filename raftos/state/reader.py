@@ -173,13 +173,25 @@ class Reader:
 
 
 class LocalReader(Reader):
-    """Reads through the writer's connection, between two turns. Without a budget: for small reads only."""
+    """Reads through the writer's connection, between two turns. Only scanning queries have a budget."""
 
     def __init__(
         self, place: Place, domains: Sequence[Domain], connection: Callable[[], sqlite3.Connection]
     ) -> None:
         self._connection = connection
         super().__init__(place, domains)
+
+    def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
+        if query.point:
+            return super().query(query, guard)
+        db = self._opened()  # This may write, and the budget must never interrupt a write.
+        with suppress(sqlite3.Error):  # On a closed connection, the query reports the error.
+            db.set_progress_handler(self._tick, STEPS_PER_TICK)
+        try:
+            return super().query(query, guard)
+        finally:
+            with suppress(sqlite3.Error):
+                db.set_progress_handler(None, 0)
 
     def _opened(self) -> sqlite3.Connection:
         try:

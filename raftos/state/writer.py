@@ -21,6 +21,8 @@ from raftos.state.tally import Tallies, Tally
 
 MAX_UNSAVED_BYTES = 4 << 20
 """Bounds the entries in memory, and the time to commit or replay them."""
+MAX_REPLAY_PAGES = 16_000
+"""How many changed pages (63 MiB) a replay keeps in memory, so that reads work with a full disk."""
 
 Entries = Sequence[tuple[int, bytes]]
 
@@ -55,6 +57,8 @@ class StateWriter:
         self._unsaved_bytes = 0
         self._is_flushed = True
         self._needs_rollback = False
+        self._read_error = ""
+        """Why a replay for a read failed. Only `apply` and `save` try again, or each read would cost one."""
 
     def apply(
         self, entries: Entries, *, guarded: bool, with_contents: bool, may_defer: bool
@@ -88,18 +92,27 @@ class StateWriter:
 
     def connection(self) -> sqlite3.Connection:
         """The connection, showing every applied entry and no other. Raises CannotApply."""
+        if self._read_error:
+            raise CannotApply(self._read_error)
         try:
             if self._unsaved:
                 self._begin()
                 self._flush(self.applied)
             elif self._needs_rollback:
-                self.end_transaction()
+                self._end_transaction()
         except BaseException as error:
+            if self._unsaved and self.has_failed:
+                self._read_error = f"cannot apply the unsaved log entries again: {error}"
             self._roll_back(error)
             raise
         return self._db
 
-    def end_transaction(self) -> None:
+    def discard(self) -> None:
+        """Drop the unsaved entries, before the file is replaced. Raises sqlite3.Error."""
+        self._unsaved = []
+        self._end_transaction()
+
+    def _end_transaction(self) -> None:
         """Roll back, unless SQLite has done so. Raises sqlite3.Error."""
         self._rows.clear()
         if self._db.in_transaction:
@@ -110,9 +123,12 @@ class StateWriter:
         """Have an open transaction with exactly the unsaved entries."""
         if self._unsaved and not self._needs_rollback and self._db.in_transaction:
             return
-        self.end_transaction()
+        self._read_error = ""
+        self._end_transaction()
         self._db.execute("BEGIN IMMEDIATE")
         if self._unsaved:
+            self.has_failed = True
+            self._db.execute(f"PRAGMA cache_spill = {MAX_REPLAY_PAGES}")
             self.requests.rollback()
             self.tallies.rollback()
             batch, _ = self._run(self.saved, self._unsaved, guarded=False, with_contents=False)
@@ -149,6 +165,8 @@ class StateWriter:
 
     def _commit(self, position: Position) -> None:
         self._flush(position)
+        if self.has_failed:
+            self._db.execute("PRAGMA cache_spill = 1")  # The default: spill once the cache is full.
         self._db.execute("COMMIT")
         self._rows.clear()
         self.requests.commit()
@@ -163,7 +181,7 @@ class StateWriter:
         if self._unsaved:  # The level and the counts must not appear to go back.
             self.tallies.restore(self._applied_tallies)
         with suppress(sqlite3.Error):  # The next use tries again, and reports the error.
-            self.end_transaction()
+            self._end_transaction()
         if is_own_trouble(error):
             self._on_error(error)
             raise CannotApply(

@@ -1,16 +1,22 @@
 """A machine that commits late ends with the same tables as one that commits every entry."""
 
+import asyncio
 import random
 import sqlite3
+import time
 from contextlib import closing
 
 import pytest
 
 from raftos.consensus.saves import SAVE_INTERVAL_S, SaveSchedule
-from raftos.errors import NotFound
-from raftos.state import writer
+from raftos.errors import InvalidInput, NotFound, NotReady, StartupError
+from raftos.rpc.base import MEMBER
+from raftos.state import reader, storage, writer
 from raftos.state.domains import kv
 from raftos.state.machine import CannotApply
+from tests.unit.api.harness import run
+from tests.unit.filling import hardly_any_room
+from tests.unit.state.test_replacing import incoming
 
 
 def refuse_commits(action, verb, *_):
@@ -131,3 +137,71 @@ def test_saves_follow_a_pause_or_the_interval_and_back_off_after_a_failure(feede
     assert state.machine.try_save()
     assert [schedule.is_due(each * SAVE_INTERVAL_S) for each in (1.2, 3)] == [False, True]
     state.machine._db.set_authorizer(None)
+
+
+@pytest.fixture
+def unsaved(feeders, monkeypatch):
+    """A machine whose unsaved pages exceed its page cache."""
+    monkeypatch.setattr(storage, "_WRITER_PRAGMAS", (*storage._WRITER_PRAGMAS, "cache_size = 20"))
+    state = feeders()
+    state.machine.write_behind = True
+    state.do(*[kv.Put(str(number), bytes(900)) for number in range(400)])
+    return state
+
+
+def test_reads_work_with_a_full_disk(unsaved):
+    local = unsaved.machine.local_reader()
+    with hardly_any_room():
+        for _ in range(2):
+            assert unsaved.machine.try_save()
+            assert len(local.query(kv.List(limit=400)).items) == 400
+    unsaved.machine.save()
+    assert unsaved.machine._db.execute("PRAGMA cache_spill").fetchone() == (20,)
+
+
+def test_reads_do_not_repeat_a_failed_replay(unsaved, monkeypatch):
+    monkeypatch.setattr(writer, "MAX_REPLAY_PAGES", 30)
+    local, statements = unsaved.machine.local_reader(), []
+    with hardly_any_room():
+        assert unsaved.machine.try_save()
+        unsaved.machine._db.set_trace_callback(statements.append)
+        for _ in range(3):
+            with pytest.raises(NotReady):
+                local.query(kv.Get("1"))
+    assert statements.count("BEGIN IMMEDIATE") == 1
+    unsaved.machine.save()
+    assert local.query(kv.Get("1")).version == 1
+
+
+def test_step_budget_ends_a_local_scan_but_no_write(unsaved, monkeypatch):
+    monkeypatch.setattr(reader, "STEPS_PER_TICK", 20)
+    monkeypatch.setattr(reader, "MOST_TICKS", 20)
+    local = unsaved.machine.local_reader()
+    unsaved.machine._db.rollback()
+    with pytest.raises(InvalidInput, match="too many rows"):
+        local.query(kv.List(limit=400))
+    unsaved.ok(kv.DeletePrefix("1"))
+    assert local.query(kv.Get("2")).version == 1
+
+
+def test_save_at_shutdown_does_not_hide_a_failed_snapshot_install(unsaved, feeder):
+    feeder.apply(b"", b"")
+    file = incoming(feeder, unsaved)
+    with hardly_any_room(), pytest.raises(StartupError):
+        unsaved.machine.replace(file)
+    assert unsaved.machine.try_save() is None
+    unsaved.reopen()
+    assert unsaved.machine.state_hash == feeder.machine.state_hash
+
+
+def test_scans_yield_to_the_event_loop_with_a_full_disk(tmp_path):
+    async def scenario(api):
+        api.machine.write_behind, turns = True, []
+        await api.member.submit_own(kv.Put("a", b"1"), time.monotonic() + 30)
+        with hardly_any_room():
+            assert api.machine.try_save()
+        asyncio.get_running_loop().call_soon(turns.append, 1)
+        [page] = await api.member.query(MEMBER, [kv.List()], "stale", time.monotonic() + 30)
+        assert (len(page.items), turns) == (1, [1])
+
+    run(tmp_path, scenario)
