@@ -43,6 +43,7 @@ MODULES: dict[str, str] = {
 """Old module -> new module. A package's row covers each submodule that has no row of its own."""
 
 NAMES: dict[str, str] = {
+    "raftos.client.events:Arrivals": "raftos.client.following:Arrivals",
     "raftos.client.bundling:Bundling": "raftos.client.transfer.bundler:Bundler",
     "raftos.client.bundling:Way": "raftos.client.transfer.bundler:BundleTransport",
     "raftos.client.events:Telling": "raftos.client.events:EventDecoder",

@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
+from operator import attrgetter
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar
 
 import msgspec
@@ -29,9 +30,19 @@ from raftos.errors import InvalidInput, RaftosError
 
 Params = ParamSpec("Params")
 Value = TypeVar("Value")
+_revision_of = attrgetter("revision")
 
 
-class Bookmark(msgspec.Struct, frozen=True):
+class _AcceptsRevision(msgspec.StructMeta):
+    """The first release called the argument `position` of a bookmark `revision`."""
+
+    def __call__(self, *args: Any, **fields: Any) -> Any:
+        if "revision" in fields:
+            args = (*args, fields.pop("revision"))
+        return super().__call__(*args, **fields)
+
+
+class Bookmark(msgspec.Struct, frozen=True, metaclass=_AcceptsRevision):
     """All items up to `position` were delivered. `member` was last known to be current `age_ms` earlier."""
 
     position: int = msgspec.field(name="revision")  # As members say it of events.
@@ -82,7 +93,7 @@ class Source(Protocol[Value]):
 class Arrivals(Generic[Value]):
     """What has arrived and was not handed out yet."""
 
-    def __init__(self, place: Callable[[Value], int]) -> None:
+    def __init__(self, place: Callable[[Value], int] = _revision_of) -> None:
         self._place = place
         self._waiting: deque[News[Value]] = deque()
         self._position: int | None = None
@@ -96,6 +107,8 @@ class Arrivals(Generic[Value]):
                 break
             position = item.position
         return position
+
+    revision = position
 
     def add(self, news: Sequence[News[Value]]) -> None:
         self._waiting += news

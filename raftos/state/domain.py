@@ -169,6 +169,14 @@ class Domain:
         return [kind for kind in self.commands if not kind.internal]
 
 
+def limits_of(domains: Iterable[Domain]) -> dict[type, Callable[[Any], None]]:
+    """The validator of each command and query, as the first release offered them."""
+    kinds: list[type[Command | Query]] = []
+    for domain in domains:
+        kinds += [*domain.commands, *domain.queries]
+    return {kind: kind.validate for kind in kinds}
+
+
 def upgrades_of(domains: Iterable[Domain]) -> dict[int, str]:
     """By format of the state, the SQL that leads all these domains to the next one."""
     steps: dict[int, str] = {}

@@ -9,12 +9,15 @@ import pytest
 
 from raftos import Client
 from raftos.api.http.sse import Filter
+from raftos.client.events import Arrivals
 from raftos.client.following import Bookmark
 from raftos.errors import Conflict, InvalidInput, Unauthorized
 from raftos.levels import LEVEL
 from raftos.member.credentials import Credentials
 from raftos.state.command import Command
-from raftos.state.domain import Domain
+from raftos.state.domain import Domain, limits_of
+from raftos.state.domains import kv
+from raftos.state.domains.table import DOMAINS
 from tests.cluster.daemons import running_cluster, wait_until
 from tests.compat.releases import CURRENT
 
@@ -147,3 +150,11 @@ def test_domain_takes_validators_and_plain_limits():
     assert domain.tallies["sample.rows"].most == 5
     with pytest.raises(InvalidInput, match="bad"):
         Add("bad").validate()
+
+
+def test_helpers_keep_their_first_names():
+    arrivals, item = Arrivals(), kv.Written("a", 1, 7)
+    arrivals.add([Bookmark(revision=5, member="n1", age_ms=0), item])
+    assert (arrivals.revision, arrivals.take(), arrivals.revision) == (5, item, 7)
+    with pytest.raises(InvalidInput):
+        limits_of(DOMAINS)[kv.Put](kv.Put("", b""))
