@@ -56,9 +56,9 @@ class Credentials:
         self._known: dict[str, Identity] = {}
         self._signers: dict[str, tuple[Identity, tuple[str, ...]]] = {}
         self._changes = -1
-        self._listeners: list[Callable[[], None]] = []
+        self._listeners: list[Callable[[], object]] = []
 
-    def on_change(self, listener: Callable[[], None]) -> None:
+    def on_change(self, listener: Callable[[], object]) -> None:
         """Call `listener()` when identities that were given out may not hold any more."""
         self._listeners.append(listener)
 

@@ -161,6 +161,7 @@ class Member:
         consensus.on_applied(self._note_access)
         machine.on_replaced(self._note_access)
         self._note_access()
+        self.credentials.on_change(machine.try_save)  # A restart must not bring back a revoked token.
         if self._quarantine.lost is not None:
             consensus.distrust(self._quarantine.lost)
 

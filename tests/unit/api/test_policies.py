@@ -301,3 +301,16 @@ def test_simple_commands_need_none_of_the_checks_they_skip():
     for kind in SIMPLE:
         assert tag_of(kind) not in {*roles.AUDITED, *roles.OWNED, *roles.SIGNED}
         assert not {"origin", "spec"}.intersection(kind.__struct_fields__)
+
+
+def test_revocation_is_saved_before_it_is_acknowledged(tmp_path):
+    async def scenario(api, admin):
+        machine, token = api.member.machine, await admin.access.create_token("user")
+        machine.write_behind = True
+        await admin.kv.put("a", "1")
+        before = machine.applied_index
+        assert machine.saved_index < before
+        await admin.access.revoke_token(token.id)
+        assert machine.saved_index > before
+
+    run(tmp_path, scenario)
