@@ -126,7 +126,8 @@ def _own_trouble(picture: AlarmInputs) -> Iterable[Alarm]:
     for name, report in picture.reports():
         if report.trouble and report.lost is None:
             full = any(words in report.trouble for words in FULL_DISK)
-            help_is = "; free some space there, and it resumes automatically" if full else ""
+            needs_help = full and "free some space" not in report.trouble
+            help_is = "; free some space there, and it resumes automatically" if needs_help else ""
             yield Alarm(DISK_FULL if full else TROUBLE, f"{report.trouble}{help_is}", name)
 
 
