@@ -166,6 +166,15 @@ class Attempts:
                 _take(room, each.taken.needs)
                 each.wanted = True
                 each.taken = msgspec.structs.replace(each.taken, ports=self._ports_for(each.assigned))
+        # Short tasks arrive granted and would always take the room, so ask for those that they overtake.
+        later: list[dict[str, int]] = []
+        for each in reversed(self._held.values()):
+            if each.state != "waiting" or each.assigned is None:
+                continue
+            if each.taken.needs in later:
+                each.wanted |= not each.granted and not each.assigned.spec.ports
+            elif each.granted:
+                later.append(each.taken.needs)
 
     def _ports_for(self, assigned: Assigned) -> dict[str, int]:
         """Ports that no other attempt has: one that is starting may not have bound its own yet."""

@@ -112,3 +112,15 @@ def test_many_large_results_are_reported_one_part_after_the_other() -> None:
         noted = tuple(Attempt(end.task, end.attempt) for end in ends)
         attempts.told(Sync(agent="a", held=held, ends=ends), 10, Told(noted=noted), 10)
     assert len(reported) == 100
+
+
+def test_granted_tasks_do_not_starve_an_earlier_one():
+    attempts, hands = machine()
+    early = (assigned("3", granted=False), assigned("4", granted=False, cpu=2_000))
+    tasks = (assigned("1"), assigned("2"), *early, assigned("5"), assigned("6", granted=False))
+    attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
+    assert [each.task for each in attempts.news()[1]] == ["3"]
+    attempts.told(Sync(agent="a"), 10, Told(granted=(Attempt("3", 1),)), 10)
+    attempts.ended("1-1", Ended("1", 1, 0))
+    attempts.begin(10)
+    assert [done[1] for done in hands.done] == ["1-1", "2-1", "3-1"]
