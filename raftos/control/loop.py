@@ -5,8 +5,9 @@ of the view, so a round that failed needs no repair: the next one looks again an
 needed. Nothing a round raises ends the loop.
 
 A round begins `interval_s` after the one before has ended, or when somebody knows of something to do
-(`wake`); so a slow cluster is never pressed. On losing leadership the round at hand is dropped; what it
-submitted is either agreed or not, and conditional anyway.
+(`wake`); so a slow cluster is never pressed. The pause is shorter while the search index catches up. On
+losing leadership the round at hand is dropped; what it submitted is either agreed or not, and conditional
+anyway.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from raftos.control import chunk_placement, expiry, liveness, membership, upgrad
 from raftos.control.view import View
 from raftos.errors import RaftosError
 from raftos.state.command import Command
+from raftos.state.domains import chat
+from raftos.state.fulltext import MAX_STEPS
 
 Planner = Callable[[View], list[Command]]
 
@@ -32,6 +35,9 @@ PLANNERS: tuple[Planner, ...] = (
     expiry.plan,
     chunk_placement.plan,
 )
+
+CATCH_UP_S = 0.05
+"""The pause while the search index has a backlog. The usual one allows under 10,000 messages per second."""
 
 _log = structlog.get_logger(__name__)
 
@@ -96,14 +102,21 @@ class ControlLoop:
     async def _run(self) -> None:
         clock = asyncio.get_running_loop().time
         began_s = clock()
+        pause_s = self._interval_s
+        previous: list[chat.Index] = []
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._interval_s):
+                async with asyncio.timeout(pause_s):
                     await self._woken.wait()
             self._woken.clear()
-            await self._round(int((clock() - began_s) * 1000))
+            commands = await self._round(int((clock() - began_s) * 1000))
+            steps = [command for command in commands if isinstance(command, chat.Index)]
+            is_catching_up = len(steps) == MAX_STEPS and steps != previous
+            pause_s = min(CATCH_UP_S, self._interval_s) if is_catching_up else self._interval_s
+            previous = steps
 
-    async def _round(self, leading_ms: int) -> None:
+    async def _round(self, leading_ms: int) -> list[Command]:
+        """Return the commands that were submitted."""
         try:
             view = await self._view(leading_ms)
             commands = [command for planner in self._planners for command in planner(view)]
@@ -113,3 +126,6 @@ class ControlLoop:
             _log.warning("control: the next round tries again", code=error.code, reason=error.message)
         except Exception:  # noqa: BLE001 - Whatever a round meets, the next one starts afresh.
             _log.error("control: a round failed unexpectedly", traceback=format_exc())
+        else:
+            return commands
+        return []

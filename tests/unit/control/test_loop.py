@@ -13,7 +13,7 @@ from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, View, gather
 from raftos.errors import NoQuorum
 from raftos.state.command import Command, Query
-from raftos.state.domains import kv, members
+from raftos.state.domains import chat, kv, members
 from tests.unit.state.feeder import Feeder
 
 INTERVAL_S = 0.002
@@ -205,3 +205,20 @@ def test_the_loop_expires_keys_and_marks_members_on_a_real_machine(feeder: Feede
         "m-1": "alive",
         "m-2": "down",
     }
+
+
+async def test_search_backlog_shortens_the_pause_until_progress_stops():
+    world = World()
+
+    def plan(_view):
+        start = min(len(world.submitted), 20)
+        return [chat.Index(after, after + 1) for after in range(start, start + 10)]
+
+    loop = ControlLoop(view=world.view, submit=world.submit, interval_s=3600, planners=[plan])
+    loop.start()
+    loop.on_role(leading=True)
+    loop.wake()
+    await world.rounds(4)
+    await asyncio.sleep(0.2)
+    await loop.stop()
+    assert [step.after for step in world.submitted[::10]] == [0, 10, 20, 20]
