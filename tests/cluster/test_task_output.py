@@ -9,6 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from raftos.errors import NoQuorum
+from raftos_cli.task.printer import AttemptFilter
+
 pytestmark = [pytest.mark.timeout(180), pytest.mark.nightly]
 
 WAIT = ("task", "submit", "--wait")
@@ -107,3 +110,15 @@ def test_piped_stdin(shared):
 def test_null_separated_items_are_not_split(shared):
     ran = shared.cli(*WAIT, "-0", "--each", "-", "--", "sh", "-c", "printf '<%s>' {}", stdin=b"a b\0c\nd\0")
     assert ran.stdout == "<a b><c\nd>"
+
+
+def test_outage_during_wait_names_the_submission(shared, monkeypatch):
+    def fail(*_):
+        raise NoQuorum("no majority")
+
+    line = (*WAIT, "--key", "outage", "--count", "2")
+    submitted = json.loads(shared.cli(*line, "-o", "json", "--", "echo").stdout)["id"]
+    monkeypatch.setattr(AttemptFilter, "feed", fail)
+    ran = shared.cli(*line, "--", "echo")
+    assert ran.exit_code == 125
+    assert f"raftos task show {submitted}" in ran.stderr

@@ -14,7 +14,7 @@ import time
 import msgspec
 
 from raftos.client import Client
-from raftos.errors import RaftosError
+from raftos.errors import RaftosError, Unavailable
 from raftos.state.domains.tasks.spec import RESULT_DROPPED
 from raftos.state.domains.tasks.vocabulary import TaskDetail
 from raftos_cli.common.base import Invocation
@@ -50,6 +50,9 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
             fields.update(msgspec.to_builtins(done))
     except KeyboardInterrupt:
         run.output.say(f"\n{id} keeps running; `raftos task cancel {id}` stops it.")
+        raise
+    except Unavailable:
+        run.output.say(f"{id} was submitted and may still run; check it with `raftos task show {id}`.")
         raise
     code = _array_code(run, done) if is_array else _task_code(run, done)
     return code or (0 if printer.is_complete else FAILED)
