@@ -139,7 +139,8 @@ class Member:
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
         self._proposer = Proposer(consensus)
         self._reads = CallBatcher(self._answer_behind_barrier)
-        self._fresh_at = time.monotonic()
+        stored_age_s = time.time() - (machine.time_ms + machine.ahead_ms) / 1000
+        self._fresh_at = time.monotonic() - max(0.0, stored_age_s)
         self.beacons = beacons.Beacons(config.member_id, consensus)
         self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus)
         self.agent_caller = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)

@@ -11,7 +11,7 @@ import pytest
 
 from raftos.errors import NoQuorum, OutcomeUnknown
 from raftos_cli.dev.cluster import Member
-from tests.cluster.daemons import Cluster, running_cluster
+from tests.cluster.daemons import Cluster, running_cluster, wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 
@@ -135,3 +135,18 @@ def test_nobody_at_all_answers(left: tuple[Cluster, Member]) -> None:
     failed = cluster.cli("kv", "put", "a", "1", "-o", "json", "--timeout", str(TIMEOUT_S))
     assert failed.exit_code == 5
     assert json.loads(failed.stderr)["error"]["code"] == "unreachable"
+
+
+def test_stale_age_includes_downtime(tmp_path):
+    with running_cluster(tmp_path, 3) as cluster:
+        cluster.start()
+        cluster.settle()
+        cluster.kill(*cluster.members)
+        killed_s = time.monotonic()
+        time.sleep(2)
+        member = cluster.members[0]
+        cluster.spawn(member)
+        wait_until("the member answers", lambda: cluster.ask(member, "/livez") is not None)
+        least_ms = (time.monotonic() - killed_s) * 1000 - 200
+        answer = cluster.request(member, "/v1/kv/list?consistency=stale")
+        assert int(answer.headers["raftos-age-ms"]) >= least_ms
