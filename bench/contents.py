@@ -205,16 +205,17 @@ def beside(ours: Raftos, root: Path, size_bytes: int) -> Iterator[Row]:
 
 
 def healing(folder: Path, source: Path) -> Iterator[Row]:
-    """One of four members is lost for good, and 2 GB of copies with it."""
+    """One of four members is lost for good, and a replica of the file with it."""
     with closing(Raftos(folder)) as ours:
         ours.cli("dev", "start", "--nodes", "4", "--detach")
-        for number in range(3):  # Three copies of each on four members.
-            ours.cli("fs", "put", str(source), f"/{number}")
+        ours.cli("fs", "put", str(source), "/file")
         wait_clean(ours)
         quiet = ours.load("put", 1, 3)
-        ours.cli("dev", "kill", str(ours.nodes()[-1].number))
+        # One of the four has no replica, and losing it would need no repair.
+        holder = max(ours.nodes()[1:], key=lambda node: psutil.Process(node.pid).io_counters().write_bytes)
+        ours.cli("dev", "kill", str(holder.number))
         began_s = time.perf_counter()
-        time.sleep(6)  # Until it counts as down, two copies of three are as many as there may be.
+        time.sleep(11)  # Repair starts after this grace period.
         load = ours.load("put", 1, 10)
         wait_clean(ours)
         yield Row("one of four members is lost: until all copies are there", time.perf_counter() - began_s,
