@@ -81,6 +81,8 @@ class Acceptor:
         self._has_room = has_room
         self._waiting = _Line(MAX_WAITING)
         self._shaking_hands = _Line(MAX_HANDSHAKES)
+        self._plain_tasks: set[asyncio.Task[None]] = set()
+        """Without TLS they wait for nobody. If cancelled, uvloop would close without `connection_lost`."""
         self._accepting: asyncio.Task[None]
 
     def start(self) -> None:
@@ -96,7 +98,7 @@ class Acceptor:
         tasks = [self._accepting, *self._waiting.tasks]
         for task in tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.gather(*tasks, *self._plain_tasks, return_exceptions=True)
         self._listener.close()
 
     async def _accept(self) -> None:
@@ -112,11 +114,16 @@ class Acceptor:
                 arrived.close()
                 self._turned_away(remote_host(remote), "there are too many connections")
                 continue
-            self._waiting.enter(loop.create_task(self._receive(arrived, remote_host(remote))))
+            task = loop.create_task(self._receive(arrived, remote_host(remote)))
+            if self._context is None:
+                self._plain_tasks.add(task)
+                task.add_done_callback(self._plain_tasks.discard)
+            else:
+                self._waiting.enter(task)
 
     async def _receive(self, arrived: socket.socket, remote: str) -> None:
         try:
-            async with asyncio.timeout(self._patience_s):
+            async with asyncio.timeout(None if self._context is None else self._patience_s):
                 reason = await self._begin(arrived)
         except asyncio.CancelledError:
             reason = "too many concurrent handshakes"

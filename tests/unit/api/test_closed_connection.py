@@ -1,4 +1,4 @@
-"""A connection that is aborted while its request is being served."""
+"""A connection that is aborted while it is accepted or served."""
 
 import asyncio
 import socket
@@ -8,6 +8,7 @@ import uvloop
 
 from raftos.api.http.connection import Connection
 from raftos.api.http.responses import json_answer
+from raftos.security.acceptor import Acceptor, bind
 
 
 def test_response_to_an_aborted_connection_is_dropped_without_an_error():
@@ -27,3 +28,26 @@ def test_response_to_an_aborted_connection_is_dropped_without_an_error():
         return connection._task.exception()
 
     assert uvloop.run(scenario()) is None
+
+
+def test_closing_the_acceptor_leaves_no_protocol_with_a_dead_transport():
+    async def scenario():
+        closing, transports = asyncio.Future(), []
+
+        class Protocol(asyncio.Protocol):
+            def connection_made(self, transport):
+                transports.append(transport)
+                closing.set_result(asyncio.create_task(acceptor.close()))
+
+        listener = bind("127.0.0.1", 0)
+        acceptor = Acceptor(listener, Protocol, lambda *_: None, context=None, patience_s=30)
+        acceptor.start()
+        reader, writer = await asyncio.open_connection(*listener.getsockname())
+        await (await closing)
+        transports[0].write(b"served")
+        transports[0].close()
+        received = await reader.read()
+        writer.close()
+        return received
+
+    assert uvloop.run(scenario()) == b"served"
