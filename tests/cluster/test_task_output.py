@@ -119,6 +119,7 @@ def test_outage_during_wait_names_the_submission(shared, monkeypatch):
     line = (*WAIT, "--key", "outage", "--count", "2")
     submitted = json.loads(shared.cli(*line, "-o", "json", "--", "echo").stdout)["id"]
     monkeypatch.setattr(AttemptFilter, "feed", fail)
-    ran = shared.cli(*line, "--", "echo")
-    assert ran.exit_code == 125
-    assert f"raftos task show {submitted}" in ran.stderr
+    for output in ((), ("-o", "json")):
+        ran = shared.cli(*line, *output, "--", "echo")
+        assert ran.exit_code == 125
+        assert f"raftos task show {submitted}" in ran.stderr

@@ -29,10 +29,10 @@ PROGRESS_S = 3.0
 def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool) -> int:
     """Follow a submission to its end, and return the exit code."""
     printer = Printer(run)
-    is_array = bool(client.tasks.show(id).states)
     reasons: set[str] = set()
     progress_s = time.monotonic()
     try:
+        is_array = bool(client.tasks.show(id).states)
         with (
             printer.document() as fields,
             AttemptFilter.open(printer, hold=is_array or may_retry) as attempts,
@@ -52,7 +52,7 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
         run.output.say(f"\n{id} keeps running; `raftos task cancel {id}` stops it.")
         raise
     except Unavailable:
-        run.output.say(f"{id} was submitted and may still run; check it with `raftos task show {id}`.")
+        run.output.warn(f"{id} was submitted and may still run; check it with `raftos task show {id}`.")
         raise
     code = _array_code(run, done) if is_array else _task_code(run, done)
     return code or (0 if printer.is_complete else FAILED)
