@@ -48,6 +48,7 @@ from raftos.member.authorizer import Authorizer
 from raftos.member.batcher import CallBatcher
 from raftos.member.credentials import Credentials
 from raftos.member.feature_gate import BOOTSTRAPPING, not_enabled
+from raftos.member.freshness import Freshness
 from raftos.member.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
 from raftos.member.policy.rate import RateLimiter
 from raftos.member.policy.rules import Rule
@@ -140,7 +141,7 @@ class Member:
         self._proposer = Proposer(consensus)
         self._reads = CallBatcher(self._answer_behind_barrier)
         stored_age_s = time.time() - (machine.time_ms + machine.ahead_ms) / 1000
-        self._fresh_at = time.monotonic() - max(0.0, stored_age_s)
+        self._freshness = Freshness(time.monotonic() - max(0.0, stored_age_s))
         self.beacons = beacons.Beacons(config.member_id, consensus)
         self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus)
         self.agent_caller = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
@@ -352,7 +353,7 @@ class Member:
     def age_ms(self) -> int:
         """How long ago this member last knew itself in touch with a leader and fully applied."""
         self._note_freshness(0)
-        return int((time.monotonic() - self._fresh_at) * 1000)
+        return int((time.monotonic() - self._freshness.fresh_s) * 1000)
 
     async def _answer_behind_barrier(
         self, queries: list[Admitted], deadline: float
@@ -378,9 +379,7 @@ class Member:
         )
 
     def _note_freshness(self, _applied_index: int) -> None:
-        status = self.consensus.status()
-        if status.has_quorum and status.applied_index >= status.commit_index:
-            self._fresh_at = time.monotonic()
+        self._freshness.observe(self.consensus.status(), time.monotonic())
 
     # The state of this member
 

@@ -124,6 +124,8 @@ class Core:
         """(index, its term, bytes) of the newest snapshot on this member's disk."""
         self.offered_index = 0
         """The end of the furthest snapshot that was offered: so far is agreed on, whatever this log has."""
+        self.announced_index = 0
+        """The highest commit index that a leader sent. Only for status: this log may lack it."""
         self.expelled: str | None = None
         """Why this member does not belong to the cluster any more, or None."""
         self.leader: str | None = None

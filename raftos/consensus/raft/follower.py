@@ -61,6 +61,7 @@ class FollowerRole:
         if message.term < core.term:
             core.promise(peer, StaleTerm(core.term))
             return
+        core.announced_index = max(core.announced_index, message.commit_index)
         admitted = guard.admit_append(core.journal, core.engine.commit_index, message, core.rules)
         self._acknowledge_to = admitted.acknowledge_to
         core.engine.append(core.now, peer, admitted.append)

@@ -456,3 +456,13 @@ def test_a_deposed_leader_that_knows_no_successor_at_the_deadline_says_that_it_d
     wire["a"].core.engine.observe_term(wire.now, wire["a"].core.term + 1)
     wire.tick("a", after_s=0.3)
     assert isinstance(wire.ended[done], OutcomeUnknown)
+
+
+def test_lagging_follower_reports_the_leaders_commit_index():
+    wire = Wire()
+    wire.elect("a")
+    wire.members["b"].disk_stuck = True
+    wire.propose("a", "x")
+    wire.pass_time(0.2)
+    status = wire["b"].status()
+    assert status.applied_index < status.commit_index == wire["a"].status().commit_index

@@ -22,7 +22,7 @@ a room always holds the sequences `first` to `last`. The leader proposes `chat.t
 what the room allows.
 
 Messages are kept by the revision of their post, which orders them over all rooms; an index finds them by
-room and sequence. Posts write nothing to the index of words: twice a second `chat.index` adds what came
+room and sequence. Posts write nothing to the index of words: the leader's `chat.index` adds what came
 since, and a search looks through that besides (`state/fulltext.py`, docs/decisions/chat-search.md).
 """
 

@@ -1,0 +1,24 @@
+"""Tracks the age of a member's state, for stale reads and watch bookmarks."""
+
+from __future__ import annotations
+
+from raftos.consensus.base import Status
+
+
+class Freshness:
+    """`fresh_s` is the latest monotonic time whose known commits have all been applied."""
+
+    def __init__(self, fresh_s: float) -> None:
+        self.fresh_s = fresh_s
+        self._target: tuple[int, float] | None = None
+        """A commit index and when it was seen. A busy follower may never reach the newest one."""
+
+    def observe(self, status: Status, now_s: float) -> None:
+        if self._target is not None and status.applied_index >= self._target[0]:
+            self.fresh_s, self._target = self._target[1], None
+        if not status.has_quorum:
+            return
+        if status.applied_index >= status.commit_index:
+            self.fresh_s, self._target = now_s, None
+        elif self._target is None:
+            self._target = (status.commit_index, now_s)
