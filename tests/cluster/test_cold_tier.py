@@ -5,6 +5,7 @@ import random
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,17 @@ def start(cluster, cold, **settings):
         cluster.configure(member, cold_dir=str(cold), tasks=False, **settings)
     cluster.start()
     cluster.settle()
+
+
+def wait_balanced(cluster):
+    """A member that enrolls late takes over replicas, and its new copies are hot."""
+
+    def is_quiet():
+        before = cluster.settle()["commit_index"]
+        time.sleep(3)
+        return cluster.settle()["commit_index"] == before
+
+    wait_until("the placement is stable", is_quiet, 90)
 
 
 def hot_chunks(cluster):
@@ -89,6 +101,7 @@ def test_demotion_backup_promotion_and_draining(tmp_path, monkeypatch):
 def test_replicas_promote_and_replace_an_unmounted_disk(tmp_path):
     with running_cluster(tmp_path, 3) as cluster:
         start(cluster, tmp_path / "cold")
+        wait_balanced(cluster)
         with cluster.client() as client:
             client.files.mkdir("/d")
             client.files.set("/d", copies=2)
