@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping, 
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -337,9 +338,11 @@ def test_a_member_that_is_not_trusted_reads_nothing_and_says_why(
         driver = Driver(config(tmp_path), (bytes(32),), parts)
         if before_the_start:
             driver.distrust("its state is wrong")
-        await driver.start()
+        with patch.object(driver, "_tick"):  # After a slow start, the first tick would elect it.
+            await driver.start()
         if not before_the_start:
             driver.distrust("its state is wrong")
+        driver._tick()
         driver._trouble("disk", "full")
         driver._trouble("disk", None)
         assert driver.status().trouble == "its state is wrong"
