@@ -2,6 +2,7 @@
 
 import json
 import os
+import random
 import shutil
 import subprocess
 import sys
@@ -24,7 +25,7 @@ from tests.cluster.growing import Growing
 
 pytestmark = pytest.mark.timeout(240)
 MIB = 2**20
-BIG = os.urandom(9 * MIB)
+BIG = random.Random(1).randbytes(9 * MIB)
 
 
 @pytest.fixture(scope="module")
@@ -208,7 +209,7 @@ def test_incomplete_backup_is_marked_and_not_counted(cluster, target, tmp_path):
         assert (done.exit_code, json.loads(done.stdout)["missing"]) == (1, ["/lost (version 1)"])
         assert client.backup.prune(target, keep=1).removed == []
         assert client.backup.export_state(target, tmp_path / "state") == complete
-        with pytest.raises(RaftosError, match="lacks 3"):
+        with pytest.raises(RaftosError, match=f"lacks {client.files.status('/lost').chunks} of"):
             client.backup.restore_contents(target)
         assert client.backup.restore_contents(tmp_path / "other").sent_bytes == len(BIG)
         assert client.files.cat("/lost") == BIG
