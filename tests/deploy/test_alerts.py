@@ -182,6 +182,8 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
     expect(url, "count(raftos_node_cpu_ratio)", 4)
     expect(url, 'raftos_gpu_memory_used_bytes{node="n4"}', 2**30)
     expect(url, "min(raftos_storage_used_bytes)", Path(__file__).stat().st_size)
+    shell.ok("service", "run", "idle", "--wait", "--", "sleep", "200")
+    expect(url, "raftos_service_healthy_instances", 1)
     for rule in rules():
         selectors = re.findall(r"\b(?:raftos_\w+|up)\b(?:{[^}]*})?", rule["expr"])
         assert selectors
