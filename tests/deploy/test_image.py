@@ -86,8 +86,9 @@ def test_an_agent_runs_tasks_that_can_read_neither_its_token_nor_its_folder(clus
         "--env=RAFTOS_NAME=machine",
     )  # fmt: skip
     cluster.podman("run", *options, IMAGE, *container(agent)["args"])
-    script = f"id -un; cat /etc/raftos/token {CONFIG} /proc/1/environ 2>/dev/null || true"
-    assert raftos(cluster, "n2", "task", "submit", "--wait", "--", "sh", "-c", script) == "nobody\n"
+    script = f"id -u; cat /etc/raftos/token {CONFIG} /proc/1/environ 2>/dev/null || true"
+    printed = raftos(cluster, "n2", "task", "submit", "--wait", "--", "sh", "-c", script)
+    assert printed == "2000000000\n", "the uid of the first principal, and nothing from the files"
     cluster.podman("rm", "--force", "--time=0", "agent")
 
 
