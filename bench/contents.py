@@ -205,7 +205,7 @@ def beside(ours: Raftos, root: Path, size_bytes: int) -> Iterator[Row]:
 
 
 def healing(folder: Path, source: Path) -> Iterator[Row]:
-    """One of four members is lost for good, and a replica of the file with it."""
+    """Measure re-replication after one of four members fails permanently."""
     with closing(Raftos(folder)) as ours:
         ours.cli("dev", "start", "--nodes", "4", "--detach")
         ours.cli("fs", "put", str(source), "/file")
