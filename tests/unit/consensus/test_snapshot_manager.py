@@ -84,10 +84,10 @@ def test_a_grown_log_is_put_into_a_snapshot_and_trimmed(tmp_path: Path) -> None:
             assert journal.first_index <= newest.header.index + 1
             kept_bytes = journal.bytes_since(journal.first_index - 1)
             assert kept_bytes >= 32 * KIB, "a tail stays for those that were away for a moment"
-            files = len(list((tmp_path / "journal").iterdir()))
+            most_files = (32 + 64) // 16 + 2  # The tail, the allowed growth and two partial segments.
             await member.write(300)
             await member.until(lambda: len(member.snapshots.all()) == 2)
-            await member.until(lambda: len(list((tmp_path / "journal").iterdir())) <= files + 2)
+            await member.until(lambda: len(list((tmp_path / "journal").iterdir())) <= most_files)
         async with Running(tmp_path) as member:
             assert member.parts.machine.revision == 400
             await member.write(1)
