@@ -1,6 +1,6 @@
 # The image of members and agents. From the root of the repository:
 #
-#   docker build -f deploy/Dockerfile -t raftos:0.3.0 .
+#   docker build -f deploy/Dockerfile -t raftos:0.4.0 .
 #
 # Debian's Python receives the distribution's security updates. Libraries are pinned to the tested versions.
 # Set BASE to use a mirror or pin a digest.

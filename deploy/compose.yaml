@@ -7,7 +7,7 @@
 name: raftos
 
 x-member: &member
-  image: raftos:0.3.0
+  image: raftos:0.4.0
   build: &build
     context: ..
     dockerfile: deploy/Dockerfile
@@ -35,7 +35,7 @@ x-member: &member
 services:
   # Generates the cluster secret on the first start.
   secret:
-    image: raftos:0.3.0
+    image: raftos:0.4.0
     build: *build
     entrypoint: [sh, -euc]
     command:

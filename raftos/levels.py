@@ -16,17 +16,18 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 | 4     | 0.3.0   | principals, task credentials, access policies, secrets, triggers, services        |
 |       |         | usage, budgets, the ledger, variable-size chunks, file attributes                 |
 |       |         | node addresses, group retries, containers, sessions, longer S3 keys               |
+| 5     | 0.4.0   | comparison of the members' contents, `files.purge`, counters raised by a recovery |
 
-A level on main never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
+A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-LEVEL = 4
+LEVEL = 5
 """The level of this version."""
 
 FIRST_LEVEL = 1
 
-FORMAT = 12
+FORMAT = 13
 """The format of a state in which this version's level is enabled."""
 
 BASE_FORMAT = 10
@@ -107,6 +108,18 @@ VARIABLE_CHUNKS_SINCE = 4
 
 FILE_ATTRIBUTES_SINCE = 4
 """From this level on folders have a mode and a modification time, and a file's can change in place."""
+
+CONTENT_CHECK_SINCE = 5
+"""From this level on members compare the rows of their states."""
+
+PURGE_SINCE = 5
+"""From this level on deleted files and old versions can be erased before their retention ends."""
+
+RECOVERY_SINCE = 5
+"""From this level on a recovery raises revisions and ids, and a restore can pause triggers and services."""
+
+TOKEN_NAMES_SINCE = 5
+"""From this level on a token may share a user's name, and queued tasks outlive their token's expiry."""
 
 
 def unknown(level: int) -> str:

@@ -38,7 +38,8 @@ from raftos.consensus.startup import first_configuration
 from raftos.durable import DRAFT, sync_folder
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
-from raftos.state.snapshot import adopt, refuse_unfit
+from raftos.state.adoption import adopt
+from raftos.state.snapshot import refuse_unfit
 
 WORDS = ("snapshot", "recover")
 """The first word of what belongs here; anything else runs a daemon."""

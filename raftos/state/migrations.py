@@ -1,4 +1,4 @@
-"""Numbered steps from one format of the state to the next. A step on main never changes: add another.
+"""Numbered steps from one format of the state to the next. A released step never changes: add another.
 
 The `SCHEMA` of each domain is frozen as format 10, and every new state starts there. Each later step belongs
 to a feature level, and runs in the transaction of the log entry that enables that level. Therefore:
@@ -50,6 +50,7 @@ MIGRATIONS: Sequence[Migration] = (
         ),
     ),
     Migration(12, 4, format12.ACTIONS),
+    Migration(13, 5, ()),
 )
 
 FROM_FIRST_RELEASE = """

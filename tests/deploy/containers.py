@@ -18,7 +18,7 @@ from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import output, program
 
 ROOT = DEPLOY.parent
-IMAGE = "raftos:0.3.0"
+IMAGE = "raftos:0.4.0"
 PAUSE = "localhost/pause:1"
 PACKAGES = {
     "buildah": "buildah",

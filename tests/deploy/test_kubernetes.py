@@ -22,7 +22,7 @@ from tools.markdown import blocks
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 PAGES = sorted(ROOT.glob("docs/operations/*.md"))
 REGISTRY = "registry.example/raftos"
-VERSIONS = (f"{REGISTRY}:0.3.0", f"{REGISTRY}:0.4.0")
+VERSIONS = (f"{REGISTRY}:0.4.0", f"{REGISTRY}:0.5.0")
 WRITING = (ROOT / "tests" / "deploy" / "writing.py").read_text()
 RELEASE = "14b60f5"
 SMALL = "resources.requests.cpu=50m"

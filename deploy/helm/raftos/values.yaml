@@ -2,7 +2,7 @@
 # Create the cluster secret first, named after the release (docs/operations/kubernetes.md):
 #   kubectl create secret generic raftos --from-literal=secret="$(openssl rand -hex 32)"
 
-# A string such as registry.example/raftos:0.3.0, or a map. Left unset so that Helm merges either form.
+# A string such as registry.example/raftos:0.4.0, or a map. Left unset so that Helm merges either form.
 # image:
 #   repository: raftos
 #   tag: ""          # default: the chart's appVersion

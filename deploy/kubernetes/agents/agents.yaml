@@ -22,7 +22,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: agent
-          image: raftos:0.3.0
+          image: raftos:0.4.0
           args: [start, --agent]
           env:
             - name: POD_NAMESPACE

@@ -16,9 +16,10 @@ import pytest
 from raftos.errors import StartupError
 from raftos.levels import BASE_FORMAT
 from raftos.state import db_files, storage
+from raftos.state.adoption import adopt
 from raftos.state.domains import chat, etcd, kv, members
 from raftos.state.machine import CannotApply, Copied, Machine
-from raftos.state.snapshot import adopt, copied, restore_file
+from raftos.state.snapshot import copied, restore_file
 from tests.unit.enabling import enabled
 from tests.unit.filling import hardly_any_room
 from tests.unit.state.feeder import START_MS, Feeder, request_id
