@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 FLOOR_SHARE = 20
 MAX_FLOOR_BYTES = 10 * 1024**3
+MIN_FLOOR_BYTES = 256 * 1024**2
+"""Chunks must stop before the state does. On a disk under 1 GiB, the floor is a quarter instead."""
 
 
 class Space(NamedTuple):
@@ -16,7 +18,8 @@ class Space(NamedTuple):
 
     @property
     def floor_bytes(self) -> int:
-        return min(self.capacity_bytes // FLOOR_SHARE, MAX_FLOOR_BYTES)
+        least_bytes = min(self.capacity_bytes // 4, MIN_FLOOR_BYTES)
+        return max(least_bytes, min(self.capacity_bytes // FLOOR_SHARE, MAX_FLOOR_BYTES))
 
 
 def space_of(folder: Path) -> Space:
