@@ -1,0 +1,87 @@
+"""Continues a state that went back in time, after a restore or a recovery from quorum loss.
+
+The lost history has issued revisions, and with them fencing tokens and the ids of tasks and contents. Nothing
+records how many, and one backup may be restored twice, so the new revision comes from the wall clock: no
+cluster gets ahead of that number while it averages fewer than `REVISIONS_PER_MS`. At 00:00:01 on the first
+day of 2025 it is 5,000.
+
+The clock is read from a log entry, so all members agree on it. After a restore this is the first entry of
+the new cluster. A recovery appends an entry without a cluster time, which no leader proposes.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.cron import time_text
+from raftos.levels import RECOVERY_SINCE
+from raftos.state.command import encode_entry
+from raftos.state.domain import Context
+from raftos.state.domains import access, etcd
+from raftos.state.domains.triggers import records
+from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, ROW_BYTES, STATE_BYTES
+
+RESTORED = "cluster.restored"
+"""A tally that is 1 from a restore until the new cluster's first entry."""
+
+EPOCH_MS = 1_735_689_600_000
+REVISIONS_PER_MS = 5
+MAX_FLOOR = 2**43 - 2**39
+"""A task's key is `revision << 20`, in 63 bits. The clock reaches this in 2077."""
+SKIPPED = 1_000_000_000
+"""The step if the clock is wrong, as etcd's documentation advises: a week of 1,600 writes per second."""
+
+
+def recovery_entry(wall_ms: int) -> bytes:
+    """The log entry that `recover` appends."""
+    return encode_entry(0, [], wall_ms)
+
+
+def raised(revision: int, wall_ms: int) -> int:
+    """A revision above all that the lost history can have reached from `revision`."""
+    floor = (wall_ms - EPOCH_MS) * REVISIONS_PER_MS
+    return floor if revision < floor <= MAX_FLOOR else revision + SKIPPED
+
+
+def apply_recovery(db: sqlite3.Connection, context: Context, time_ms: int, wall_ms: int) -> None:
+    """Call it before the requests of an entry that has no cluster time, or while `RESTORED` is set."""
+    is_restore = bool(context.counts.get(RESTORED))
+    if not is_restore and not wall_ms:
+        return
+    if context.level < RECOVERY_SINCE:  # The only voter runs this version; older ones must not follow it.
+        context.enable(RECOVERY_SINCE)
+    _raise_revisions(db, context, wall_ms)
+    if is_restore:
+        context.counts[RESTORED] = 0
+        _age_tokens(db, context, wall_ms - max(time_ms, context.time_ms) - context.counts[CLOCK_AHEAD])
+        _skip_occurrences(db, context, wall_ms)
+
+
+def _raise_revisions(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
+    """Everything before is compacted, so a watcher of the lost history is told to read the state again."""
+    counts = context.counts
+    counts[EVENTS_DROPPED] = raised(context.revision - 1, wall_ms)
+    context.revision = counts[EVENTS_DROPPED] + 1
+    db.execute("DELETE FROM events")
+    counts[etcd.REVISION] = raised(counts[etcd.REVISION], wall_ms)
+    counts[etcd.COMPACTED] = counts[etcd.REVISION] + 1
+
+
+def _age_tokens(db: sqlite3.Connection, context: Context, elapsed_ms: int) -> None:
+    """Tokens expire by cluster time, which stood still inside the backup."""
+    if elapsed_ms > 0:
+        db.execute(
+            "UPDATE tokens SET expires_ms = expires_ms - ? WHERE expires_ms IS NOT NULL", (elapsed_ms,)
+        )
+        context.counts[access.CHANGES] += 1
+
+
+def _skip_occurrences(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
+    """The old cluster has run what was queued or became due after the backup."""
+    for (size_bytes,) in db.execute("DELETE FROM trigger_queue RETURNING length(occurrence)").fetchall():
+        context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
+    for record in records.load_all(db):
+        record.cursor = max(record.cursor, wall_ms) if record.settings.source.cron else context.revision - 1
+        record.queued, record.blocked = 0, False
+        record.gap = f"occurrences before the restore at {time_text(wall_ms)} were skipped"
+        db.execute("UPDATE triggers SET record = ? WHERE name = ?", (records.encode(record), record.name))
