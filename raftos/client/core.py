@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Protocol, TypeVar
 from urllib.parse import urlencode
@@ -22,6 +22,7 @@ from raftos.client import at_fork
 from raftos.client.contexts import Context, Target, learn
 from raftos.client.http.batcher import Batcher
 from raftos.client.http.connection import Broken
+from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool, Request
 from raftos.client.http.trust import Trust
 from raftos.errors import InvalidInput, RaftosError
@@ -93,13 +94,33 @@ class Core:
         """One request of its own, with the same failover. Raises RaftosError."""
         self._enter()
         attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=request.method != "GET")
+        answer = await self._with_failover(
+            lambda endpoint, timeout_s: self._pool.send(endpoint, request, timeout_s),
+            attempts,
+            attempt_timeout_s,
+        )
+        return _decoded(answer.body, decode, attempts)
+
+    async def new_request_id(self) -> bytes:
+        """A request id from cluster time, for a write that is not a command. Raises RaftosError."""
+        self._enter()
+        attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=False)
+        await self._with_failover(self._pool.synchronize, attempts)
+        return self._pool.clock.mint()
+
+    async def _with_failover(
+        self,
+        attempt: Callable[[Endpoint, float], Awaitable[Value]],
+        attempts: Attempts,
+        attempt_timeout_s: float | None = None,
+    ) -> Value:
         failures = 0
         while attempts.worth_an_attempt():
             endpoint = self._pool.pick()
             try:
                 remaining_s = attempts.deadline - time.monotonic()
                 timeout_s = min(remaining_s, attempt_timeout_s or self.attempt_timeout_s)
-                answer = await self._pool.send(endpoint, request, timeout_s)
+                answer = await attempt(endpoint, timeout_s)
             except RaftosError as error:
                 self._pool.learn(endpoint, error)
                 if not error.retryable:
@@ -107,7 +128,7 @@ class Core:
                 attempts.failed(error)
             else:
                 self._pool.learn(endpoint, None)
-                return _decoded(answer.body, decode, attempts)
+                return answer
             failures += 1
             await self._pool.pause(failures)
         raise attempts.verdict(f"within {self.timeout_s:g} s")

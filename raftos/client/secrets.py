@@ -28,16 +28,14 @@ class AsyncSecrets:
         """Create or replace a secret of at most 64 KiB. Raises Denied, TooLarge, Conflict (locked)."""
         content = value.encode(errors="surrogateescape") if isinstance(value, str) else value
         check_secret(name, content)
-        clock = self._core.open_pool().clock
 
         async def send() -> Secret:
-            return await self._core.ask(
-                rpc.SET, rpc.SetSecret(name, content, format_request_id(clock.mint()))
-            )
+            request_id = format_request_id(await self._core.new_request_id())
+            return await self._core.ask(rpc.SET, rpc.SetSecret(name, content, request_id))
 
         try:
             return await send()
-        except Expired:  # The id came from a wrong local clock; the response has corrected that.
+        except Expired:  # A member that was catching up reported an old cluster time.
             return await send()
 
     async def get(self, name: str) -> bytes:

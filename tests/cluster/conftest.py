@@ -16,6 +16,7 @@ import pytest
 
 from tests.cluster.daemons import Cluster, running_cluster, wait_until
 from tests.cluster.disks import may_mount
+from tests.cluster.shim import cluster_after_outage
 
 CALM_S = 1.5
 """Longer than a round of the leader's planners."""
@@ -33,6 +34,18 @@ def cluster(idle: Cluster) -> Cluster:
     """Three members, ready."""
     idle.start()
     return idle
+
+
+@pytest.fixture(params=["new", "after_outage"])
+def any_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """Three ready members: once a new cluster, and once one whose cluster time lags."""
+    if request.param == "new":
+        made = request.getfixturevalue("idle")
+        made.start()
+        yield made
+    else:
+        with cluster_after_outage(tmp_path) as made:
+            yield made
 
 
 @pytest.fixture(scope="module")

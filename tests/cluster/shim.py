@@ -126,3 +126,16 @@ def shimmed_cluster(directory: Path, part: str = "") -> Iterator[ShimmedCluster]
         made.check_logs()
     finally:
         made.close()
+
+
+@contextmanager
+def cluster_after_outage(directory: Path) -> Iterator[Cluster]:
+    """Three ready members whose cluster time lags by an hour, as if they had been stopped for that long."""
+    with shimmed_cluster(directory) as made:
+        for member in made.members:
+            made.of(member).set_clock_ahead(-HOUR_S)
+        made.start()
+        made.settle()
+        for member in made.members:
+            made.of(member).heal()
+        yield made

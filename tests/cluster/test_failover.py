@@ -29,6 +29,11 @@ STRIKES: dict[str, tuple[Strike, Strike]] = {
 }
 
 
+@pytest.fixture
+def cluster(any_cluster: Cluster) -> Cluster:
+    return any_cluster
+
+
 class SteadyClient(Load):
     """Writes `steady/1`, `steady/2`, ... one after another; any error ends it and fails the test."""
 
@@ -75,3 +80,19 @@ def test_a_steady_client_loses_its_leader(cluster: Cluster, fate: str, seed: int
             found = {item.key: (item.value.decode(), item.version) for item in client.kv.list("steady/")}
         expected = range(1, len(steady.acknowledged_at) + 1)
         assert found == {f"steady/{number}": (str(number), 1) for number in expected}
+
+
+def test_first_write_fails_over_from_a_hung_member(cluster: Cluster) -> None:
+    cluster.settle()
+    hung = cluster.leader()
+    endpoints = cluster.endpoints(hung)
+    cluster.pause(hung)
+    for command in ("kv put k first", "secret set s", "fs mkdir /d", "kv put k second"):
+        done = cluster.cli(*command.split(), "--endpoint", ",".join(endpoints), stdin=b"value")
+        assert done.exit_code == 0, done.output
+    cluster.resume(hung)
+    cluster.settle()
+    with cluster.client(hung) as client:
+        item = client.kv.get("k")
+        assert (item.value, item.version) == (b"second", 2)
+        assert client.secrets.get("s") == b"value"

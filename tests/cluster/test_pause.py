@@ -21,6 +21,11 @@ WRITES = 40
 READS = 40
 
 
+@pytest.fixture
+def cluster(any_cluster: Cluster) -> Cluster:
+    return any_cluster
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_paused_leader_is_replaced(cluster: Cluster, seed: int) -> None:
     """Writes go on under a new leader, and the old one follows when it wakes up."""

@@ -8,6 +8,9 @@ One **flight** carries one batch through as many attempts as it needs. Each call
 itself; those that may be retried fly again, with the same request ids, to the next member. A call
 whose caller has gone, or whose deadline has passed, is left behind. Mostly the first attempt is the only
 one: over an idle connection it is a callback, and a flight gets a task only when it has to go on.
+
+A request id cannot change once an attempt may have applied it, and other members reject an id that is not
+close to cluster time. So a flight reads cluster time first, unless the client has done so recently.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ import msgspec
 from raftos.client.http.connection import Answer, Broken, Connection
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, Attempts, Pool, Request, error_from
-from raftos.errors import ErrorBody, Expired, Fault, OutcomeUnknown, RaftosError, TooLarge
+from raftos.errors import ErrorBody, Expired, Fault, NotReady, OutcomeUnknown, RaftosError, TooLarge
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query
 
 FLIGHTS = 2
@@ -64,7 +67,9 @@ class Call(Attempts, eq=False, kw_only=True):
 
     item: bytes
     answer: asyncio.Future[msgspec.Raw]
-    minted_again: bool = False
+    needs_id: bool = False
+    """Its request id may be far from cluster time, and no attempt can have applied it."""
+    has_expired: bool = False
 
     def fail(self, error: RaftosError) -> None:
         if not self.answer.done():
@@ -74,7 +79,6 @@ class Call(Attempts, eq=False, kw_only=True):
         """Take a new request id, for a command whose old one certainly was never applied."""
         start = len(_COMMAND_HEAD)
         self.item = self.item[:start] + request_id + self.item[start + REQUEST_ID_BYTES :]
-        self.minted_again = True
 
 
 class _Flight:
@@ -106,8 +110,10 @@ class Batcher:
 
     def command(self, command: Command) -> Call:
         """Send a command with a fresh request id. Raises TooLarge."""
-        head = _COMMAND_HEAD + self._pool.clock.mint() + _COMMAND_BODY
-        return self._send(head + _encode(command), may_write=True)
+        clock = self._pool.clock
+        call = self._send(_COMMAND_HEAD + clock.mint() + _COMMAND_BODY + _encode(command), may_write=True)
+        call.needs_id = not clock.is_synchronized
+        return call
 
     def query(self, query: Query, *, stale: bool) -> Call:
         """Send a query. Raises TooLarge."""
@@ -153,7 +159,7 @@ class Batcher:
         while len(self._flights) < FLIGHTS and (batch := self._gather()):
             flight = _Flight(batch)
             self._flights.add(flight)
-            if not self._depart(flight):
+            if _need_ids(batch) or not self._depart(flight):
                 flight.task = self._loop.create_task(self._fly(flight))
 
     def _gather(self) -> list[Call]:
@@ -183,10 +189,10 @@ class Batcher:
             except Exception as error:
                 self._fail(flight, error)
                 raise
-            if served:
+            if served and not _need_ids(batch):
                 self._end(flight)
             else:
-                flight.task = self._loop.create_task(self._fly(flight, failures=1))
+                flight.task = self._loop.create_task(self._fly(flight, failures=0 if served else 1))
 
         flight.connection = self._pool.begin(endpoint, _request(batch), self._patience_s(batch), landed)
         flight.in_flight = flight.connection is not None
@@ -202,8 +208,14 @@ class Batcher:
                 batch = [call for call in flight.calls if not call.answer.done()]
                 if not batch:
                     break
+                endpoint = self._pool.pick()
+                if not await self._renew_ids(endpoint, batch):
+                    failures += 1
+                    continue
+                if not (batch := [call for call in batch if not call.answer.done()]):
+                    break
                 flight.in_flight = True
-                served = await self._attempt(batch)
+                served = await self._attempt(endpoint, batch)
                 flight.in_flight = False
                 failures = 0 if served else failures + 1
         except Exception as error:
@@ -221,9 +233,24 @@ class Batcher:
         self._flights.discard(flight)
         self._launch_soon()
 
-    async def _attempt(self, batch: Sequence[Call]) -> bool:
+    async def _renew_ids(self, endpoint: Endpoint, batch: Sequence[Call]) -> bool:
+        """Create the missing request ids from cluster time. Returns False if the member did not respond."""
+        clock, calls = self._pool.clock, _need_ids(batch)
+        if calls and not clock.is_synchronized:
+            try:
+                await self._pool.synchronize(endpoint, self._patience_s(batch))
+            except RaftosError as error:
+                self._pool.learn(endpoint, error)
+                unsent = NotReady(error.message) if isinstance(error, OutcomeUnknown) else error
+                self._settle(batch, [unsent] * len(batch))
+                return False
+        for call in calls:
+            call.mint_again(clock.mint())
+            call.needs_id = not clock.is_synchronized
+        return True
+
+    async def _attempt(self, endpoint: Endpoint, batch: Sequence[Call]) -> bool:
         """One attempt for all of a batch. Returns whether the member could serve all of it."""
-        endpoint = self._pool.pick()
         try:
             answer = await self._pool.send(endpoint, _request(batch), self._patience_s(batch))
         except RaftosError as error:
@@ -273,11 +300,12 @@ class Batcher:
         """An attempt did not serve the call: the call ends with the error, unless it may fly again."""
         if isinstance(error, Expired) and call.maybe_applied:
             call.fail(OutcomeUnknown(f"{error.message}; an earlier attempt may have been applied"))
-        elif isinstance(error, Expired) and not call.minted_again:
-            # Minted before this client knew the cluster's time; the refusal just told it.
-            call.mint_again(self._pool.clock.mint())
+        elif isinstance(error, Expired) and not call.has_expired:
+            call.needs_id = call.has_expired = True
+            self._pool.clock.valid_until_s = 0.0
         elif error.retryable:
             call.failed(error)
+            call.needs_id &= not call.maybe_applied
         else:
             call.fail(error)
 
@@ -312,6 +340,10 @@ class Batcher:
         for flight in self._flights:
             yield from ((call, flight.in_flight) for call in flight.calls if not call.answer.done())
         yield from ((call, False) for call in self._waiting if not call.answer.done())
+
+
+def _need_ids(batch: Sequence[Call]) -> list[Call]:
+    return [call for call in batch if call.needs_id]
 
 
 def _request(batch: Sequence[Call]) -> Request:

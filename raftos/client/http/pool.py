@@ -39,6 +39,8 @@ from raftos.state.command import RequestIds
 FIRST_PAUSE_S = 0.01
 LONGEST_PAUSE_S = 0.1
 PROBE_TIMEOUT_S = 1.0
+CLOCK_VALID_S = 20.0
+"""Cluster time stops during an outage, and members accept a request id that is at most a minute ahead."""
 SHORTEST_ATTEMPT_S = 0.05
 SHORTEST_TIMEOUT_S = 0.1
 LONGEST_TIMEOUT_MS = 60_000
@@ -74,13 +76,20 @@ class Request(msgspec.Struct, frozen=True):
 class ClusterClock:
     """Cluster time in milliseconds: the last answer's stamp and the monotonic time since.
 
-    Before the first answer it is this machine's wall clock, which may be wrong.
+    Before the first answer it is this machine's wall clock, which is ahead by all past outages. Send a new
+    request id only while `is_synchronized`, or directly after `Pool.synchronize`.
     """
 
     def __init__(self) -> None:
         self._ahead_ms = (time.time() - time.monotonic()) * 1000
         self._wall_ahead_ms = 0
         self._ids = RequestIds()
+        self.valid_until_s = 0.0
+
+    @property
+    def is_synchronized(self) -> bool:
+        """Whether a member with a quorum has reported cluster time recently."""
+        return time.monotonic() < self.valid_until_s
 
     def observe(self, time_ms: int, wall_ahead_ms: int = 0) -> None:
         self._ahead_ms = time_ms - time.monotonic() * 1000
@@ -196,6 +205,14 @@ class Pool:
         if isinstance(outcome := self._understood(answer, endpoint), RaftosError):
             raise _retryable_if_stopping(outcome, request.path)
         return outcome
+
+    async def synchronize(self, endpoint: Endpoint, timeout_s: float) -> None:
+        """Read cluster time from one member, even one that is not ready. Raises RaftosError."""
+        head = self._head(endpoint.address, Request("GET", "/readyz"), timeout_s)
+        answer = await self._connections.exchange(endpoint.address, head, timeout_s)
+        self._understood(answer, endpoint)
+        if answer.status == 200:
+            self.clock.valid_until_s = time.monotonic() + CLOCK_VALID_S
 
     def begin(
         self,

@@ -36,6 +36,8 @@ class Cluster:
         self.sent[request_id] += 1
         if int.from_bytes(request_id[:6], "big") < self.time_ms - 600_000:
             return {"error": ErrorBody("expired", "the request id is too old")}
+        if int.from_bytes(request_id[:6], "big") > self.time_ms + 60_000:
+            return {"error": ErrorBody("expired", "the request id is ahead of cluster time")}
         if request_id not in self.results:
             version = self.values.get(command["key"], (b"", 0))[1] + 1
             self.values[command["key"]] = command["value"], version
@@ -59,6 +61,8 @@ class Member:
         self.cluster = cluster
         self.faults: list[Fault] = []
         self.always: Fault | None = None
+        self.reports_time = True
+        """Whether `always` spares the request for cluster time that precedes a client's first write."""
         self.applies_first = False
         """Whether a fault hides an answer (the request was applied) or prevents it."""
         self.item_errors: dict[str, RaftosError] = {}
@@ -81,6 +85,8 @@ class Member:
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         fault = self.always or (self.faults.pop(0) if self.faults and request.path == "/v1/batch" else None)
+        if request.path == "/readyz" and self.reports_time:
+            fault = None
         if request.path == "/livez":
             self.probes += 1
         results = await self._results(request, apply=fault is None or self.applies_first)

@@ -181,23 +181,48 @@ async def test_only_what_may_be_retried_is_sent_again() -> None:
         assert [member.batches for member in listed] == [[3], [1]]
 
 
-async def test_an_expired_first_request_is_minted_again_with_the_clusters_time() -> None:
-    """A client whose clock is wrong learns the time from the refusal; its second id is accepted."""
-    async with members(1) as listed, client_of(listed) as client:
-        listed[0].cluster.time_ms += 3_600_000
+@pytest.mark.parametrize("offset_ms", [-3_600_000, 3_600_000])
+async def test_first_write_fails_over_at_any_cluster_time(offset_ms: int) -> None:
+    async with members(2) as listed, client_of(listed) as client:
+        listed[0].cluster.time_ms += offset_ms
+        listed[0].faults, listed[0].applies_first = [RESET], True
         assert (await client.kv.put("a", "1")).version == 1
-        assert (await client.kv.put("b", "1")).version == 1
+        assert list(listed[0].cluster.sent.values()) == [2]
+
+
+async def test_client_reads_cluster_time_again_after_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftos.client.http.pool.CLOCK_VALID_S", 0.0)
+    async with members(2) as listed, client_of(listed) as client:
+        await client.kv.put("a", "1")
+        listed[0].cluster.time_ms -= 3_600_000
+        listed[0].faults = [RESET]
+        assert (await client.kv.put("a", "2")).version == 2
+
+
+async def test_first_write_is_not_sent_to_a_hung_member() -> None:
+    async with members(2) as listed, client_of(listed) as client:
+        listed[0].always, listed[0].reports_time = HANG, False
+        assert (await client.kv.put("a", "1")).version == 1
+        assert [member.batches for member in listed] == [[], [1]]
+
+
+async def test_rejected_request_id_is_replaced() -> None:
+    async with members(1) as listed, client_of(listed) as client:
+        assert (await client.kv.put("a", "1")).version == 1
+        listed[0].cluster.time_ms += 3_600_000
+        assert (await asyncio.wait_for(client.kv.put("b", "1"), 5)).version == 1
         assert listed[0].batches == [1, 1, 1]
 
 
 async def test_an_expired_retry_is_not_minted_again() -> None:
     """An id that may have been applied once must not become a second write."""
     async with members(1) as listed, client_of(listed) as client:
+        await client.kv.put("before", "1")
         listed[0].cluster.time_ms += 3_600_000
         listed[0].faults = [RESET]
         with pytest.raises(OutcomeUnknown, match="earlier attempt"):
             await client.kv.put("a", "1")
-        assert not listed[0].cluster.values
+        assert "a" not in listed[0].cluster.values
 
 
 async def test_stale_reads_are_answered_while_writes_wait() -> None:
