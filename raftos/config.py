@@ -169,6 +169,15 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return next((voter for voter in self.voters if voter.id == member_id), None)
 
 
+class Restore(msgspec.Struct, frozen=True, kw_only=True):
+    """The backup that empty seeds bootstrap their cluster from."""
+
+    target: str
+    backup_id: str | None = None
+    passphrase_file: str | None = None
+    paused: bool = False
+
+
 class Start(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A member that finds its cluster by itself, or begins it with others: `raftos start --seeds`.
 
@@ -201,6 +210,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     @property
     def peer_address(self) -> str:
         return next_port(self.advertise)
+    restore: Restore | None = None
 
 
 class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag="agent"):

@@ -282,6 +282,7 @@ class Seed(msgspec.Struct, frozen=True, kw_only=True):
     founders: Annotated[
         tuple[Founder, ...], described("The cluster's initial members, if this is one of them.")
     ] = ()
+    restores: Annotated[bool, described("While it waits: whether it was given a backup to restore.")] = False
 
 
 _CHANGING = (NotFound, Conflict, Busy, LimitReached, NoQuorum, OutcomeUnknown)

@@ -26,7 +26,7 @@ import structlog
 
 from raftos.errors import InvalidInput
 from raftos.levels import ERROR_CODES_SINCE, FIRST_LEVEL, LOCK_KEYS_SINCE
-from raftos.state import clock, events
+from raftos.state import clock, events, recovery
 from raftos.state.command import (
     ENTRY_VERSION,
     REQUEST_ID_BYTES,
@@ -164,6 +164,8 @@ class ApplyBatch:
     def _fill(self, payload: bytes) -> list[bytes]:
         context = self._context
         time_ms, wall_ms, requests = _read(self._index, payload)
+        if not time_ms or context.counts.get(recovery.RESTORED):
+            recovery.apply_recovery(self._db, context, time_ms, wall_ms)
         if payload[0] == first_release.ENTRY_MARK:
             self._apply, self._precheck = self._vocabulary.first_release_apply, first_release.precheck
         else:

@@ -49,7 +49,7 @@ MAY_IMPORT = {
     },
     "node": {
         "agent", "client", "api", "gateways", "files", "control", "member", "consensus", "state", "rpc",
-        "package", "encryption", "scheduler", "security", *FOUNDATION,
+        "package", "backup", "encryption", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
     "health": {"config", "state.domains"},
@@ -59,7 +59,7 @@ MAY_IMPORT = {
         "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },
-    "backup": {"chunks.content", "consensus.snapshots", "rpc", "state", *FOUNDATION},
+    "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
     "client.http": {"body_reader", "security.keys", "security.tls", "state.command", "errors"},
     "gateways": {"api.http", "files", "member", "state", "rpc", "security", *FOUNDATION},
     "api": {
