@@ -15,7 +15,7 @@ from pathlib import Path
 
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.content import CHUNK_BYTES, Content, Damaged, Full, Missing
-from raftos.chunks.large import PACKED, Large
+from raftos.chunks.large import PACKED, Large, names_in
 from raftos.chunks.space import space_of
 from raftos.cold_record import RECORD_FILE, ColdRecord, load_record
 from raftos.durable import sync_folder, write_json
@@ -108,7 +108,7 @@ class ColdTier:
         )
         if record != self._record:
             write_json(self._hot_folder / RECORD_FILE, record)
-        self.damaged = {bytes.fromhex(file.name.removesuffix(PACKED)) for file in self.aside.iterdir()}
+        self.damaged = names_in(self.aside)
         with self._counting:
             self._sizes.clear()
         self._record, self._large = record, large

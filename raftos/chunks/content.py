@@ -67,13 +67,13 @@ def _is_worth(smaller: Content, content: Content) -> bool:
 
 def verified(name: bytes, stored: Content, *, is_packed: bool) -> Content:
     """The content of a chunk, from what was stored of it. Raises Damaged."""
-    content = _unpacked(stored) if is_packed else stored
+    content = unpacked(stored) if is_packed else stored
     if content is None or name_of(content) != name:
         raise Damaged(f"the copy of chunk {name.hex()} on this disk is damaged")
     return content
 
 
-def _unpacked(stored: Content) -> Content | None:
+def unpacked(stored: Content) -> Content | None:
     """None where that is not possible. The length is read first: a flipped bit could ask for gigabytes."""
     if len(stored) < _LENGTH.size or _LENGTH.unpack_from(stored)[0] > CHUNK_BYTES:
         return None

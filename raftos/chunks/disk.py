@@ -1,11 +1,11 @@
 """All chunks of one disk: immutable, named by their content, verified on every read.
 
-Long ones have a file each (`large.py`), short ones share one (`small.py`). A disk knows no cluster: who needs
-a chunk, and whether it may go, is decided by those who ask it.
+Long ones have a file each (`large.py`), short ones share a few (`small.py`). A disk knows no cluster: who
+needs a chunk, and whether it may go, is decided by those who ask it.
 
     DIR/drafts/  DIR/chunks/    long ones
     DIR/small/                  short ones
-    DIR/damaged/                copies that were found damaged, until a right one takes their place
+    DIR/damaged/                long ones that were found damaged, until a right one takes their place
 
 Some of the file system stays free (`floor_bytes`), because a log or a state may live on it too: `keep` raises
 Full before that is touched, and reads and removals go on.
@@ -22,7 +22,7 @@ from pathlib import Path
 
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.content import Content, Full, Missing, Mistaken, name_of
-from raftos.chunks.large import PACKED, Large, read_aside
+from raftos.chunks.large import PACKED, Large, names_in, read_aside
 from raftos.chunks.small import Small
 from raftos.chunks.space import space_of
 from raftos.durable import make_folder
@@ -40,8 +40,8 @@ class Disk:
         self._buffers = buffers
         make_folder(self._aside)
         self._large = Large(folder, self._aside, buffers)
-        self._small = Small(folder / "small", self._aside)
         space = space_of(folder)
+        self.small = Small(folder / "small", space.capacity_bytes)
         self.capacity_bytes = space.capacity_bytes
         self.floor_bytes = space.floor_bytes if floor_bytes is None else floor_bytes
 
@@ -82,17 +82,17 @@ class Disk:
             else:
                 done.set_result(None)
 
-        self._small.keep(chunks).add_done_callback(end)
+        self.small.keep(chunks).add_done_callback(end)
         return done
 
     def has(self, names: Collection[bytes]) -> set[bytes]:
         """Those that are here now, and would be after a power cut."""
-        found = self._small.has(names)
+        found = self.small.has(names)
         return found | {name for name in names if name not in found and self._large.has(name)}
 
     def peek(self, name: bytes) -> Content | None:
         """The content of a short chunk that is intact and can be read right now."""
-        return self._small.peek(name)
+        return self.small.peek(name)
 
     def read(self, name: bytes, buffer: memoryview) -> Content:
         """The content of a chunk, in an aligned buffer or elsewhere.
@@ -102,7 +102,7 @@ class Disk:
         try:
             return self._large.read(name, buffer)
         except Missing:
-            return self._small.read(name)
+            return self.small.read(name)
 
     def look_again(self, name: bytes, buffer: memoryview) -> int:
         """Read a long chunk that was set aside, if it is right after all; its size, or 0."""
@@ -112,28 +112,32 @@ class Disk:
         """Remove chunks. A power cut may bring them back."""
         for name in names:
             self._large.remove(name)
-        self._small.remove(names).result()
+        self.small.remove(names).result()
         self._replaced(names)
 
     def names(self, part: int) -> list[bytes]:
         """The names that begin with this byte, in order; also of damaged copies."""
         damaged = {name for name in self.damaged() if name[0] == part}
-        return sorted({*self._large.names(part), *self._small.names(part), *damaged})
+        return sorted({*self._large.names(part), *self.small.names(part), *damaged})
 
     def is_empty(self) -> bool:
         """Whether there is no chunk at all."""
-        return not any(map(self.names, range(256)))
+        return not any(map(self.names, range(256))) and not self.small.damaged_files
 
     def damaged(self) -> set[bytes]:
         """Chunks of which a copy was found damaged, and no right one has come since."""
-        return {bytes.fromhex(file.name.removesuffix(PACKED)) for file in self._aside.iterdir()}
+        return names_in(self._aside)
+
+    def damage_count(self) -> int:
+        """Damaged chunks, and damaged files of small chunks."""
+        return len(self.damaged()) + len(self.small.damaged_files)
 
     def free_bytes(self) -> int:
         """Room for chunks: what is free above the floor."""
         return max(0, space_of(self._folder).available_bytes - self.floor_bytes)
 
     def close(self) -> None:
-        self._small.close()
+        self.small.close()
 
     def _require_room(self, size_bytes: int) -> None:
         if self.free_bytes() < size_bytes:

@@ -23,6 +23,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import re
 import threading
 import time
 from collections.abc import Iterator
@@ -38,6 +39,8 @@ from raftos.durable import sync_folder
 PACKED = ".lz4"
 PIECE_BYTES = 1024 * 1024
 """Shorter ones cost more processor time: 256 KiB twice as much as a chunk that is written at once."""
+
+_HEX_NAME = re.compile("[0-9a-f]" * 2 * NAME_BYTES)
 
 
 class ChunkFile(NamedTuple):
@@ -141,11 +144,9 @@ class Large:
     def names(self, part: int) -> list[bytes]:
         """The names that begin with this byte."""
         try:
-            with os.scandir(self._folder / f"{part:02x}") as entries:
-                found = {entry.name.removesuffix(PACKED) for entry in entries}
+            return list(names_in(self._folder / f"{part:02x}"))
         except FileNotFoundError:
             return []
-        return [bytes.fromhex(text) for text in found if len(text) == 2 * NAME_BYTES]
 
     def files(self, part: int) -> Iterator[ChunkFile]:
         """The chunks that begin with this byte."""
@@ -188,6 +189,13 @@ def _make_folders(*folders: Path) -> None:
     for folder in folders:
         folder.mkdir(0o700, exist_ok=True)
         sync_folder(folder.parent)
+
+
+def names_in(folder: Path) -> set[bytes]:
+    """The chunks in a directory; other files are ignored. Raises OSError."""
+    with os.scandir(folder) as entries:
+        found = {entry.name.removesuffix(PACKED) for entry in entries}
+    return {bytes.fromhex(text) for text in found if _HEX_NAME.fullmatch(text)}
 
 
 def read_aside(aside: Path, name: bytes, buffer: memoryview) -> int:

@@ -1,11 +1,11 @@
-"""Chunks under 64 KiB: rows of an SQLite file, so that thousands of them share one sync.
+"""Chunks under 64 KiB: rows of SQLite files, so that thousands of them share one sync.
 
-All that waits while the disk is busy is written in the next transaction, which is synced before anybody is
-told.
+    small/N/chunks.sqlite3            files of bounded size; a chunk may be in any of them
+    small/damaged-T/chunks.sqlite3    a damaged file, never written again
 
-A file whose pages are damaged is not repaired but replaced: `small/2/` follows `small/1/`, all that can be
-read of the old one and is right moves over, and the old one goes. What could not be read is missing then, and
-comes from another member as any missing chunk does.
+All writes that wait while the disk is busy share the next transaction. The intact chunks of a damaged file
+stay readable in place, and `maintain` copies them once there is room. Only `discard_damaged` deletes it.
+Version 0.3.0 can open this layout: it merges the numbered files into the last one.
 """
 
 from __future__ import annotations
@@ -13,315 +13,284 @@ from __future__ import annotations
 import shutil
 import sqlite3
 import threading
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import time
+from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing, suppress
-from itertools import chain, islice
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 import structlog
 
-from raftos.chunks.content import Content, Damaged, Missing, packed, verified
+from raftos.chunks.content import Content, Damaged, Missing
+from raftos.chunks.salvage import DamagedFile
+from raftos.chunks.small_file import Row, SmallFile, create, row_of
 from raftos.durable import make_folder, sync_folder
 
-_SCHEMA = """
-CREATE TABLE IF NOT EXISTS chunks (
-    name BLOB PRIMARY KEY,
-    is_packed INTEGER NOT NULL,
-    body BLOB NOT NULL
-) STRICT;
-"""
-"""Earlier versions made this table WITHOUT ROWID, where a search reads the body of every row that it passes.
-Both layouts are supported."""
-_PRAGMAS = (
-    "page_size = 8192",
-    "auto_vacuum = INCREMENTAL",
-    "journal_mode = WAL",
-    "synchronous = FULL",
-    # Debian's build overwrites deleted content with zeros unless told otherwise.
-    "secure_delete = OFF",
-)
-_BODY = "CAST(ifnull(body, '') AS BLOB)"
-"""A flipped bit can change the type of a value."""
-_GET = f"SELECT is_packed, {_BODY} FROM chunks WHERE name = ?"  # noqa: S608 - constants only
-_HAS = "SELECT 1 FROM chunks WHERE name = ?"
-_HAS_ROW = """
-SELECT name = (SELECT name FROM chunks WHERE rowid = entry.rowid) FROM chunks AS entry WHERE name = ?
-"""
-"""With row ids the index is separate, and can name a row that is unreadable or belongs to another chunk."""
-_WITHOUT_ROWID = "SELECT wr FROM pragma_table_list('chunks')"
-_PUT = "INSERT OR REPLACE INTO chunks VALUES (?, ?, ?)"
-_ADD = "INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)"
-_BY_NAME = "SELECT name FROM chunks WHERE name >= ? AND name < ? ORDER BY name"
-_BY_ROWID = f"SELECT name, is_packed, {_BODY} FROM chunks ORDER BY rowid"  # noqa: S608 - constants only
-_DROP = "DELETE FROM chunks WHERE name = ?"
-_DROP_DAMAGED = f"{_DROP} AND {_BODY} = ?"
-_OF_THE_DISK = {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN}
-SALVAGE_ROWS = 256
-FREED_PAGES = 2_000
-"""So many pages at most go back to the file system after each removal."""
-_BROKEN = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+FILES_PER_DISK = 32
+MIN_FILE_BYTES = 4 * 1024**2
+MAX_FILE_BYTES = 2 * 1024**3
+"""A smaller file is salvaged sooner and in less space, but a lookup may have to try every file."""
+MOVED_ROWS = 128
+ROW_OVERHEAD_BYTES = 100
+DAMAGED_PREFIX = "damaged-"
+
+Value = TypeVar("Value")
 
 _log = structlog.get_logger(__name__)
 
 
 class _Change(NamedTuple):
-    statement: str
-    rows: Sequence[tuple[object, ...]]
+    rows: Sequence[Row]
+    removed: Sequence[bytes]
     done: Future[None]
 
 
 class Small:
     """The small chunks of one disk. Methods may be called on any thread, and block or return a future."""
 
-    def __init__(self, folder: Path, aside: Path) -> None:
+    def __init__(self, folder: Path, capacity_bytes: int) -> None:
         self._folder = folder
-        self._aside = aside
+        self.file_bytes = min(max(capacity_bytes // FILES_PER_DISK, MIN_FILE_BYTES), MAX_FILE_BYTES)
         make_folder(folder)
         self._thread = ThreadPoolExecutor(1, "small-chunks")
         self._lock = threading.Lock()
         self._waiting: list[_Change] = []
         self._reading = threading.Lock()
-        self._writer: sqlite3.Connection
-        self._reader: sqlite3.Connection
-        self._generation = 0
-        self._has_query = _HAS
-        try:
-            self._open(max(self._generations(), default=1))
-            self._take_over()
-        except sqlite3.DatabaseError as error:
-            if not _is_broken(error):
-                raise
-            self._replace(self._generation)
+        """Guards lookups, and changes to the two lists. Only `_thread` changes them."""
+        self._files: list[SmallFile] = []
+        self._damaged = [DamagedFile(each) for each in folder.glob(f"{DAMAGED_PREFIX}*")]
+        for number in self._numbers():
+            try:
+                self._files.insert(0, SmallFile(folder / str(number)))
+            except Damaged as error:
+                self._set_aside(folder / str(number), error)
+
+    @property
+    def damaged_files(self) -> list[Path]:
+        return [each.folder for each in self._damaged]
 
     def keep(self, chunks: Iterable[tuple[bytes, Content]]) -> Future[None]:
-        """Store chunks durably, all or none. Fails with sqlite3.Error."""
-        return self._change(_PUT, [_row(name, content) for name, content in chunks])
+        """Store chunks durably, all or none. Fails with sqlite3.Error, OSError."""
+        return self._change([row_of(name, content) for name, content in chunks], ())
 
     def remove(self, names: Iterable[bytes]) -> Future[None]:
-        return self._change(_DROP, [(name,) for name in names])
+        return self._change((), list(names))
 
     def has(self, names: Collection[bytes]) -> set[bytes]:
-        """Those that are there, durably. Replaces the file if a lookup shows that it is broken."""
-        generation = self._generation
-        found, is_broken = self._find(names)
-        if is_broken:
-            with suppress(sqlite3.Error, OSError):  # On a full disk, the next lookup tries again.
-                self._thread.submit(self._replace, generation).result()
-            found, _ = self._find(names)
-        return found
+        """Those that are there, durably."""
 
-    def _find(self, names: Iterable[bytes]) -> tuple[set[bytes], bool]:
-        """The names that have a row, and whether a page or an index entry is damaged."""
-        found, is_broken = set(), False
-        with self._reading:
-            for name in names:
-                try:
-                    row = self._reader.execute(self._has_query, (name,)).fetchone()
-                except sqlite3.DatabaseError as error:
-                    is_broken |= _is_broken(error)
-                    continue
-                if row and row[0]:
-                    found.add(name)
-                elif row:
-                    is_broken = True
-        return found, is_broken
+        def in_file(file: SmallFile, found: set[bytes]) -> None:
+            with suppress(sqlite3.Error):  # A failing disk has nothing.
+                found.update(name for name in names if name not in found and file.has(name))
+
+        return self._search(in_file, lambda file: filter(file.chunks.__contains__, names))
+
+    def names(self, part: int) -> list[bytes]:
+        """The names that begin with this byte."""
+        return list(
+            self._search(
+                lambda file, found: found.update(file.names(part, part)),
+                lambda file: (name for name in file.chunks if name[0] == part),
+            )
+        )
 
     def peek(self, name: bytes) -> Content | None:
         """The verified content, without waiting for another thread. After None, `read` finds the reason."""
         if not self._reading.acquire(blocking=False):
             return None
         try:
-            row = self._reader.execute(_GET, (name,)).fetchone()
-            return verified(name, row[1], is_packed=row[0]) if row else None
-        except (sqlite3.DatabaseError, Damaged):
+            contents = (file.read(name) for files in (self._files, self._damaged) for file in files)
+            return next(filter(None, contents), None)
+        except (sqlite3.Error, Damaged):
             return None
         finally:
             self._reading.release()
 
     def read(self, name: bytes) -> Content:
         """Raises Missing, Damaged; a damaged copy does not count any more."""
-        generation = self._generation
-        try:
-            with self._reading:
-                row = self._reader.execute(_GET, (name,)).fetchone()
-        except sqlite3.DatabaseError as error:
-            if _is_broken(error):
-                self._thread.submit(self._replace, generation).result()
-            raise Damaged(f"chunk {name.hex()} cannot be read from this disk: {error}") from error
-        if row is None:
-            raise Missing(f"chunk {name.hex()} is not on this disk")
-        try:
-            return verified(name, row[1], is_packed=row[0])
-        except Damaged:
-            if self._find([name])[1]:  # Deleting by name could remove another chunk's row.
-                self._thread.submit(self._replace, generation).result()
-                raise
-            with suppress(OSError):  # On a full disk, say: the right copy of another member matters more.
-                (self._aside / name.hex()).write_bytes(row[1])
-            self._change(_DROP_DAMAGED, [(name, row[1])]).result()
-            raise
 
-    def names(self, part: int) -> list[bytes]:
-        """The names that begin with this byte."""
-        generation = self._generation
+        def in_file(file: SmallFile, found: set[bytes]) -> None:
+            if not found and (content := file.read(name)) is not None:
+                found.add(bytes(content))
+
+        damaged_before = len(self._damaged)
         try:
-            with self._reading:
-                rows = self._reader.execute(
-                    "SELECT name FROM chunks WHERE name >= ? AND name < ?", _range(part)
-                ).fetchall()
-        except sqlite3.DatabaseError as error:
-            if not _is_broken(error):
-                raise
-            self._thread.submit(self._replace, generation).result()
-            return self.names(part)
-        return [name for (name,) in rows]
+            found = self._search(in_file, lambda file: map(bytes, filter(None, [file.read(name)])))
+        except sqlite3.Error as error:
+            raise Damaged(f"chunk {name.hex()} cannot be read from this disk: {error}") from error
+        if found:
+            return found.pop()
+        if len(self._damaged) > damaged_before:
+            raise Damaged(f"the copy of chunk {name.hex()} on this disk is damaged")
+        raise Missing(f"chunk {name.hex()} is not on this disk")
+
+    def check(self) -> None:
+        """Look for damage that hides chunks from lookups. Reads every file. Raises sqlite3.Error."""
+        for file in list(self._files):
+            try:
+                file.check()
+            except Damaged as error:
+                self._thread.submit(self._retire, file, error).result()
+
+    def maintain(self, free_bytes: int) -> bool:
+        """Copy some chunks out of a damaged or oversized file, within `free_bytes`; whether to continue.
+
+        Raises sqlite3.Error, OSError.
+        """
+        return self._thread.submit(lambda: self._salvage(free_bytes) or self._split(free_bytes)).result()
+
+    def discard_damaged(self, folders: Collection[Path]) -> None:
+        """Delete these damaged files, except those that still have chunks to copy. Raises OSError."""
+
+        def discard() -> None:
+            for file in [each for each in self._damaged if each.folder in folders and not each.chunks]:
+                shutil.rmtree(file.folder)
+                with self._reading:
+                    self._damaged.remove(file)
+
+        self._thread.submit(discard).result()
 
     def close(self) -> None:
-        """Write what waits, then close the file."""
+        """Write what waits, then close the files."""
         self._thread.shutdown()
-        self._close()
+        with self._reading:
+            for file in self._files:
+                file.close()
 
-    # Writing.
+    def _search(
+        self,
+        in_file: Callable[[SmallFile, set[Value]], None],
+        in_damaged: Callable[[DamagedFile], Iterable[Value]],
+    ) -> set[Value]:
+        """Collect results from all files, and start again if one turns out to be damaged."""
+        while True:
+            with self._reading:
+                found = {value for each in self._damaged for value in in_damaged(each)}
+                try:
+                    for file in self._files:
+                        in_file(file, found)
+                except Damaged as error:
+                    retired = self._thread.submit(self._retire, file, error)
+                else:
+                    return found
+            retired.result()
 
-    def _change(self, statement: str, rows: Sequence[tuple[object, ...]]) -> Future[None]:
-        change = _Change(statement, rows, Future())
+    def _change(self, rows: Sequence[Row], removed: Sequence[bytes]) -> Future[None]:
+        change = _Change(rows, removed, Future())
         with self._lock:
             self._waiting.append(change)
             if len(self._waiting) == 1:
                 self._thread.submit(self._write)
         return change.done
 
+    # The rest runs on the writer's thread.
+
     def _write(self) -> None:
         with self._lock:
             changes, self._waiting = self._waiting, []
         try:
-            try:
-                self._commit(changes)
-            except sqlite3.DatabaseError as error:
-                if not _is_broken(error):
-                    raise
-                self._replace(self._generation)
-                self._commit(changes)
-        except Exception as error:  # noqa: BLE001 - whoever waits is told
+            self._delete([name for change in changes for name in change.removed])
+            self._put([row for change in changes for row in change.rows])
+        except Exception as error:  # noqa: BLE001 - raised to the callers
             for change in changes:
                 change.done.set_exception(error)
         else:
             for change in changes:
                 change.done.set_result(None)
 
-    def _commit(self, changes: Sequence[_Change]) -> None:
-        db = self._writer
-        db.execute("BEGIN IMMEDIATE")
-        try:
-            for change in changes:
-                db.executemany(change.statement, change.rows)
-            db.execute("COMMIT")
-        except BaseException:
-            with suppress(sqlite3.Error):  # Some errors have rolled back already.
-                db.execute("ROLLBACK")
-            raise
-        if any(change.statement == _DROP for change in changes):
-            db.execute(f"PRAGMA incremental_vacuum({FREED_PAGES})").fetchall()
+    def _put(self, rows: Sequence[Row]) -> None:
+        while rows:
+            file = next((each for each in self._files if each.size_bytes < self.file_bytes), None)
+            is_new = file is None
+            file = file or self._add_file()
+            try:
+                file.put(rows)
+                if file.size_bytes >= self.file_bytes:
+                    file.shrink()
+            except Damaged as error:
+                self._retire(file, error)
+                if is_new:
+                    raise
+            else:
+                return
 
-    # Generations of the file.
+    def _delete(self, names: Sequence[bytes]) -> None:
+        for file in list(self._files) if names else ():
+            try:
+                file.delete(names)
+            except Damaged as error:
+                self._retire(file, error)
+        self._forget(names)
 
-    def _generations(self) -> list[int]:
+    def _forget(self, names: Collection[bytes]) -> None:
+        for file in self._damaged:
+            with self._reading:
+                for name in names:
+                    file.forget(name)
+
+    def _numbers(self) -> list[int]:
         return sorted(int(entry.name) for entry in self._folder.iterdir() if entry.name.isdecimal())
 
-    def _open(self, generation: int) -> None:
-        """Read and write this file from now on; if that fails, everything is as before."""
-        folder = self._folder / str(generation)
-        make_folder(folder)
-        file = folder / "chunks.sqlite3"
-        writer = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
-        try:
-            for pragma in _PRAGMAS:
-                writer.execute(f"PRAGMA {pragma}").fetchall()
-            writer.executescript(_SCHEMA)
-            has_query = _HAS if writer.execute(_WITHOUT_ROWID).fetchall()[0][0] else _HAS_ROW
-            sync_folder(folder)
-            reader = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
-        except BaseException:
-            writer.close()
-            raise
-        self._writer, self._reader, self._generation = writer, reader, generation
-        self._has_query = has_query
-
-    def _close(self) -> None:
+    def _add_file(self) -> SmallFile:
+        folder = self._folder / str(max(self._numbers(), default=0) + 1)
+        create(folder)
+        file = SmallFile(folder)
         with self._reading:
-            self._reader.close()
-        self._writer.close()
+            self._files.insert(0, file)
+        return file
 
-    def _replace(self, damaged: int) -> None:
-        """Begin a new file, and take over what is right in the damaged one, unless that was done already."""
-        if damaged != self._generation:
-            return
-        _log.error("the file of small chunks is damaged, and is replaced")
+    def _retire(self, file: SmallFile, error: Damaged) -> None:
         with self._reading:
-            former = [self._writer, self._reader] if self._generation else []
-            self._open(max(self._generations()) + 1)
-            for each in former:
-                with suppress(sqlite3.Error):
-                    each.close()
-        self._take_over()
+            if file in self._files:
+                self._files.remove(file)
+                file.close()
+                self._set_aside(file.folder, error)
 
-    def _take_over(self) -> None:
-        """Move all that can be read from older files to this one; a stop in the middle begins again."""
-        *older, _ = self._generations()
-        for generation in older:
-            folder = self._folder / str(generation)
-            with closing(sqlite3.connect(folder / "chunks.sqlite3", isolation_level=None)) as old:
-                try:
-                    found = _salvage(old)
-                    while rows := list(islice(found, SALVAGE_ROWS)):
-                        self._commit([_Change(_ADD, rows, Future())])
-                except (
-                    sqlite3.OperationalError
-                ) as error:  # The disk, not the file: the next start tries again.
-                    _log.error("small chunks stay where they cannot be read", reason=str(error))
+    def _set_aside(self, folder: Path, error: Damaged) -> None:
+        with suppress(OSError):  # On a failing disk it is read where it is.
+            folder = folder.rename(self._folder / f"{DAMAGED_PREFIX}{time.time_ns()}")
+            sync_folder(self._folder)
+        _log.error("a file of small chunks is damaged", folder=str(folder), reason=error.message)
+        self._damaged.append(DamagedFile(folder))
+
+    def _salvage(self, free_bytes: int) -> bool:
+        for file in self._damaged:
+            with self._reading:
+                names = list(islice(file.chunks, MOVED_ROWS))
+                # A partial copy would free nothing. Pages can be half empty, hence the factor.
+                if not names or 2 * (file.stored_bytes + ROW_OVERHEAD_BYTES * len(file.chunks)) > free_bytes:
                     continue
-            shutil.rmtree(folder)
+                contents = [(name, file.read(name)) for name in names if not self._has_good_copy(name)]
+            self._put([row_of(name, content) for name, content in contents if content])
+            self._forget(names)
+            return True
+        return False
 
-
-def _row(name: bytes, content: Content) -> tuple[bytes, int, Content]:
-    smaller = packed(content)
-    return (name, 0, content) if smaller is None else (name, 1, smaller)
-
-
-def _range(part: int) -> tuple[bytes, bytes]:
-    """All names that begin with a byte lie between these; there is none of 33 bytes."""
-    return bytes([part]), bytes([part + 1]) if part < 255 else b"\xff" * 33
-
-
-def _salvage(db: sqlite3.Connection) -> Iterator[tuple[bytes, int, bytes]]:
-    """The intact rows of a damaged file, some of them repeatedly."""
-    db.text_factory = bytes
-    for name, is_packed, body in _reachable(db):
+    def _has_good_copy(self, name: bytes) -> bool:
         with suppress(Damaged):
-            verified(name, body, is_packed=is_packed)
-            yield name, bool(is_packed), body
+            return any(file.read(name) for file in self._files)
+        return False
 
-
-def _reachable(db: sqlite3.Connection) -> Iterator[tuple[Any, ...]]:
-    """A scan ends at a damaged page, so read from both ends: the table, and each range of its index."""
-    for direction in ("ASC", "DESC"):
-        yield from _readable(db, f"{_BY_ROWID} {direction}")
-    for part in range(256):
-        scans = (_readable(db, f"{_BY_NAME} {direction}", *_range(part)) for direction in ("ASC", "DESC"))
-        for (name,) in dict.fromkeys(chain(*scans)):  # One by one, so that a damaged row hides no others.
-            yield from ((name, *row) for row in _readable(db, _GET, name))
-
-
-def _readable(db: sqlite3.Connection, query: str, *parameters: bytes) -> Iterator[tuple[Any, ...]]:
-    """The rows of a query, up to the first that cannot be read; none if it needs missing row ids."""
-    try:
-        yield from islice(db.execute(query, parameters), None)  # Hides `close`, which fails after `db.close`.
-    except sqlite3.DatabaseError as error:
-        if getattr(error, "sqlite_errorcode", 0) & 0xFF in _OF_THE_DISK:
-            raise
-
-
-def _is_broken(error: sqlite3.DatabaseError) -> bool:
-    return getattr(error, "sqlite_errorcode", 0) & 0xFF in _BROKEN
+    def _split(self, free_bytes: int) -> bool:
+        """Earlier versions kept all chunks in one file."""
+        file = next((each for each in self._files if each.size_bytes > 2 * self.file_bytes), None)
+        if file is None:
+            return False
+        size_bytes = file.size_bytes
+        try:
+            with self._reading:
+                contents = {name: file.read(name) for name in file.names(0, 255, MOVED_ROWS)}
+            rows = [row_of(name, content) for name, content in contents.items() if content]
+            if 2 * sum(len(row[2]) for row in rows) > free_bytes:
+                return False
+            self._put(rows)
+            with self._reading:  # Waits for a lookup that has missed the new copies.
+                pass
+            file.delete(row[0] for row in rows)
+            file.shrink()
+        except Damaged as error:
+            self._retire(file, error)
+            return True
+        return bool(rows) or file.size_bytes < size_bytes

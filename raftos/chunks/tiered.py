@@ -18,7 +18,7 @@ from raftos.chunks.cold import ColdTier
 from raftos.chunks.content import CHUNK_BYTES, Content, Damaged, Full, Missing
 from raftos.chunks.disk import Disk
 from raftos.chunks.large import ChunkFile, Large, read_aside
-from raftos.chunks.space import space_of
+from raftos.chunks.space import FLOOR_SHARE, space_of
 
 DEMOTE_ABOVE = 0.8
 PROMOTE_BELOW = 0.9
@@ -85,13 +85,16 @@ class TieredDisk(Disk):
     def is_above(self, share: float) -> bool:
         """Whether more than this share of the hot disk is in use, and demotion could lower that."""
         space = space_of(self._folder)
-        return bool(self.cold.capacity_bytes) and space.available_bytes < space.capacity_bytes * (1 - share)
+        # A small disk's larger reserve counts as used, or the disk would be full before any chunk moved.
+        reserved_bytes = max(0, self.floor_bytes - space.capacity_bytes // FLOOR_SHARE)
+        available_bytes = space.available_bytes - reserved_bytes
+        return bool(self.cold.capacity_bytes) and available_bytes < space.capacity_bytes * (1 - share)
 
     def scan(self, limit: int) -> list[ChunkFile]:
         """Update `hot_bytes`, and return the least recently read hot chunks. Raises OSError."""
 
         def files() -> Iterator[ChunkFile]:
-            total = sum(file.stat().st_size for file in (self._folder / "small").iterdir())
+            total = sum(file.stat().st_size for file in (self._folder / "small").glob("*/*"))
             for part in range(256):
                 for file in self._large.files(part):
                     total += file.size_bytes

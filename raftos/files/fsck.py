@@ -29,7 +29,7 @@ class Fsck:
         self._repair = repair
         self.served = (
             verbs.REPLICAS.by(self._find_replicas),
-            verbs.CHECK.by(self._check),
+            verbs.CHECK.by(self.check),
             verbs.INSPECT.by(self._inspect),
         )
 
@@ -78,9 +78,9 @@ class Fsck:
             if found:
                 lacking.append(verbs.Lack(group, found))
         self._repair.look_through([each.group for each in lacking])
-        return verbs.Inspected(lacking, len(self._store.disk.damaged()), self._store.is_cold_offline)
+        return verbs.Inspected(lacking, self._store.disk.damage_count(), self._store.is_cold_offline)
 
-    async def _check(self, _wanted: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
+    async def check(self, _wanted: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
         status: files.Status = await self._groups.ask(files.Stat("/"), fresh=True)
         await self._groups.placed()
         known: list[members.Member] = (await self._groups.ask(members.List())).items

@@ -58,7 +58,7 @@ def spared_until(file: Path, cluster_id: str, member_id: str, *, is_empty: bool)
     if known is None or (known.cluster_id, known.member_id) != (cluster_id, member_id):
         known = Owner(cluster_id, member_id, 0.0 if is_empty else time.time())
         write_json(file, known)
-    return known.since_s + SPARE_S if known.since_s else 0.0
+    return min(known.since_s, time.time()) + SPARE_S if known.since_s else 0.0
 
 
 class GarbageCollector:
@@ -156,7 +156,8 @@ class GarbageCollector:
         if not by_group:
             return set()
         answer = await self._groups.ask(files.Groups(), fresh=True)
-        holders = {group.group: group.holders for group in answer.items}
+        # A group that is short of holders, as after a recovery, still needs the copy on this member.
+        holders = {group.group: group.holders for group in answer.items if len(group.holders) >= group.copies}
         found: set[bytes] = set()
         for group, names in by_group.items():
             if not holders.get(group) or self._peers.own_id in holders[group]:

@@ -32,6 +32,7 @@ from raftos.files.groups import Groups, checked, choose
 from raftos.files.peers import Peers
 from raftos.files.repair import RepairWorker
 from raftos.files.replication import PreCommitRepair, QuorumWriter
+from raftos.files.salvage import SalvageWorker
 from raftos.files.store import Store
 from raftos.files.tiering import TierWorker
 from raftos.files.upload import Uploads
@@ -88,6 +89,8 @@ class Files:
         self._revision = 0
         self._placed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
+        fsck = Fsck(self.store, self.groups, self.peers, self.repair)
+        self._salvage = SalvageWorker(self.store, self.repair, fsck)
         self.served = (
             verbs.CHOOSE.by(self._choose),
             verbs.LACKING.by(self._find_lacking),
@@ -96,7 +99,7 @@ class Files:
             verbs.KEEP.by(self._keep),
             verbs.READ.by(self._read),
             *Warmer(self.groups, self.peers, self.downloads, self._tiers).served,
-            *Fsck(self.store, self.groups, self.peers, self.repair).served,
+            *fsck.served,
         )
         """Verbs, for the API."""
 
@@ -118,6 +121,7 @@ class Files:
         self._tasks = [
             asyncio.create_task(self._enroll(), name="enroll store"),
             asyncio.create_task(self._follow(), name="follow groups"),
+            asyncio.create_task(self._salvage.run(), name="salvage small chunks"),
         ]
         for name in self.store.disk.damaged():
             self._mend(name)
@@ -270,7 +274,7 @@ class Files:
             lacking=dict(self.repair.lacking),
             lacking_ms=self.repair.lacking_ms(),
             former=self.gc.former,
-            damaged=len(disk.damaged()),
+            damaged=disk.damage_count(),
             tiers=self._tiers.report() if self._tiers else None,
         )
 

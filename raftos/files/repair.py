@@ -96,6 +96,8 @@ class RepairWorker:
         """By group, the bytes of the chunks that this member is to have."""
         self.looked_through: set[int] = set()
         """Groups of which this member has what could be had, as of some moment since it holds them."""
+        self.misses_small_chunks = False
+        """Whether a small chunk was missing that this disk probably had; the salvage worker resets it."""
         self._lacking_since: float | None = None
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -129,6 +131,7 @@ class RepairWorker:
             for known in (self._positions, self._due, self._backoffs, self.lacking, self.sizes):
                 known.pop(group, None)
             self.looked_through.discard(group)
+        self.look_through(list(self._backoffs))  # A member that joined may have brought what is missing.
         for group in self._due:  # Delays `node remove`: that member may have the only copy of a new chunk.
             self._unchecked.add(group)
             self.lacking.setdefault(group, 1)
@@ -288,7 +291,9 @@ class RepairWorker:
             self.lacking.setdefault(group, len(wanted))
         small = [chunk for chunk in wanted if chunk.size_bytes < SMALL_BYTES]
         large = [chunk for chunk in wanted if chunk.size_bytes >= SMALL_BYTES]
+        self.misses_small_chunks |= bool(small) and is_repair
         lacking = await self._fetch_small(group, small)
+        self.misses_small_chunks |= bool(lacking)
         lacking |= deferred.intersection(chunk.hash for chunk in chunks) - here
         turns = asyncio.Semaphore(FETCHES)
 

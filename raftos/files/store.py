@@ -116,7 +116,9 @@ class Store:
 
     def has_room_for_repair(self) -> bool:
         """Replacements for the chunks of an offline cold disk must leave room for new writes."""
-        return not (self.tiered and self.is_cold_offline and self.tiered.is_above(DEMOTE_ABOVE))
+        return self.disk.free_bytes() > 0 and not (
+            self.tiered and self.is_cold_offline and self.tiered.is_above(DEMOTE_ABOVE)
+        )
 
     async def keep(
         self, name: bytes, buffer: memoryview, size_bytes: int, *, is_verified: bool = False

@@ -225,7 +225,7 @@ def test_a_group_that_is_to_be_looked_through_again_is(tmp_path: Path) -> None:
         await keeping.stop()
         [group] = await api.files.groups.in_use()
         keeping.look_through([group])
-        with api.files.store.disk._small._reading:
+        with api.files.store.disk.small._reading:
             look = asyncio.create_task(keeping._catch_up(group))
             await asyncio.sleep(0.2)
             keeping.look_through([group])

@@ -67,7 +67,7 @@ def test_no_chunk_is_said_to_be_here_that_went_while_it_was_looked_for(tmp_path:
         async with store.from_clients.buffer() as buffer:
             buffer[: len(content)] = content
             await store.keep(name, buffer, len(content))
-        with store.disk._small._reading:  # Long chunks are looked for first, and then these.
+        with store.disk.small._reading:  # Long chunks are looked for first, and then these.
             answer = asyncio.ensure_future(store.has([name, bytes(32)]))
             await asyncio.sleep(0.1)
             with store.leaving([name]):
@@ -88,7 +88,7 @@ def test_a_deletion_that_is_cancelled_is_waited_for_all_the_same(tmp_path: Path)
             with store.leaving(names):
                 await store.remove(names)
 
-        with store.disk._small._lock:
+        with store.disk.small._lock:
             deletion = asyncio.create_task(delete())
             await asyncio.sleep(0.1)
             deletion.cancel()

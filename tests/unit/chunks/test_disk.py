@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from raftos.chunks import small
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.content import CHUNK_BYTES, Damaged, Full, Missing, Mistaken, name_of
 from raftos.chunks.disk import SMALL_BYTES, Disk
@@ -157,12 +156,14 @@ def test_broken_index_of_small_chunks_loses_nothing(tmp_path):
     contents = {name_of(each): each for each in (made(700, seed) for seed in range(300))}
     with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
         disk.keep_small(list(contents.items())).result()
-        [(page,)] = disk._small._reader.execute("SELECT rootpage FROM sqlite_schema WHERE type = 'index'")
+        [(page,)] = disk.small._files[0]._reader.execute(
+            "SELECT rootpage FROM sqlite_schema WHERE type = 'index'"
+        )
     with (tmp_path / "small" / "1" / "chunks.sqlite3").open("r+b") as opened:
         opened.seek((page - 1) * 8192)
         opened.write(b"\xff" * 8192)
     with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
-        assert disk.peek(next(iter(contents))) is None
+        assert disk.damage_count() == 1
         assert {name: disk.peek(name) for part in range(256) for name in disk.names(part)} == contents
 
 
@@ -173,9 +174,9 @@ def test_peek_returns_only_verified_content(tmp_path, is_released):
     with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
         name = keep(disk, made(SHORT))
         assert disk.peek(name) == made(SHORT)
-        with disk._small._reading:
+        with disk.small._reading:
             assert disk.peek(name) is None
-        disk._small._writer.execute("UPDATE chunks SET body = zeroblob(1000)")
+        disk.small._files[0]._writer.execute("UPDATE chunks SET body = zeroblob(1000)")
         assert disk.peek(name) is None
         with pytest.raises(Damaged):
             read(disk, name)
@@ -198,11 +199,11 @@ def test_a_broken_page_of_small_chunks_is_found_by_whoever_lists_them(tmp_path: 
     disk.close()
 
 
-def test_a_damaged_copy_counts_no_more_where_it_cannot_be_set_aside(disk: Disk, tmp_path: Path) -> None:
+def test_a_damaged_copy_counts_no_more_on_a_full_disk(disk: Disk) -> None:
     """A full disk must not keep the right copy away."""
     name = keep(disk, made(SHORT))
-    disk._small._writer.execute("UPDATE chunks SET body = zeroblob(1000)")
-    (tmp_path / "damaged" / name.hex()).mkdir()
+    disk.small._files[0]._writer.execute("UPDATE chunks SET body = zeroblob(1000)")
+    disk.floor_bytes = 1 << 60
     with pytest.raises(Damaged):
         read(disk, name)
     assert not disk.has([name])
@@ -282,7 +283,8 @@ def test_small_chunks_that_wait_share_a_sync(disk: Disk, monkeypatch: pytest.Mon
         nonlocal commits
         commits += statement == "COMMIT"
 
-    disk._small._writer.set_trace_callback(count)
+    keep(disk, b"first")
+    disk.small._files[0]._writer.set_trace_callback(count)
     contents = [made(SHORT, seed) for seed in range(200)]
     for done in [disk.keep_small([(name_of(content), content)]) for content in contents]:
         done.result()
@@ -299,28 +301,13 @@ def test_the_same_chunk_from_many_at_once_is_stored(disk: Disk) -> None:
     assert read(disk, name_of(content)) == content
 
 
-def test_an_old_file_of_small_chunks_is_taken_over_at_the_start(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A stop while a damaged file was being replaced costs nothing that could be read, then or later."""
-
-    def refuse(*_: object) -> Iterator[tuple[bytes, int, bytes]]:
-        raise sqlite3.OperationalError("disk I/O error")
-
-    disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
-    name = keep(disk, made(SHORT))
-    disk.close()
+def test_salvage_that_an_earlier_version_left_unfinished_loses_nothing(tmp_path: Path) -> None:
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        name = keep(disk, made(SHORT))
     (tmp_path / "small" / "2").mkdir()
     sqlite3.connect(tmp_path / "small" / "2" / "chunks.sqlite3").close()
-    with monkeypatch.context() as patch:
-        patch.setattr(small, "_readable", refuse)
-        disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
-        assert disk.has([name]) == set()
-        disk.close()
-    disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
-    assert read(disk, name) == made(SHORT)
-    assert [entry.name for entry in (tmp_path / "small").iterdir()] == ["2"]
-    disk.close()
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        assert read(disk, name) == made(SHORT)
 
 
 def damage_small_chunks(folder, damage):
@@ -363,7 +350,6 @@ def test_index_entry_with_wrong_row_id_loses_nothing(tmp_path, first):
         if first == "has":
             assert disk.has([name]) == {name}
         else:
-            with pytest.raises(Damaged):
-                read(disk, name)
+            assert read(disk, name) == contents[name]
         assert {each: read(disk, each) for each in contents} == contents
         assert not disk.damaged()

@@ -1,0 +1,87 @@
+"""Seeded damage to chunk files ends in right data, or in an error and an alarm, after one scan."""
+
+import sqlite3
+from contextlib import closing, suppress
+
+import pytest
+
+from raftos.chunks.content import Damaged, Missing, name_of, verified
+from tests.damage.mutations import CASES, damage
+from tests.unit.chunks.test_disk import keep, made, make_released_layout, read
+from tests.unit.chunks.test_small import maintain, opened
+
+SMALL = [made(40 + 13 * seed**2, seed) for seed in range(60)] + [
+    b"text %d " % n * 90 * n for n in range(1, 21)
+]
+LARGE = [made(200_000), b"text " * 50_000]
+SEEDS = [range(8), pytest.param(range(8, CASES), marks=[pytest.mark.nightly, pytest.mark.timeout(900)])]
+
+
+def readable(disk, contents):
+    found = set()
+    for content in contents:
+        with suppress(Damaged, Missing):
+            assert read(disk, name_of(content)) == content
+            found.add(content)
+    return found
+
+
+def readable_by_sqlite(file, contents):
+    """What was intact before the repair, by a reader that shares no code with it."""
+    found = set()
+    with suppress(sqlite3.Error), closing(sqlite3.connect(f"{file.as_uri()}?immutable=1", uri=True)) as db:
+        db.execute("PRAGMA writable_schema = ON")
+        for content in contents:
+            with suppress(sqlite3.Error, Damaged, TypeError, UnicodeDecodeError):
+                query = "SELECT is_packed, body FROM chunks WHERE name = ?"
+                is_packed, body = db.execute(query, [name_of(content)]).fetchone()
+                found.add(bytes(verified(name_of(content), body, is_packed=is_packed)))
+    return found
+
+
+@pytest.mark.parametrize("seeds", SEEDS)
+def test_salvage_keeps_all_that_is_intact_in_a_small_chunk_file(tmp_path, seeds):
+    for seed in seeds:
+        folder = tmp_path / str(seed)
+        if seed % 2:
+            make_released_layout(folder)
+        with opened(folder) as disk:
+            disk.keep_small([(name_of(each), each) for each in SMALL]).result()
+        file = folder / "small" / "1" / "chunks.sqlite3"
+        case = f"seed {seed}: {damage(file, seed)}"
+        left = file.read_bytes() if file.exists() else None
+        intact = readable_by_sqlite(file, SMALL) | {each for each in SMALL if each in (left or b"")}
+        with opened(folder) as disk:
+            if readable(disk, SMALL) != set(SMALL):
+                disk.small.check()
+                for part in range(256):  # The scrub.
+                    for name in disk.names(part):
+                        with suppress(Damaged, Missing):
+                            read(disk, name)
+            maintain(disk)
+            found = readable(disk, SMALL)
+            assert found >= intact, case
+            assert disk.has([name_of(each) for each in SMALL]) == set(map(name_of, found)), case
+            assert found == set(SMALL) or disk.damage_count(), case
+            for kept in disk.small.damaged_files if left else ():
+                assert (kept / file.name).read_bytes() == left, case
+            disk.keep_small([(name_of(each), each) for each in set(SMALL) - found]).result()
+            disk.small.discard_damaged(disk.small.damaged_files)
+        with opened(folder) as disk:
+            assert readable(disk, SMALL) == set(SMALL), case
+
+
+@pytest.mark.parametrize("seeds", SEEDS)
+def test_damaged_large_chunk_is_kept_until_it_is_replaced(tmp_path, seeds):
+    with opened(tmp_path) as disk:
+        for seed in seeds:
+            content = LARGE[seed % 2]
+            name = keep(disk, content)
+            assert not disk.damage_count()
+            [file] = tmp_path.glob(f"chunks/*/{name.hex()}*")
+            case = f"seed {seed}: {damage(file, seed)}"
+            left = file.read_bytes() if file.exists() else None
+            if not readable(disk, [content]):
+                assert not disk.has([name]), case
+                assert left is None or (tmp_path / "damaged" / file.name).read_bytes() == left, case
+            keep(disk, content)

@@ -1,0 +1,131 @@
+"""Small-chunk files: their size, their salvage, and the space that both need."""
+
+import os
+import shutil
+import signal
+from contextlib import closing
+
+import pytest
+
+from raftos.chunks import small
+from raftos.chunks.content import name_of
+from raftos.chunks.disk import Disk
+from tests.unit.chunks.test_disk import BUFFERS, made, make_released_layout, read
+
+CONTENTS = {name_of(each): each for each in (made(50 + 97 * seed, seed) for seed in range(300))}
+
+
+def opened(folder):
+    return closing(Disk(folder, BUFFERS, floor_bytes=0))
+
+
+def fill(folder):
+    with opened(folder) as disk:
+        disk.keep_small(list(CONTENTS.items())).result()
+    return folder / "small" / "1" / "chunks.sqlite3"
+
+
+def maintain(disk):
+    while disk.small.maintain(disk.free_bytes()):
+        pass
+
+
+def used_bytes(folder):
+    return sum(file.stat().st_size for file in folder.glob("small/*/*"))
+
+
+def everything(disk):
+    return {name: read(disk, name) for name in disk.has(CONTENTS)}
+
+
+HEADER_DAMAGE = {
+    "zeroed header": lambda raw: bytes(512) + raw[512:],
+    "write version": lambda raw: raw[:18] + b"\x06" + raw[19:],
+    "column name": lambda raw: raw.replace(b"is_packed", b"is_pacjed"),
+    "schema text": lambda raw: raw.replace(b"CREATE TABLE", b"CREATE \xd4ABLE"),
+}
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+@pytest.mark.parametrize("kind", HEADER_DAMAGE)
+def test_damaged_header_or_schema_loses_no_chunk(tmp_path, kind, is_released):
+    if is_released:
+        make_released_layout(tmp_path)
+    file = fill(tmp_path)
+    file.write_bytes(damaged := HEADER_DAMAGE[kind](file.read_bytes()))
+    with opened(tmp_path) as disk:
+        [folder] = disk.small.damaged_files
+        disk.small.discard_damaged([folder])
+        maintain(disk)
+        assert (folder / file.name).read_bytes() == damaged
+        disk.small.discard_damaged([folder])
+    with opened(tmp_path) as disk:
+        assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
+
+
+def test_chunks_in_the_log_survive_the_loss_of_the_database(tmp_path):
+    with opened(tmp_path / "live") as disk:
+        disk.keep_small(list(CONTENTS.items())).result()
+        shutil.copytree(tmp_path / "live", tmp_path / "killed")
+    (tmp_path / "killed" / "small" / "1" / "chunks.sqlite3").write_bytes(b"")
+    with opened(tmp_path / "killed") as disk:
+        assert everything(disk) == CONTENTS
+
+
+def test_salvage_without_room_writes_nothing_and_serves_in_place(tmp_path):
+    file = fill(tmp_path)
+    file.write_bytes(HEADER_DAMAGE["zeroed header"](file.read_bytes()))
+    before = used_bytes(tmp_path)
+    with opened(tmp_path) as disk:
+        assert not disk.small.maintain(before // 2)
+        assert (everything(disk), used_bytes(tmp_path)) == (CONTENTS, before)
+        disk.remove(list(CONTENTS)[50:])
+        assert disk.small.maintain(before // 2)
+        assert everything(disk).keys() == set(list(CONTENTS)[:50])
+
+
+@pytest.mark.parametrize("commits", [0, 1, 2])
+def test_kill_during_a_salvage_loses_nothing(tmp_path, commits):
+    file = fill(tmp_path)
+    file.write_bytes(HEADER_DAMAGE["zeroed header"](file.read_bytes()))
+    if (child := os.fork()) == 0:
+        try:
+            disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
+            for _ in range(commits):
+                disk.small.maintain(disk.free_bytes())
+        finally:
+            os.kill(os.getpid(), signal.SIGKILL)
+    os.waitpid(child, 0)
+    with opened(tmp_path) as disk:
+        assert everything(disk) == CONTENTS
+        maintain(disk)
+        disk.small.discard_damaged(disk.small.damaged_files)
+        assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
+
+
+def test_integrity_check_finds_chunks_that_the_index_hides(tmp_path):
+    file = fill(tmp_path)
+    name = list(CONTENTS)[49]
+    file.write_bytes(file.read_bytes().replace(name + bytes([50]), name[:-1] + bytes([name[-1] ^ 1, 50])))
+    with opened(tmp_path) as disk:
+        assert not disk.has([name])
+        disk.small.check()
+        assert everything(disk) == CONTENTS
+
+
+def test_deletes_give_space_back(tmp_path):
+    fill(tmp_path)
+    with opened(tmp_path) as disk:
+        disk.remove(list(CONTENTS))
+        assert used_bytes(tmp_path) < 100_000
+
+
+def test_oversized_file_is_split(tmp_path, monkeypatch):
+    make_released_layout(tmp_path)
+    fill(tmp_path)
+    monkeypatch.setattr(small, "MAX_FILE_BYTES", 500_000)
+    monkeypatch.setattr(small, "MOVED_ROWS", 16)
+    with opened(tmp_path) as disk:
+        maintain(disk)
+        assert everything(disk) == CONTENTS
+    assert max(file.stat().st_size for file in tmp_path.glob("small/*/*")) <= 1_000_000
