@@ -13,7 +13,7 @@ import re
 import ssl
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from io import BytesIO
@@ -26,6 +26,7 @@ SILENCE_S = 30.0
 PAUSE_S = 0.1
 BLOCK_BYTES = 1 << 20
 _CONTENT = "/v1/files/content"
+_CHANGED = "it changed during the upload; stop all processes that write outputs before the job exits"
 _CERTIFICATE = "(?s)-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----"
 _IGNORE_DATES = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME, as in `raftos.security.tls`."""
@@ -62,10 +63,24 @@ class Api(threading.local):
             return None
 
     def command(self, name: str, /, **fields: object) -> Any:
-        return self._request("POST", f"/v1/{name}", json.load, BytesIO(json.dumps(fields).encode()))
+        body = json.dumps(fields).encode()
+        headers = {"Content-Length": str(len(body)), "Content-Type": "application/json"}
+        return self._request("POST", f"/v1/{name}", json.load, BytesIO(body), headers)
 
     def upload(self, path: str, file: IO[bytes]) -> None:
-        self._request("PUT", _CONTENT + quote(os.fsencode(path)), json.load, file)
+        """Store a file. It is read twice, and the member rejects it if the two readings differ."""
+        size_bytes = file.seek(0, os.SEEK_END)
+        digest = _sha256(file, size_bytes)
+        headers = {
+            "Content-Length": str(size_bytes),
+            "Content-Digest": f"sha-256=:{base64.b64encode(digest).decode()}:",
+        }
+        try:
+            self._request("PUT", _CONTENT + quote(os.fsencode(path)), json.load, file, headers)
+        except JobError as error:
+            if _sha256(file, size_bytes) != digest:
+                raise JobError(_CHANGED) from error
+            raise
 
     def download(self, path: str, file: IO[bytes]) -> str:
         """Write a stored file to `file`, and return its SHA-256."""
@@ -87,12 +102,17 @@ class Api(threading.local):
         return str(self._request("GET", _CONTENT + quote(path), receive))
 
     def _request(
-        self, method: str, target: str, read: Callable[[HTTPResponse], Any], body: IO[bytes] | None = None
+        self,
+        method: str,
+        target: str,
+        read: Callable[[HTTPResponse], Any],
+        body: IO[bytes] | None = None,
+        headers: dict[str, str] | None = None,
     ) -> Any:
         deadline_s = None
         while True:
             try:
-                response = self._send(method, target, body)
+                response = self._send(method, target, body, headers or {})
                 if response.status == 200:
                     return read(response)
                 error = json.load(response)["error"]
@@ -111,17 +131,19 @@ class Api(threading.local):
             self._endpoints.append(self._endpoints.pop(0))
             time.sleep(PAUSE_S)
 
-    def _send(self, method: str, target: str, body: IO[bytes] | None) -> HTTPResponse:
+    def _send(
+        self, method: str, target: str, body: IO[bytes] | None, headers: dict[str, str]
+    ) -> HTTPResponse:
         if self._connection is None or self._connection.sock is None:
             self._connection = self._connect()
-        headers = {"Authorization": f"Bearer {self._token}"}
-        if method == "POST":
-            headers["Content-Type"] = "application/json"
-        if body is not None:
-            headers["Content-Length"] = str(body.seek(0, os.SEEK_END))
-            body.seek(0)
+        blocks = None if body is None else _blocks(body, int(headers["Content-Length"]))
         try:
-            self._connection.request(method, target, body, headers)
+            self._connection.request(
+                method, target, blocks, {"Authorization": f"Bearer {self._token}", **headers}
+            )
+        except JobError:
+            self._connection.close()
+            raise
         except ConnectionError:  # A member rejects an upload without reading it; its response says why.
             if method != "PUT":
                 raise
@@ -156,3 +178,20 @@ class Api(threading.local):
                 context.verify_flags |= _IGNORE_DATES
                 return context
         raise ConnectionError(f"{address} does not belong to this cluster")
+
+
+def _blocks(file: IO[bytes], size_bytes: int) -> Iterator[bytes]:
+    """Exactly the first `size_bytes` of a file, even if it grows meanwhile."""
+    file.seek(0)
+    while size_bytes:
+        if not (block := file.read(min(size_bytes, BLOCK_BYTES))):
+            raise JobError(_CHANGED)
+        size_bytes -= len(block)
+        yield block
+
+
+def _sha256(file: IO[bytes], size_bytes: int) -> bytes:
+    digest = hashlib.sha256()
+    for block in _blocks(file, size_bytes):
+        digest.update(block)
+    return digest.digest()

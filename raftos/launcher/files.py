@@ -64,7 +64,7 @@ def upload_tree(api: Api, directory: Path, folder: str) -> None:
     def upload(local: Path) -> None:
         name = local.relative_to(directory)
         try:
-            with local.open("rb") as file:
+            with local.open("rb", buffering=0) as file:
                 api.upload(f"{folder}/{name}", file)
         except JobError as error:
             raise JobError(f"cannot store {str(name)!r}: {error}") from error

@@ -31,6 +31,7 @@ from blake3 import blake3
 
 from raftos.client.core import Core
 from raftos.client.transfer.bundler import Chunk, Short
+from raftos.client.transfer.change_guard import ChangeGuard, guard_for
 from raftos.client.transfer.chunker import Chunker
 from raftos.client.transfer.sender import Sender
 from raftos.errors import Conflict, Denied, RaftosError
@@ -243,6 +244,7 @@ class Source:
         self._sha256 = sha256()
         self.size_bytes = size_bytes
         self.attributes = Attributes()
+        self.guard: ChangeGuard | None = None
         self.over = over
         """Set once nobody wants more of it."""
 
@@ -250,11 +252,16 @@ class Source:
         return self.chunker.cut(data)
 
     def window(self) -> list[Chunk]:
-        """The next chunks; none at the end. Blocks, and raises OSError."""
+        """The next chunks; none at the end. Blocks. Raises OSError, and RaftosError if the file changed."""
         chunks = []
         for piece in islice(self._pieces, WINDOW):
             self._sha256.update(piece)
             chunks.append(Chunk(blake3(piece).digest(), piece))
+            if self.guard:
+                self.guard.add(len(piece), chunks[-1].name)
+        if self.guard and len(chunks) < WINDOW:
+            guard, self.guard = self.guard, None
+            guard.verify()
         return chunks
 
     def digest(self) -> str:
@@ -276,7 +283,9 @@ def _split(rest: memoryview, cut: Cut) -> Iterator[memoryview]:
 def file_source(file: BinaryIO | RawIOBase, size_bytes: int | None = None) -> Source:
     """The rest of a binary file, also of a pipe."""
     over = Event()
-    return Source(partial(_read, file, size_bytes, over), size_bytes, over)
+    source = Source(partial(_read, file, size_bytes, over), size_bytes, over)
+    source.guard = guard_for(file)
+    return source
 
 
 _BUFFERS = WINDOW * (AHEAD + 2)
