@@ -145,6 +145,7 @@ class Driver:
             build=self._version,
             contexts=self._links,
             refused=self._refused,
+            configured={voter.id: voter.peer_address for voter in config.voters},
         )
         self._peer_rpc = PeerRpc(self._transport.send, self._answer)
         self._disk = Disk(self._loop.call_soon_threadsafe)

@@ -8,6 +8,7 @@ The transport knows nothing of Raft. Its rules:
   is told of the old before `linked` of the new. While a link stands, nobody dials.
 - Each side tells, authenticated, where its peers shall dial it. What a peer tells replaces what was
   known (`moved`, before `linked`): a member that came back elsewhere is known again by everybody it reaches.
+- A peer that is not at its known address is also dialled at the configured one: all members may have moved.
 - A **guest** proves the secret, but its id is not among `peers`: it may belong to a configuration not
   heard of yet. It is linked as others are, and never dialled; 64 guests are the limit.
 - A link has a generation, the same on both ends and rising (see `handshake.py`). Frames are sent
@@ -106,11 +107,13 @@ class Transport:
         build: str = "",
         contexts: tls.Links | None = None,
         refused: Callable[[], None] = lambda: None,
+        configured: Mapping[str, str] | None = None,
     ) -> None:
         """Nothing is opened yet. Peers are told to dial `advertise_address`, by default `listen_address`.
 
         With an empty one they are told nothing, and keep the address that they were given. `contexts` are for
         TLS, which every link is within then; `refused()` is called for each stranger that was turned away.
+        `configured` has a second address for some peers, which is dialled when the known one fails.
 
         Raises StartupError for an address that is not host:port, and for what no peer would accept.
         """
@@ -121,6 +124,7 @@ class Transport:
         self._settings = settings
         self._listen_address = listen_address
         self._peers: dict[str, str] = {}
+        self._configured = configured or {}
         self._links = _Links(listener, self._peers, refused)
         self._diallers: dict[str, asyncio.Task[None]] = {}
         self._tls = contexts
@@ -277,9 +281,19 @@ class Transport:
 
     async def _dial_once(self, peer: str) -> bool:
         """Make one link and wait for its end; False if there was none or it fell at once."""
-        host, port = split_address(self._peers[peer])
+        known, loop = self._peers[peer], asyncio.get_running_loop()
+        for address in dict.fromkeys((known, self._configured.get(peer, known))):
+            started_s = loop.time()
+            if await self._dial_address(peer, address):
+                return loop.time() - started_s >= self._settings.ping_after_s
+            if self._links.standing(peer):
+                break
+        return False
+
+    async def _dial_address(self, peer: str, address: str) -> bool:
+        """Connect and wait for the end of the connection; True if the handshake succeeded."""
+        host, port = split_address(address)
         loop = asyncio.get_running_loop()
-        started_s = loop.time()
         # Begun before connecting, so that it gives way to a link made in the meantime.
         handshake = self._dialling(peer)
         try:
@@ -294,7 +308,7 @@ class Transport:
             self._links.complain(peer, f"{host}:{port}", f"it cannot be reached: {_cause(error)}")
             return False
         await link.ended.wait()
-        return link.generation > 0 and loop.time() - started_s >= self._settings.ping_after_s
+        return link.generation > 0
 
     def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
