@@ -44,6 +44,7 @@ def test_one_counts_on_a_page_nobody_wrote(counting: Path, home: Path) -> None:
     """It is listed, adds, refuses with the domain's own words, and answers."""
     with browser.page() as page:
         page.goto(printed("raftos dashboard --print", home))
+        page.on("dialog", lambda dialog: dialog.accept())
         page.get_by_role("link", name="More").click()
         page.get_by_role("link", name="counters").click()
         page.get_by_role("heading", name="counters").wait_for()

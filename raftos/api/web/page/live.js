@@ -38,6 +38,10 @@ export class Refused extends Error {
   }
 }
 
+let wallOffset = 0;
+/** The members' wall clock in milliseconds, which the times in responses refer to. */
+export const clusterWallMs = () => Date.now() + wallOffset;
+
 export const credential = () => ({ Authorization: `Bearer ${localStorage.getItem(TOKEN) ?? ""}` });
 
 export async function ask(path, { body, method, headers, signal: aborted, wait_ms = 5000 } = {}) {
@@ -50,6 +54,7 @@ export async function ask(path, { body, method, headers, signal: aborted, wait_m
   });
   const now = Number(answer.headers.get("raftos-time"));
   if (now && Math.abs(Date.now() - now - ahead.value) > 1500) ahead.value = Date.now() - now;
+  if (now) wallOffset = now + Number(answer.headers.get("raftos-ahead-ms")) - Date.now();
   if (answer.status === 401 && localStorage.getItem(TOKEN)) forget();
   const value = await answer.json();
   if (!answer.ok) throw new Refused(value.error, answer.status);
@@ -205,6 +210,23 @@ function longer(known, more) {
   };
 }
 
+// Another member is another origin, so the page is loaded again and its forms are emptied.
+const editedFields = new Set();
+let staysForInput = false;
+addEventListener("input", ({ target }) => {
+  for (const field of editedFields) if (!field.isConnected) editedFields.delete(field);
+  if (target.form && ["text", "textarea"].includes(target.type)) editedFields.add(target);
+});
+
+/** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
+function mayLeave() {
+  const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
+  if (![...editedFields].some(isUnsaved)) return true;
+  staysForInput ||= !confirm(`${via.value} is not responding. Continue on another member and discard your unsaved input?`);
+  if (staysForInput) trouble.value = `${via.value} is not responding. Copy your unsaved input, then open another page to continue`;
+  return !staysForInput;
+}
+
 /** The member that served this page is gone: go on at the first other one that answers, at the same place. */
 async function moveOn() {
   const nodes = status.value?.nodes ?? [];
@@ -216,7 +238,7 @@ async function moveOn() {
       await fetch(`${endpoint}/livez`, { mode: "no-cors", signal: AbortSignal.timeout(1500) });
       return endpoint;
     }));
-    location.replace(`${next}/#enter=${code ?? ""}${location.hash.replace(/^#/, "")}`);
+    if (mayLeave()) location.replace(`${next}/#enter=${code ?? ""}${location.hash.replace(/^#/, "")}`);
   } catch {
     trouble.value = "No member is reachable";
   }

@@ -8,6 +8,13 @@ const under = (folder, name) => (folder === "/" ? `/${name}` : `${folder}/${name
 /** The address of a file's contents; slashes stay what they are. */
 const contents = (path) => `/v1/files/content${path.split("/").map(encodeURIComponent).join("/")}`;
 
+/** The header that keeps an upload from replacing a version that the user has not confirmed; null to skip the file. */
+async function conditionFor(path) {
+  const found = await fetch(contents(path), { method: "HEAD", headers: credential(), cache: "no-store" });
+  if (!found.ok) return { "If-None-Match": "*" };
+  return confirm(`${path} exists. Replace version ${found.headers.get("raftos-version")}?`) ? { "If-Match": found.headers.get("etag") } : null;
+}
+
 export function Files({ rest }) {
   const path = `/${rest.filter(Boolean).join("/")}`;
   return html`<${Place} key=${path} path=${path} />`;
@@ -34,8 +41,10 @@ function Folder({ path }) {
     for (const file of files) {
       const target = under(path, file.name);
       try {
+        const condition = await conditionFor(target);
+        if (!condition) continue;
         setSaid({ ok: `${file.name}: sending ${bytes(file.size)} …` });
-        const answered = await fetch(contents(target), { method: "PUT", body: file, headers: credential() });
+        const answered = await fetch(contents(target), { method: "PUT", body: file, headers: { ...credential(), ...condition } });
         if (!answered.ok) throw new Error((await answered.json()).error.message);
         done += 1;
       } catch (error) {
@@ -43,7 +52,7 @@ function Folder({ path }) {
         return;
       }
     }
-    setSaid({ ok: `${done} ${done === 1 ? "file is" : "files are"} stored on a majority of the replicas.` });
+    setSaid({ ok: `${done} ${done === 1 ? "file is" : "files are"} stored on a majority of the replicas.${done < files.length ? ` ${files.length - done} skipped.` : ""}` });
   };
   const drop = (event) => { event.preventDefault(); if (may("user")) put([...event.dataTransfer.files]); };
   const create = async (event) => {
@@ -60,7 +69,7 @@ function Folder({ path }) {
   return html`
     <section class=${over ? "card over" : "card"} onDragOver=${(event) => { event.preventDefault(); setOver(true); }} onDragLeave=${() => setOver(false)} onDrop=${drop}>
       <header><${Trail} path=${path} />
-        ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => put([...event.target.files])} /></label>`}</header>
+        ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => { put([...event.target.files]); event.target.value = ""; }} /></label>`}</header>
       <${Said} said=${said} />${problem && html`<p class="problem">${problem}</p>`}
       ${answer && !answer.items.length ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(answer?.items ?? []).map(row)}</ul>`}
       ${answer?.next && html`<p class="hint">There are more: <${Command}>${shell("raftos fs ls", path)}<//></p>`}
@@ -90,6 +99,7 @@ function File({ path, stat }) {
   const act = (does, fields) => async () => {
     try { await command(`files/${does}`, { path, ...fields }); setSaid(null); if (does === "remove") location.hash = to("files", ...path.split("/").slice(1, -1)); } catch (error) { setSaid({ bad: error.message }); }
   };
+  const remove = () => confirm(`Delete ${path}? It can be restored only while its folder retains deleted files.`) && act("remove", { expect_version: stat.version })();
   const facts = [["Size", bytes(stat.size_bytes)], ["Version", number(stat.version)], ["Written", since(stat.modified_ms)], ["Copies", where ? `on ${where.replicas.join(", ") || "no reachable member"}` : `${stat.copies} wanted`], ["SHA-256", html`<code>${stat.sha256}</code>`]];
   return html`
     <section class="card">
@@ -97,7 +107,7 @@ function File({ path, stat }) {
       <dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
       <${Said} said=${said} />
     </section>
-    <section class="card"><header><h2>Versions</h2>${may("user") && html`<button class="quiet danger" onClick=${act("remove")}>Delete the file</button>`}</header>
+    <section class="card"><header><h2>Versions</h2>${may("user") && html`<button class="quiet danger" onClick=${remove}>Delete the file</button>`}</header>
       <ul class="rows">${(log?.items ?? []).map((each) => html`
         <li key=${each.version} class="kept"><span><b>${each.version}</b> ${each.deleted ? "deleted" : bytes(each.size_bytes)} ${each.author && `by ${each.author}`}</span><small>${ago(each.modified_ms)}</small>
           ${!each.deleted && html`<button class="quiet" onClick=${fetchIt(each.version)}>Download</button>`}

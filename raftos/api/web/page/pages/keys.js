@@ -1,10 +1,25 @@
 // Keys: found by the beginning of their name, changed without overwriting anybody.
 
 import { Command, Empty, Icon, Back, Said, Split, bytes, html, number, shell, to, useEffect, useRef, useState, wall } from "../lib.js";
-import { command, may, on, query } from "../live.js";
+import { clusterWallMs, command, may, on, query } from "../live.js";
 
 const PAGE = 100, MOST = 500, GATHER_MS = 500, TYPING_MS = 120;
 const ABSENT = { version: 0 };
+const MIN_TTL_MS = 1000;
+
+/** A textarea shows every line ending as LF. */
+const shown = (text) => text.replace(/\r\n?/g, "\n");
+
+/** Apply an edit of `shown(before)` to `before`, keeping its line endings. New lines use CRLF if it has any. */
+function withEdit(before, typed) {
+  if (!before.includes("\r")) return typed;
+  const units = before.match(/\r\n|[^]/g), old = shown(before), shorter = Math.min(old.length, typed.length);
+  let head = 0, tail = 0;
+  while (head < shorter && old[head] === typed[head]) head += 1;
+  while (head + tail < shorter && old.at(-1 - tail) === typed.at(-1 - tail)) tail += 1;
+  const inserted = typed.slice(head, typed.length - tail).replaceAll("\n", before.includes("\r\n") ? "\r\n" : "\n");
+  return units.slice(0, head).join("") + inserted + units.slice(units.length - tail).join("");
+}
 
 export function Keys({ rest }) {
   const chosen = rest.length ? rest.join("/") : undefined; // Whoever types an address leaves slashes as they are.
@@ -48,7 +63,7 @@ export function Keys({ rest }) {
 /** The text in the form is the user's own until it is saved: what others write is shown, never put in its place. */
 function Key({ name, fresh }) {
   const isNew = name === "", [known, setKnown] = useState(null), [text, setText] = useState(""), [key, setKey] = useState(""), [said, setSaid] = useState(null);
-  const request = useRef(null); // The id of a write whose outcome is unknown: the same again counts once.
+  const request = useRef(null); // A write whose outcome is unknown, with its id, so that a retry is applied once.
   const [theirs, setTheirs] = useState(null), [saving, setSaving] = useState(false); // `theirs` conflicts with the form's text.
   const current = useRef();
   current.current = { known, text, theirs };
@@ -84,7 +99,8 @@ function Key({ name, fresh }) {
   };
   const save = async (event) => {
     event.preventDefault();
-    const wanted = { key: isNew ? key : name, value: text, expect_version: known?.version ?? 0, ...(request.current ? { request_id: request.current } : {}) };
+    const ttl_ms = known?.expires_ms ? Math.max(MIN_TTL_MS, known.expires_ms - clusterWallMs()) : null;
+    const wanted = request.current ?? { key: isNew ? key : name, value: text, expect_version: known?.version ?? 0, ttl_ms };
     setSaving(true);
     setSaid(null);
     try {
@@ -93,7 +109,8 @@ function Key({ name, fresh }) {
       if (isNew) location.hash = to("keys", key);
       else await verify(done);
     } catch (error) {
-      request.current = error.message.match(/request_id ([0-9a-f-]{36})/)?.[1] ?? null;
+      const request_id = error.message.match(/request_id ([0-9a-f-]{36})/)?.[1];
+      request.current = request_id ? { ...wanted, request_id } : null;
       setSaid({ bad: error.message });
     }
     setSaving(false);
@@ -109,12 +126,12 @@ function Key({ name, fresh }) {
   };
   const facts = known === ABSENT ? "does not exist" : known && `version ${known.version} · revision ${number(known.revision)}${known.expires_ms ? ` · expires ${wall(known.expires_ms).toLocaleTimeString()}` : ""}`;
   return html`
-    <form class="card pane" onSubmit=${save}>
+    <form class="card pane" onSubmit=${save} data-saved=${String(text === (known?.value ?? ""))}>
       <header><${Back} page="keys" /><h2>${isNew ? "A new key" : name}</h2>${known && html`<small>${facts}</small>`}</header>
       ${isNew && html`<label>Key<input required value=${key} onInput=${(event) => { setKey(event.target.value); request.current = null; }} /></label>`}
       ${known?.value_base64 ? html`<p class="hint grow">Not text: ${bytes(Math.floor(known.value_base64.length * 0.75))}.</p>` : html`
         <label class="grow"><span class="unseen">Value</span>
-          <textarea spellcheck="false" readonly=${!may("user") || !(isNew || known)} value=${text} onInput=${(event) => { setText(event.target.value); request.current = null; }}></textarea></label>`}
+          <textarea spellcheck="false" readonly=${!may("user") || !(isNew || known)} value=${shown(text)} onInput=${(event) => { setText(withEdit(text, event.target.value)); request.current = null; }}></textarea></label>`}
       ${!(theirs && said?.ok) && html`<${Said} said=${said} />`}
       ${theirs && html`<${Theirs} found=${theirs} take=${() => take(theirs)} keep=${() => adopt({ ...theirs, value_base64: null })} />`}
       <footer>

@@ -117,6 +117,7 @@ function Form({ api, path, does }) {
         else if (type === "integer" || type === "number") given[label] = Number(box.value);
         else given[label] = does.requestBody && (type === "array" || type === "object") ? JSON.parse(box.value) : box.value;
       }
+      if (does.requestBody && !confirm(`Run ${name}? ${does.summary}`)) return;
       setSaid({ answer: await (does.requestBody ? command(name, given) : query(name, { ...consistency(does), ...given })) });
     } catch (error) {
       setSaid({ bad: error.message });
@@ -125,7 +126,7 @@ function Form({ api, path, does }) {
   const field = ([label, each]) => html`
     <label><span>${words(label)}</span>
       <input name=${label} type=${{ boolean: "checkbox", integer: "number", number: "number" }[kind(each)] ?? "text"} required=${required.includes(label) && kind(each) !== "boolean"}
-        min=${each.minimum} max=${each.maximum} placeholder=${typeof each.default === "object" ? "" : each.default ?? ""} />
+        defaultChecked=${each.default === true} min=${each.minimum} max=${each.maximum} placeholder=${typeof each.default === "object" ? "" : each.default ?? ""} />
       <small>${each.description}</small></label>`;
   return html`
     <details><summary><b>${verb(path)}</b> <small>${does.summary}</small></summary>

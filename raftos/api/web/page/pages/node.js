@@ -70,6 +70,7 @@ function Drain({ name }) {
   const agent = answer?.items.find((each) => each.name === name);
   if (!agent || !may("operator")) return null;
   const go = async () => {
+    if (!agent.draining && !confirm(`Drain ${name}? It gets no new tasks, and its service instances move to other nodes.`)) return;
     try { await command(agent.draining ? "agents/undrain" : "agents/drain", { name }); setProblem(""); } catch (error) { setProblem(error.message); }
   };
   return html`${problem && html`<span class="problem">${problem}</span>`}

@@ -34,6 +34,7 @@ function Service({ name }) {
   const scale = (event) => {
     event.preventDefault();
     const replicas = event.target.replicas.valueAsNumber;
+    if (replicas < service.desired && !confirm(`Scale ${name} down from ${service.desired} to ${replicas}?`)) return;
     send("scale", { replicas }, `Scaled to ${replicas}.`);
   };
   const rollBack = () => confirm(`Roll ${name} back to its last healthy version?`) && send("rollback", {}, "Rollback started.");

@@ -89,7 +89,7 @@ function Task({ id }) {
       ${task.attempts?.length > 1 && html`<${Attempts} attempts=${task.attempts.slice(0, -1)} />`}
       <${Said} said=${said} />
       <footer>
-        ${may("user") && OPEN.has(task.state) && html`<button class="quiet danger" onClick=${act("cancel")}>Cancel</button>`}
+        ${may("user") && OPEN.has(task.state) && html`<button class="quiet danger" onClick=${() => confirm(`Cancel task ${id} and stop its processes?`) && act("cancel")()}>Cancel</button>`}
         ${may("user") && ["failed", "cancelled"].includes(task.state) && html`<button class="quiet" onClick=${act("retry")}>Run again</button>`}
         ${may("user") && html`<a class="quiet" href=${to("tasks", id, "copy")}>Run another like it</a>`}
         <span class="grow"></span><${Command}>${shell("raftos task logs -f", id)}<//>
