@@ -40,6 +40,7 @@ from raftos.agent.exec import SESSION
 from raftos.agent.gpu_sampler import GpuSampler
 from raftos.agent.instances import InstanceMonitor
 from raftos.agent.job_runtime import JobRuntime
+from raftos.agent.output_names import OutputNames, run_in
 from raftos.agent.output_store import OutputStore
 from raftos.agent.ports import PortReservations
 from raftos.agent.session import tmux
@@ -143,6 +144,7 @@ class Agent:
         self.supervisor = SupervisorClient(folder, self._heard, kind=kind, stand_in=_stand_in(settings))
         self.sessions = SessionMonitor(self.supervisor, self._gpus)
         self.output_store = OutputStore(folder / "output")
+        self.output_names = OutputNames(folder / "output-clusters.json")
         self.on_errands: Callable[[Sequence[Errand]], None] | None = None
         """Takes requests for a machine that does not listen."""
         self._ports = PortReservations(pick_ports)
@@ -209,7 +211,9 @@ class Agent:
             # Everything an earlier daemon left is found or ended before the cluster hears of this one.
             await first_of(supervisor, self.supervisor.caught_up.wait())
             await asyncio.to_thread(self._clear_work)
-            await asyncio.to_thread(self.output_store.find, self._attempts.is_running)
+            await asyncio.to_thread(
+                self.output_store.find, lambda name: self._attempts.is_running(run_in(name))
+            )
             self._spawn(self._renew_overdue_leases(), self._chores)
             self._spawn(self._gpus.run(), self._chores)
             self._spawn(self.sessions.run(), self._chores)
@@ -285,6 +289,8 @@ class Agent:
         rest_s = RETRY_S
         try:
             told = await self._cluster.ask(verb, sync)
+            if number > self._taken and self.output_names.switch_to(told.cluster_id):
+                await asyncio.to_thread(self.output_names.save)
             self._rejected_s = None
             self._note_trouble(told.refused or None)
             if told.errands and self.on_errands is not None:
@@ -400,7 +406,7 @@ class Agent:
             user=account.user, uid=account.uid, home=account.home,
             folder=spec.cwd,
             scratch=f"{self._settings.work}/{run}",
-            output=f"{self.supervisor.folder}/output/{run}",
+            output=f"{self.supervisor.folder}/output/{self.output_names.of(run)}",
             until_s=until_s,
             time_limit_s=None if spec.time_limit_ms is None else spec.time_limit_ms / 1000,
             memory_bytes=needs.get("memory") or self._settings.memory_bytes,
@@ -463,7 +469,7 @@ class Agent:
                     _remove_tree(left)
             for event in events:
                 if event.end.output_bytes:
-                    self.output_store.ended(event.run)
+                    self.output_store.ended(self.output_names.of(event.run))
 
         await asyncio.sleep(CLEAN_UP_S if self._attempts.has_more else 0)
         events, self._to_clean = self._to_clean, []

@@ -165,17 +165,18 @@ class NodeRouter:
     async def _own_logs(self, wanted: verbs.ReadLogs, until_s: float) -> verbs.Logs:
         assert wanted.attempt is not None
         output_store, run, after = self._agent.output_store, run_of(wanted.id, wanted.attempt), wanted.after
+        name = self._agent.output_names.of(run)
         if wanted.tail is not None:
-            after = await asyncio.to_thread(output_store.tail, run, wanted.tail)
+            after = await asyncio.to_thread(output_store.tail, name, wanted.tail)
         while True:
             # Asked before the output is read: what ends in between has its last words read the next time.
             size = None if self._agent.holds(run) else await self._final_size(wanted.id, wanted.attempt)
             over = size is not None
-            pieces, following = await asyncio.to_thread(output_store.page, run, after, verbs.PAGE_BYTES)
+            pieces, following = await asyncio.to_thread(output_store.page, name, after, verbs.PAGE_BYTES)
             if pieces or over or time.monotonic() >= until_s:
                 break
             await asyncio.sleep(LOOK_S)
-        if size and following < size and not await asyncio.to_thread(output_store.has_more, run, following):
+        if size and following < size and not await asyncio.to_thread(output_store.has_more, name, following):
             pieces.append(Piece(following, 0, GAP, b"", size - following))  # Evicted, or never written.
             following = size
         return verbs.Logs(

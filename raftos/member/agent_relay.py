@@ -93,8 +93,9 @@ class Waiting(msgspec.Struct, eq=False):
 class AgentRelay:
     """The desk of one member. It belongs to the event loop."""
 
-    def __init__(self, member_id: str, consensus: Consensus) -> None:
+    def __init__(self, member_id: str, consensus: Consensus, cluster_id: str = "") -> None:
         self._member_id = member_id
+        self._cluster_id = cluster_id
         self._consensus = consensus
         self._answer: Answer | None = None
         self.machines: Callable[[], Machines] = Machines
@@ -147,6 +148,7 @@ class AgentRelay:
             del self._waiting[sync.agent]
         if queue := self._queues.get(sync.agent):
             told = msgspec.structs.replace(told, errands=queue.take(loop.time()))
+        told = msgspec.structs.replace(told, cluster_id=self._cluster_id)
         return merged(told, waiting.news.result()) if waiting.news.done() else told
 
     def _release(self, agent_id: str, news: Told) -> None:

@@ -243,6 +243,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     errands: tuple[Errand, ...] = ()
     next_ms: Annotated[int, described("When to sync again at the latest, counted from this response.")] = 0
     level: Annotated[int, described("The feature level that the cluster has enabled.")] = TASKS_SINCE
+    cluster_id: Annotated[str, described("The cluster's id; empty from members before 0.4.0.")] = ""
 
     def brings_news(self) -> bool:
         """Whether the agent has to hear this at once, however long it would wait."""

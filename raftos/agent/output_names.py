@@ -1,0 +1,60 @@
+"""Names the output directories of attempts by cluster, because a restored cluster can reuse task ids.
+
+The first cluster that an agent learns of uses the plain name, `812-1`, which released versions also used. Any
+other cluster's names have a prefix, `3f2a9c0b71d4e856_812-1`. All share one directory and its size limit.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from raftos.durable import write_json
+
+_log = structlog.get_logger(__name__)
+
+
+class _Clusters(msgspec.Struct, frozen=True):
+    first: str = ""
+    current: str = ""
+
+
+class OutputNames:
+    """The cluster ids are stored in `file`, so that the names are right before the first heartbeat."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        try:
+            self._clusters = msgspec.json.decode(file.read_bytes(), type=_Clusters)
+        except FileNotFoundError:
+            self._clusters = _Clusters()
+        except (OSError, msgspec.MsgspecError) as error:
+            _log.warning("earlier task output may be unavailable", file=str(file), reason=str(error))
+            self._clusters = _Clusters(first="unknown")
+
+    def switch_to(self, cluster_id: str) -> bool:
+        """Use this cluster's names, and return whether to `save`. Older members send an empty id."""
+        if cluster_id in {"", self._clusters.current}:
+            return False
+        self._clusters = _Clusters(self._clusters.first or cluster_id, cluster_id)
+        return True
+
+    def save(self) -> None:
+        """Blocks. A failure is logged and does not stop the agent."""
+        try:
+            write_json(self._file, self._clusters)
+        except OSError as error:
+            _log.warning("cannot store the cluster id", file=str(self._file), reason=str(error))
+
+    def of(self, run: str) -> str:
+        """The directory name of an attempt of the current cluster."""
+        first, current = self._clusters.first, self._clusters.current
+        return run if current == first else f"{sha256(current.encode()).hexdigest()[:16]}_{run}"
+
+
+def run_in(name: str) -> str:
+    """The attempt that a directory name belongs to, in any cluster."""
+    return name.rpartition("_")[2]
