@@ -66,6 +66,14 @@ class Cluster:
             return raised.value.message.endswith(f"upgrade {names}")
 
         wait_until(f"the error names {names}", names_old_members)
+        with Client([self.nodes()["n3"].endpoint]) as old:
+            for request in (
+                lambda: old.secrets.set("s", "v"),
+                old.secrets.list,
+                lambda: old.secrets.remove("s"),
+            ):
+                with pytest.raises(NotEnabled):
+                    request()
 
 
 @pytest.fixture

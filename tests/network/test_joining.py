@@ -149,3 +149,39 @@ def test_three_machines_become_a_cluster_by_one_pasted_line(tmp_path: Path) -> N
     for secret in (KEY, VALUE, used.rpartition("_")[2]):
         assert secret.encode() not in crossed
     assert len(crossed) > 100_000
+
+
+def test_members_reconnect_after_all_addresses_change(tmp_path: Path) -> None:
+    with Switch(MACHINES[:3]) as switch:
+        a, b, c = machines = [Machine(switch, name, tmp_path) for name in MACHINES[:3]]
+
+        def wait_alive(count: int) -> None:
+            wait_until(f"{count} are alive", lambda: a.run("status").stdout.count(" alive ") == count, 60)
+
+        with ExitStack() as running:
+            a.start(running, "init", "--name", "a")
+            line = a.says(r"raftos (join .*)").split()
+            a.says('"event": "(serving)"')
+            for count, machine in enumerate((b, c), 2):
+                machine.start(running, *line, "--name", machine.name)
+                wait_alive(count)
+            a.ok("kv", "put", KEY, VALUE)
+        with ExitStack() as running:
+            for machine in machines:
+                old = switch.address(machine.name)
+                for verb, address in (("del", old), ("add", old.replace("10.77.", "10.78."))):
+                    command = ["ip", "-n", switch.namespace(machine.name), "addr", verb, f"{address}/24"]
+                    subprocess.run([*command, "dev", "eth0"], check=True)
+                [file] = (tmp_path / machine.name).rglob("member.json")
+                file.write_text(file.read_text().replace("10.77.", "10.78."))
+                machine.start(running, "start")
+            endpoint = re.findall(r"https://10\.78\.0\.3:\d+", file.read_text())[0]
+            wait_until(
+                "c serves", lambda: c.run("kv", "get", KEY, "--endpoint", endpoint).returncode == 0, 60
+            )
+
+            def has_new_endpoints() -> bool:
+                status = c.ok("status", "-o", "json", "--endpoint", endpoint)
+                return "10.77." not in status and status.count('"alive"') == 3
+
+            wait_until("all members have registered their new addresses", has_new_endpoints)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftos.errors import Conflict, NotFound
+from raftos.errors import Conflict, NotEnabled
 
 
 def require_joinable(endpoints: Sequence[str] | None, context: str | None, timeout_s: float) -> None:
@@ -16,7 +16,7 @@ def require_joinable(endpoints: Sequence[str] | None, context: str | None, timeo
     try:
         with Client(endpoints, context, timeout_s=timeout_s) as client:
             client.access.whoami()
-    except NotFound as error:
+    except NotEnabled as error:
         raise Conflict(
             "that cluster runs the first release of raftos, which this version cannot join; "
             "stop all its members, upgrade them, start them, and join again"

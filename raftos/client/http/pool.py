@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -27,6 +28,7 @@ from raftos.errors import (
     Fault,
     NodeDown,
     NoQuorum,
+    NotEnabled,
     NotReady,
     OutcomeUnknown,
     RaftosError,
@@ -50,6 +52,13 @@ JSON = "application/json"
 MSGPACK = "application/msgpack"
 
 
+_UNKNOWN_REQUEST = {
+    "not_found": re.compile(
+        r"there is no (?:route )?(/v1/\S+); (?:see /docs|/docs shows|the API is described)"
+    ),
+    "invalid": re.compile(r"invalid value '([\w.]+)' in `(?:command|query)\.type`"),
+}
+"""How released members reject a route, command or query that a later version added."""
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
 _STREAM_HEADERS = "Accept: text/event-stream\r\nAccept-Encoding: gzip\r\n"
 
@@ -338,6 +347,9 @@ def error_from(body: ErrorBody) -> RaftosError:
     """The typed error of an answer. One that may be retried is an Unavailable or RateLimited."""
     if body.retryable and body.code == RateLimited.code:
         return RateLimited(body.message)
+    if (pattern := _UNKNOWN_REQUEST.get(body.code)) and (unknown := pattern.match(body.message)):
+        message = f"this member's version does not support {unknown[1]}; upgrade all members"
+        return NotEnabled(message, leader=body.leader)
     error = error_for(body.code, body.message, body.leader)
     if body.retryable and not error.retryable:
         return OutcomeUnknown(body.message, leader=body.leader)

@@ -16,7 +16,7 @@ from blake3 import blake3
 from raftos.errors import RaftosError
 
 RECENT_NS = 10**9
-"""A file this new can change without a new time: times are coarse, and a long write sets them when it starts."""
+"""A file this new can change unnoticed: file times are coarse, and a write sets them only at its start."""
 BLOCK_BYTES = 1 << 20
 
 DiskFile = FileIO | BufferedReader | BufferedRandom
