@@ -22,7 +22,7 @@ import msgspec
 
 from raftos.consensus.base import Consensus
 from raftos.errors import Denied, NotFound, RaftosError
-from raftos.levels import PRINCIPALS_SINCE
+from raftos.levels import PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
 from raftos.member.proposer import Write
 from raftos.rpc.base import Identity
 from raftos.state.command import Command
@@ -32,6 +32,7 @@ from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit, agent_leve
 from raftos.state.domains.tasks.lifecycle import Kept
 from raftos.state.domains.tasks.queries import submission_of, submission_of_key
 from raftos.state.limits import MOST_COLUMN
+from raftos.state.tally import enabled_level
 
 TaskCommand = Submit | Extend | Cancel | Retry
 Refusals = dict[int, RaftosError]
@@ -55,6 +56,8 @@ def with_origin(command: Command, who: Identity, level: int) -> Command:
 
 def _owns(db: sqlite3.Connection, who: Identity, submission: Kept) -> bool:
     if submission.origin is None:
+        if enabled_level(db) >= TOKEN_NAMES_SINCE and principals.is_namesake(db, who.principal, who.name):
+            return False
         return submission.owner == who.name and who.attempt is None
     if who.by_jwt and submission.session is None and agent_level(submission.spec) < PRINCIPALS_SINCE:
         return principals.belongs_to(db, submission.origin, who.principal)

@@ -13,8 +13,9 @@ from raftos.member.policy.rate import RateLimiter
 from raftos.rpc import roles
 from raftos.rpc.base import Identity
 from raftos.state.command import tag_of
-from raftos.state.domains.access import SetPolicy
+from raftos.state.domains.access import Origin, SetDefaultPolicy, SetPolicy
 from raftos.state.domains.access.grants import Grants, compile_grants, parse_resource
+from raftos.state.domains.tasks import Spec, Submit
 from tests.unit.api.policy_cases import base64
 from tests.unit.api.restricted import Etcd, client_of, restricted_token, run, s3_request
 from tests.unit.api.watcher import Watcher
@@ -277,11 +278,43 @@ def test_chat_names_cannot_be_forged(tmp_path):
         await admin.chat.edit("room", 3, "x", sender=name)
         shown = [each.sender + each.attribution async for each in admin.chat.history("room")]
         assert shown == ["ann (via admin)", name, f"{name} (via admin)"]
-        with pytest.raises(Conflict):
-            await admin.access.put_user(name, "user")
+
+    run(tmp_path, scenario)
+
+
+def test_token_with_a_users_name_gains_nothing_of_the_user(tmp_path):
+    async def scenario(api, admin):
+        async def own(command):
+            await api.member.submit_own(command, time.monotonic() + 5)
+
+        await admin.access.create_token("user", name="early")
+        await admin.access.put_user("early", "user")
         await admin.access.put_user("ann", "user")
-        with pytest.raises(Conflict):
-            await admin.access.create_token("user", name="ann")
+        await own(SetPolicy("home", write=("kv:{user}/", "secret:{user}/", "files:/home/{user}", "tasks")))
+        await own(SetDefaultPolicy("home"))
+        await admin.kv.put("ann/key", "private")
+        await own(Submit(Spec(("true",)), owner="ann"))
+        await own(Submit(Spec(("true",)), owner="ann", origin=Origin("user:ann")))
+        tasks = [each["id"] for each in (await api.get("/v1/tasks/list")).json["items"]]
+        assert len(tasks) == 2
+        token = await admin.access.create_token("user", name="ann")
+        async with client_of(api, token.token) as namesake:
+            assert (await namesake.access.whoami()).name == "ann"
+            for task in tasks:
+                with pytest.raises((Denied, NotFound)):
+                    await namesake.tasks.cancel(task)
+            for is_removed in (False, True):
+                if is_removed:
+                    await admin.access.remove_user("ann")
+                with pytest.raises(Denied):
+                    await namesake.kv.get("ann/key")
+                with pytest.raises(Denied):
+                    await namesake.secrets.get("ann/password")
+                with pytest.raises(Denied):
+                    await namesake.files.mkdir("/home/ann/x")
+        await admin.access.create_token("user", name="bob")
+        with pytest.raises(Conflict):  # The user would take over the token's home.
+            await admin.access.put_user("bob", "user")
 
     run(tmp_path, scenario)
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftos.state.domains.access import CreateToken, Origin, PutUser, RemoveUser, RevokeToken
+from raftos.levels import TOKEN_NAMES_SINCE
+from raftos.state.domains.access import CreateToken, Expire, Origin, PutUser, RemoveUser, RevokeToken
 from raftos.state.domains.tasks import (
     Assign,
     Assignment,
@@ -65,6 +66,23 @@ def test_revocation_cancels_large_arrays_and_spares_tasks_without_a_principal(cl
     assert {cluster.ask(Show(array)).state for array in arrays} == {"cancelled"}
     assigned(cluster, legacy)
     assert refusal(cluster, Submit(TRUE, origin=Origin("token:abc"))) == "denied"
+
+
+@pytest.mark.parametrize("level", [TOKEN_NAMES_SINCE - 1, TOKEN_NAMES_SINCE])
+def test_queued_task_outlives_its_tokens_expiry(feeders, monkeypatch, level):
+    cluster, token = feeders(), Origin("token:abc")
+    monkeypatch.setattr("tests.unit.enabling.LEVEL", level)
+    enabled(cluster.machine)
+    cluster.ok(CreateToken("abc", "0" * 64, "ci", "admin", ttl_ms=60_000))
+    plain = cluster.ok(Submit(TRUE, origin=token))["id"]
+    with_credential = cluster.ok(Submit(Spec(("true",), access="user"), origin=token))["id"]
+    cluster.now_ms += 61_000
+    assert cluster.ok(Expire(("abc",))) == {"expired": 1}
+    cluster.ok(Assign(1, (Assignment("n1", (task_of(plain), task_of(with_credential)), start=True),)))
+    assert cluster.ask(Show(plain)).state == ("running" if level == TOKEN_NAMES_SINCE else "cancelled")
+    assert cluster.ask(Show(with_credential)).state == "cancelled"
+    assert refusal(cluster, Submit(TRUE, origin=token)) == "denied"
+    cluster.machine.check()
 
 
 def test_work_of_an_admins_jwt_is_isolated(cluster):

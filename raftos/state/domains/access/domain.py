@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE
+from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import policies, policy_types, principals
@@ -93,8 +93,9 @@ _OF_AGENT = "SELECT id FROM tokens WHERE name = ? AND role = 'agent' ORDER BY id
 _SOURCE = "SELECT name, role, user, expires_ms, source FROM tokens WHERE id = ?"
 _NAMESAKE = """
 SELECT id FROM tokens WHERE name = ? AND name != role AND user IS NULL AND source IS NULL
-AND role NOT IN ('member', 'agent') ORDER BY id LIMIT 1
+AND role NOT IN ('member', 'agent') ORDER BY id
 """
+_RENAME = "UPDATE tokens SET name = name || '-' || ?1 WHERE id = ?1 OR source = ?1"
 _USED = "UPDATE tokens SET used_by = ? WHERE id = ?"
 _EXPIRED = "DELETE FROM tokens WHERE id = ? AND expires_ms <= ?"
 
@@ -104,13 +105,23 @@ def _changed(context: Context) -> None:
     context.counts[CHANGES] += 1
 
 
+def _conflicting_tokens(db: sqlite3.Connection, name: str, context: Context) -> list[str]:
+    """The tokens of this name that would exchange `{user}` grants with a user who is added or removed."""
+    if context.level < POLICIES_SINCE:
+        return []
+    tokens = [token_id for (token_id,) in db.execute(_NAMESAKE, (name,))]
+    if context.level < TOKEN_NAMES_SINCE:
+        return tokens
+    return [token_id for token_id in tokens if policies.uses_name(db, f"token:{token_id}")]
+
+
 def apply_put_user(db: sqlite3.Connection, command: PutUser, context: Context) -> Result:
     known = db.execute(_USER, (command.name,)).fetchone()
     if known is None:
         if context.counts[USERS] >= context.most[USERS]:
             return Rejected("limit_reached", f"there are {context.counts[USERS]} users already; remove some")
-        if context.level >= POLICIES_SINCE and (token := db.execute(_NAMESAKE, (command.name,)).fetchone()):
-            return Rejected("conflict", f"the token {token[0]} has this name; revoke it, or choose another")
+        if tokens := _conflicting_tokens(db, command.name, context):
+            return Rejected("conflict", f"the token {tokens[0]} has this name; revoke it, or choose another")
         context.counts[USERS] += 1
     password = command.password or (known[1] if known else None)
     db.execute(_PUT_USER, (command.name, command.role, password))
@@ -123,6 +134,8 @@ def apply_remove_user(db: sqlite3.Connection, command: RemoveUser, context: Cont
     if known is None:
         return Rejected("not_found", f"there is no user {shown(command.name)}")
     db.execute(_DELETE_USER, (command.name,))
+    if context.level >= TOKEN_NAMES_SINCE:
+        db.executemany(_RENAME, [(each,) for each in _conflicting_tokens(db, command.name, context)])
     principals.retire(db, f"user:{command.name}", context, cancel_tasks=True)
     policies.delete_attached(db, f"user:{command.name}", context)
     context.counts[USERS] -= 1
@@ -143,7 +156,7 @@ def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Co
     elif context.level >= POLICIES_SINCE and role not in {"member", "agent"}:
         if name == role and role in POLICY_ROLES:
             name = f"{role}-{command.id}"
-        if name != role and db.execute(_USER, (name,)).fetchone():
+        if context.level < TOKEN_NAMES_SINCE and name != role and db.execute(_USER, (name,)).fetchone():
             return Rejected("conflict", f"a user is named {shown(name)}; choose another name for the token")
     if command.policies and (unknown := policies.reject_unknown(db, command.policies)):
         return unknown
@@ -247,7 +260,8 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
         if db.execute(_EXPIRED, (token_id, context.time_ms)).rowcount:
             expired += 1
             policies.delete_attached(db, f"token:{token_id}", context)
-            principals.retire(db, f"token:{token_id}", context, cancel_tasks=False)
+            principals.expire(db, f"token:{token_id}", context)
+    principals.delete_expired(db, context)
     context.counts[TOKENS] -= expired
     if expired:
         _changed(context)

@@ -21,6 +21,7 @@ from raftos.state.domains.access.grants import (
     ADMIN_GRANTS,
     DEFAULT_GRANTS,
     NO_GRANTS,
+    USER_VARIABLE,
     Grants,
     compile_grants,
     parse_resource,
@@ -49,7 +50,7 @@ ANONYMOUS = "anonymous"
 """The principal of an open etcd listener. Its row holds the default policy."""
 
 _USER = "SELECT role, name FROM users WHERE name = ?"
-# Older versions let a token have the name of its role or of a user. Such a name does not identify it.
+# A token can have the name of its role or of a user. Such a name does not identify it.
 _TOKEN = """
 SELECT role, iif(name = role OR name IN (SELECT name FROM users), NULL, name) FROM tokens
 WHERE id = ? AND user IS NULL AND source IS NULL
@@ -77,6 +78,12 @@ def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
     if subject.role not in POLICY_ROLES or enabled_level(db) < POLICIES_SINCE:
         return DEFAULT_GRANTS
     return _compile(db, subject, _effective(db, principal))
+
+
+def uses_name(db: sqlite3.Connection, principal: str) -> bool:
+    """Whether one of the principal's policies has a `{user}` grant."""
+    policies = [policy for name in _effective(db, principal) if (policy := _policy(db, name))]
+    return any(USER_VARIABLE in grant for each in policies for grant in each.read + each.write)
 
 
 def _compile(db: sqlite3.Connection, subject: _Subject, names: list[str]) -> Grants:

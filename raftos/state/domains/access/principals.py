@@ -5,6 +5,9 @@ first owns something. Numbers are never reused, so a new user does not inherit t
 the same name. The tables exist from `PRINCIPALS_SINCE` on.
 
 A command that stores work checks `role_of(origin)` first, and then stores `bind(origin)`.
+
+From `TOKEN_NAMES_SINCE` on, a token that expires with unfinished tasks keeps its row under the name
+`expired:NUMBER`. The row lets its queued tasks launch, and grants nothing else.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import sqlite3
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.levels import PRINCIPALS_SINCE
+from raftos.levels import PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.access.vocabulary import CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
 from raftos.state.limits import shown
@@ -29,6 +32,15 @@ WHERE budgets.principal = ? AND balance - held - accrued <= floor
 """
 _USER_ROLE = "SELECT role FROM users WHERE name = ?"
 _TOKEN_ROLE = "SELECT role FROM tokens WHERE id = ? AND user IS NULL"  # noqa: S105 - a query
+_UNFINISHED = """
+SELECT 1 FROM submissions WHERE principal = principals.number AND principal > 0 AND ended_ms IS NULL
+"""
+_KEEP_EXPIRED = f"""
+UPDATE principals SET name = 'expired:' || number WHERE name = ? AND EXISTS ({_UNFINISHED})
+"""  # noqa: S608 - built from constants
+_DELETE_EXPIRED = f"""
+DELETE FROM principals WHERE name > 'expired:' AND name < 'expired;' AND NOT EXISTS ({_UNFINISHED})
+"""  # noqa: S608 - built from constants
 
 
 def number_of(db: sqlite3.Connection, principal: str) -> int | None:
@@ -95,9 +107,13 @@ def launch_refusal(db: sqlite3.Connection, origin: Origin, image: str | None = N
     """Why the principal cannot launch tasks now; empty if it can. The text is stored, so it never changes."""
     if reason := role_refusal(db, origin):
         return reason
+    return budget_refusal(db, origin) or image_refusal(db, origin, image)
+
+
+def budget_refusal(db: sqlite3.Connection, origin: Origin) -> str:
     if origin.principal != CLUSTER_PRINCIPAL and db.execute(_EXHAUSTED, (origin.principal,)).fetchone():
         return "its owner's budget is exhausted"
-    return image_refusal(db, origin, image)
+    return ""
 
 
 def role_refusal(db: sqlite3.Connection, origin: Origin) -> str:
@@ -125,3 +141,26 @@ def retire(db: sqlite3.Connection, principal: str, context: Context, *, cancel_t
         db.execute("DELETE FROM principals WHERE name = ?", (principal,))
         if cancel_tasks:
             db.execute("INSERT INTO revoked_principals VALUES (?)", (number,))
+
+
+def expire(db: sqlite3.Connection, principal: str, context: Context) -> None:
+    """Retire an expired token, and keep its number while it has unfinished tasks."""
+    if context.level >= TOKEN_NAMES_SINCE:
+        db.execute(_KEEP_EXPIRED, (principal,))
+    retire(db, principal, context, cancel_tasks=False)
+
+
+def delete_expired(db: sqlite3.Connection, context: Context) -> None:
+    """Delete the rows of expired tokens whose tasks have all ended."""
+    if context.level >= TOKEN_NAMES_SINCE:
+        db.execute(_DELETE_EXPIRED)
+
+
+def has_expired(db: sqlite3.Connection, origin: Origin) -> bool:
+    """Whether the owner of an unfinished task is a token that expired, rather than was revoked."""
+    return db.execute(_NUMBER, (f"expired:{origin.number}",)).fetchone() is not None
+
+
+def is_namesake(db: sqlite3.Connection, principal: str, name: str) -> bool:
+    """Whether the principal is a token that has the name of a user."""
+    return principal.startswith("token:") and db.execute(_USER_ROLE, (name,)).fetchone() is not None

@@ -67,9 +67,16 @@ def cancel_forbidden(db: sqlite3.Connection, node: str, tasks: Iterable[int], co
 def _refusal(db: sqlite3.Connection, blob: bytes, node: str) -> str:
     kept = decode_kept(blob)
     assert kept.origin is not None
-    if reason := principals.launch_refusal(db, kept.origin, kept.spec.image):
+    origin, spec = kept.origin, kept.spec
+    reason = principals.launch_refusal(db, origin, spec.image)
+    # Credentials, secrets and sessions end with the token, so tasks that need them cannot run.
+    is_self_contained = spec.access is None and not spec.secrets and kept.session is None
+    if reason and is_self_contained and principals.has_expired(db, origin):
+        # A token's role never changes, so the checks at submission still hold.
+        return principals.budget_refusal(db, origin)
+    if reason:
         return reason
-    if kept.spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, kept.origin):
+    if spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, origin):
         agent = found(db, node)
         if agent is None or agent.labels.get(ISOLATED) != "yes":
             return f"its owner is no longer an admin, and {node} is not isolated"
