@@ -36,8 +36,21 @@ from raftos.client.transfer.upload import (
     file_source,
     upload,
 )
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, error_for
-from raftos.rpc.chunks import CHECK, REPLICAS, WARM, Checked, CheckFiles, FindReplicas, LostVersion, WarmFile
+from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound, RaftosError, error_for
+from raftos.rpc.chunks import (
+    CHECK,
+    MAX_LOST,
+    REPLICAS,
+    VERIFY,
+    WARM,
+    Checked,
+    CheckFiles,
+    DamagedReplica,
+    FindReplicas,
+    LostVersion,
+    VerifyFiles,
+    WarmFile,
+)
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     INHERITED,
@@ -51,9 +64,13 @@ from raftos.state.domains.files import (
     Mkdir,
     Move,
     Moved,
+    Purge,
+    Purged,
     Remove,
     Removed,
     Restore,
+    Retained,
+    RetainedSize,
     Set,
     Stat,
     Status,
@@ -113,6 +130,8 @@ _decode_entries = msgspec.msgpack.Decoder(Entries).decode
 _decode_versions = msgspec.msgpack.Decoder(Versions).decode
 _decode_moved = msgspec.msgpack.Decoder(Moved).decode
 _decode_removed = msgspec.msgpack.Decoder(Removed).decode
+_decode_purged = msgspec.msgpack.Decoder(Purged).decode
+_decode_retained = msgspec.msgpack.Decoder(RetainedSize).decode
 _decode_written = msgspec.msgpack.Decoder(Written).decode
 
 
@@ -329,6 +348,19 @@ class AsyncFiles:
         """Restore a deleted path or an old version of a file. Raises NotFound, Conflict."""
         return await self._core.command(Restore(path, version, to), _decode_status)
 
+    async def purge(self, path: str) -> Purged:
+        """Permanently erase the deleted files and old versions at or under a path. Backups still hold them.
+
+        Members free the space in the background. An interrupted purge can be repeated.
+        Needs the operator role. Raises NotEnabled until all members run 0.4.
+        """
+        step = await self._core.command(Purge(path), _decode_purged)
+        size_bytes = step.size_bytes
+        while step.next is not None:
+            step = await self._core.command(Purge(path, step.next), _decode_purged)
+            size_bytes += step.size_bytes
+        return Purged(path, size_bytes)
+
     # Looking at it
 
     async def stat(self, path: str, *, stale: bool = False) -> FileStatus:
@@ -367,6 +399,10 @@ class AsyncFiles:
         known = await self.status(path)
         return Usage(path, known.files, known.size_bytes)
 
+    async def retained_bytes(self, path: str = "/") -> int:
+        """Return the total size of the deleted files and old versions at or under a path."""
+        return (await self._core.query(Retained(path), _decode_retained)).size_bytes
+
     async def warm(self, path: str) -> Warmed:
         """Move a file, or all files in a folder, to the hot tier of every live replica.
 
@@ -393,9 +429,31 @@ class AsyncFiles:
             moved_bytes += step.moved_bytes
         return moved_bytes
 
-    async def fsck(self) -> Checked:
-        """Check the stored chunks on every member and repair missing replicas."""
-        return await self._core.ask(CHECK, CheckFiles())
+    async def fsck(self, *, deep: bool = False) -> Checked:
+        """Check that every member has its chunks, and repair missing replicas. Only `deep` reads contents.
+
+        The timeout applies to each of a deep check's many requests.
+        """
+        if not deep:
+            return await self._core.ask(CHECK, CheckFiles())
+        affected: dict[DamagedReplica, None] = {}
+        after: str | None = ""
+        verified = damaged = 0
+        while after is not None:
+            try:
+                step = await self._core.ask(VERIFY, VerifyFiles(after))
+            except NotFound as error:
+                raise NotEnabled("a deep check needs a member of version 0.4; connect to one") from error
+            verified, damaged, after = verified + step.replicas, damaged + step.damaged, step.next
+            affected |= dict.fromkeys(step.affected[: MAX_LOST - len(affected)])
+        found = await self.fsck()
+        return msgspec.structs.replace(
+            found,
+            clean=found.clean and not damaged,
+            damaged=max(found.damaged, damaged),
+            verified=verified,
+            damaged_replicas=tuple(affected),
+        )
 
     async def drop_lost(self) -> list[LostVersion]:
         """Permanently delete the versions that `fsck` lists as lost, and return them.
@@ -472,6 +530,8 @@ class BlockingFiles(Blocking):
     status = blocking(AsyncFiles.status)
     log = blocking(AsyncFiles.log)
     du = blocking(AsyncFiles.du)
+    purge = blocking(AsyncFiles.purge)
+    retained_bytes = blocking(AsyncFiles.retained_bytes)
     warm = blocking(AsyncFiles.warm)
     fsck = blocking(AsyncFiles.fsck)
     drop_lost = blocking(AsyncFiles.drop_lost)

@@ -11,7 +11,7 @@ the disk. A random search found no schedule in which this loses a chunk, and wit
 one within seconds (`tests/simulation`).
 
 **An older state does not know newer files.** A member whose chunks come from another cluster or another
-member, as after a snapshot was restored or a member recovered, deletes nothing for seven days.
+member, as after a snapshot was restored or a member recovered, deletes only purged chunks for seven days.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from itertools import islice
 from pathlib import Path
 
 import msgspec
@@ -70,6 +71,7 @@ class GarbageCollector:
         self._peers = peers
         self._spared_until_s = spared_until_s
         self._released: set[bytes] = set()
+        self._purged: set[bytes] = set()
         self._former: set[int] = set()
         self._change = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -95,6 +97,11 @@ class GarbageCollector:
         self._released.update(names)
         self._change.set()
 
+    def purge(self, names: Iterable[bytes]) -> None:
+        """An operator erased these, so they are not spared."""
+        self._purged.update(names)
+        self._change.set()
+
     def leave(self, groups: Collection[int]) -> None:
         """Others hold these groups now."""
         self._former.update(groups)
@@ -106,25 +113,28 @@ class GarbageCollector:
 
     async def _work(self) -> None:
         while True:
-            if not self._released and not self._former:
+            if not (self._released or self._purged or self._former):
                 self._change.clear()
                 await self._change.wait()
             if time.time() < self._spared_until_s:
                 self._released.clear()  # The list of the disk brings them again.
                 self._former.clear()
-                continue
             try:
-                while self._released:
+                while self._purged:  # Retried after an error: a member that spares would not find them again.
+                    names = list(islice(self._purged, TOGETHER))
+                    await self.collect(names)
+                    self._purged.difference_update(names)
+                while self._released and time.time() >= self._spared_until_s:
                     names = [self._released.pop() for _ in range(min(TOGETHER, len(self._released)))]
                     await self.collect(names)
-                for group in list(self._former):
+                for group in list(self._former) if time.time() >= self._spared_until_s else ():
                     if await self._vacate(group):
                         self._former.discard(group)
             except RaftosError as error:
                 _log.info("files are swept later", reason=error.message)
             except Exception:  # noqa: BLE001 - what is not deleted now is found again later
                 _log.exception("sweeping files failed")
-            if self._former:
+            if self._former or self._purged:
                 await asyncio.sleep(AGAIN_S)
 
     async def _vacate(self, group: int) -> bool:

@@ -36,6 +36,7 @@ from raftos.files.salvage import SalvageWorker
 from raftos.files.store import Store
 from raftos.files.tiering import TierWorker
 from raftos.files.upload import Uploads
+from raftos.files.verify import Verifier
 from raftos.files.warm import Warmer
 from raftos.member.member import Member
 from raftos.rpc import chunks as verbs
@@ -100,6 +101,7 @@ class Files:
             verbs.READ.by(self._read),
             *Warmer(self.groups, self.peers, self.downloads, self._tiers).served,
             *fsck.served,
+            *Verifier(self.store, self.groups, self.peers).served,
         )
         """Verbs, for the API."""
 
@@ -149,6 +151,8 @@ class Files:
                 self.repair.look_at(event["groups"])
             case "files.released":
                 self.gc.release(event["hashes"])
+            case "files.purged":
+                self.gc.purge(event["hashes"])
             case "files.placed":
                 self._placed.set()
 

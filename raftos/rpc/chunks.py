@@ -140,12 +140,36 @@ class LostVersion(msgspec.Struct, frozen=True):
     deletion: int = 0
 
 
+class DamagedReplica(msgspec.Struct, frozen=True):
+    """A file version of which a member had a damaged chunk."""
+
+    path: str
+    version: int
+    member: str
+
+
+class VerifyFiles(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Read and verify the replicas of the next chunks, for a few seconds. Damaged replicas are repaired."""
+
+    after: Annotated[str, described("The `next` of the previous response.")] = ""
+
+
+class Verified(msgspec.Struct, frozen=True):
+    """The chunk replicas that were read, and those that were damaged. `next` is null after the last chunk."""
+
+    replicas: int
+    damaged: int
+    affected: list[DamagedReplica]
+    next: str | None = None
+
+
 class Checked(msgspec.Struct, frozen=True):
     """The state of all files. `few_copies`, `missing` and `damaged` count chunks.
 
     `clean`: nothing is missing or damaged, and there are as many copies as wanted, or as live members.
     `lost` lists up to 10,000 of the `lost_versions`, by path. `down` names the members that were not checked,
-    or whose cold tier is offline.
+    or whose cold tier is offline. Only a deep check reads contents: it sets `verified` to the number of chunk
+    replicas read, and lists up to 10,000 `damaged_replicas`.
     """
 
     clean: bool
@@ -157,6 +181,8 @@ class Checked(msgspec.Struct, frozen=True):
     lost_versions: int = 0
     lost: tuple[LostVersion, ...] = ()
     down: tuple[str, ...] = ()
+    verified: int | None = None
+    damaged_replicas: tuple[DamagedReplica, ...] = ()
 
 
 class WarmFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -202,6 +228,10 @@ REPLICAS = Verb(
     patience_s=PATIENCE_S,
 )
 CHECK = Verb(name="files.check", request=CheckFiles, answer=Checked, raises=(Unavailable,), patience_s=60.0)
+
+VERIFY = Verb(
+    name="files.verify", request=VerifyFiles, answer=Verified, raises=(Unavailable,), patience_s=60.0
+)
 
 
 # The members among themselves.
@@ -269,7 +299,7 @@ KEEP = Verb(name="stores.keep", request=Keep, answer=Stored, raises=(NoSpace,), 
 READ = Verb(name="stores.read", request=ReadStore, answer=Contained, patience_s=PATIENCE_S)
 INSPECT = Verb(name="stores.inspect", request=Inspect, answer=Inspected, patience_s=60.0)
 
-VERBS = (CHOOSE, LACKING, STORE, REPLICAS, CHECK, WARM, HAS, KEEP, READ, PROMOTE, INSPECT)
+VERBS = (CHOOSE, LACKING, STORE, REPLICAS, CHECK, VERIFY, WARM, HAS, KEEP, READ, PROMOTE, INSPECT)
 
 
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):

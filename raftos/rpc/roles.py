@@ -30,8 +30,8 @@ _ADDED: dict[Role, str] = {
         services.list services.show services.instances services.catalog services.prometheus services.traefik
         etcd.range etcd.changes etcd.lease etcd.leases secrets.list secrets.get
         files.stat files.list files.log files.policy files.open files.segment
-        files.begun files.uploads files.parts files.walk
-        files.needed files.chunks files.groups files.stores files.check chunks.replicas
+        files.begun files.uploads files.parts files.walk files.retained
+        files.needed files.chunks files.groups files.stores files.check files.verify chunks.replicas
     """,
     "user": """
         ledger.open ledger.transfer ledger.hold ledger.settle ledger.release contracts.deploy contracts.call
@@ -50,7 +50,7 @@ _ADDED: dict[Role, str] = {
     """,
     "operator": """
         services.register services.deregister
-        files.set files.drop leader.transfer cluster.promote cluster.remove quota.set snapshot
+        files.set files.drop files.purge leader.transfer cluster.promote cluster.remove quota.set snapshot
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """

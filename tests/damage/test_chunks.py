@@ -48,9 +48,13 @@ def test_salvage_keeps_all_that_is_intact_in_a_small_chunk_file(tmp_path, seeds)
         with opened(folder) as disk:
             disk.keep_small([(name_of(each), each) for each in SMALL]).result()
         file = folder / "small" / "1" / "chunks.sqlite3"
+        raw = file.read_bytes()
+        stored_once = [
+            each for each in SMALL if raw.count(each) == 1
+        ]  # Free space can hold parts of old rows.
         case = f"seed {seed}: {damage(file, seed)}"
         left = file.read_bytes() if file.exists() else None
-        intact = readable_by_sqlite(file, SMALL) | {each for each in SMALL if each in (left or b"")}
+        intact = readable_by_sqlite(file, SMALL) | {each for each in stored_once if each in (left or b"")}
         with opened(folder) as disk:
             if readable(disk, SMALL) != set(SMALL):
                 disk.small.check()

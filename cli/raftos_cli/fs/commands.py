@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos.errors import RaftosError
+from raftos.errors import InvalidInput, NotFound, RaftosError
 from raftos_cli.common.base import (
     Duration,
     Group,
@@ -22,6 +22,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
+from raftos_cli.common.confirm import confirm
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, cell, print_table
 from raftos_cli.common.sizes import Size, counted, readable_size
@@ -305,26 +306,67 @@ def restore(run: Invocation, path: str, version: int | None, to: str | None) -> 
 @path_argument
 @pass_invocation
 def du(run: Invocation, path: str) -> None:
-    """Show the number and total size of files under a path."""
+    """Show the number and size of files under a path, and what is retained."""
+    import msgspec
+
     with run.client() as client:
         usage = client.files.du(remote(path))
-    run.output.data(usage, lambda: f"{readable_size(usage.size_bytes)} in {counted(usage.files, 'file')}")
+        try:
+            retained_bytes = client.files.retained_bytes(remote(path))
+        except RaftosError as error:  # An older member, or a tree too large for the timeout.
+            retained_bytes = None
+            if not isinstance(error, NotFound | InvalidInput):
+                run.output.warn(f"the retained size is unknown: {error.message}")
+    text = f"{readable_size(usage.size_bytes)} in {counted(usage.files, 'file')}"
+    if retained_bytes:
+        text += f"\n{readable_size(retained_bytes)} retained in deleted files and old versions"
+    run.output.data(msgspec.structs.asdict(usage) | {"retained_bytes": retained_bytes}, lambda: text)
+
+
+@fs.command(
+    "purge",
+    examples="""
+        raftos fs purge /photos
+        raftos fs purge / --yes
+    """,
+)
+@click.argument("path", shell_complete=remote_paths)
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@pass_invocation
+def purge(run: Invocation, path: str, yes: bool) -> None:
+    """Permanently erase deleted files and old versions under a path.
+
+    Current files stay. Backups still hold the erased data. PATH is never a pattern.
+    """
+    if not path:
+        raise click.UsageError("PATH is empty; use / to purge everything")
+    path = remote(path)
+    confirm(f"Permanently erase the deleted files and old versions at or under {path!r}?", yes=yes)
+    with run.client() as client:
+        purged = client.files.purge(path)
+    run.output.data(purged, lambda: f"purged {readable_size(purged.size_bytes)} at or under {path}")
+    run.output.say("Members free the space in the background. Existing backups still hold the data.")
 
 
 @fs.command("fsck", examples="raftos fs fsck -o json")
 @click.option("--drop-lost", is_flag=True, help="Permanently delete file versions whose contents are lost.")
+@click.option("--deep", is_flag=True, help="Also read and verify the contents of every replica.")
 @pass_invocation
-def fsck(run: Invocation, drop_lost: bool) -> None:
+def fsck(run: Invocation, drop_lost: bool, deep: bool) -> None:
     """Check the stored chunks on all members.
 
-    Lists the file versions whose contents are missing. Exits 1 if chunks are missing, damaged or
-    under-replicated.
+    Reads no contents without --deep. Lists the file versions whose contents are missing. Exits 1 if chunks
+    are missing, damaged or under-replicated.
     """
     with run.client(run.chosen_timeout_s or FSCK_TIMEOUT_S) as client:
         for each in client.files.drop_lost() if drop_lost else []:
             run.output.say(f"dropped {each.path!r} version {each.version}")
-        found = client.files.fsck()
+        found = client.files.fsck(deep=deep)
     run.output.data(found, lambda: _print_check(found))
+    if not deep:
+        run.output.say("No contents were read; --deep verifies them.")
+    elif found.down:
+        run.output.warn(f"replicas on {', '.join(found.down)} were not verified")
     if not found.clean:
         if drop_lost and any(each.state == "current" for each in found.lost):
             run.output.say("Files with a readable older version stay; `fs restore` or `fs rm` them first.")
@@ -336,6 +378,13 @@ def _print_check(found: Checked) -> None:
         f"{counted(found.files, 'file')} in {counted(found.chunks, 'chunk')}: "
         f"{found.few_copies} with too few copies, {found.missing} missing, {found.damaged} damaged"
     )
+    if found.verified is not None:
+        click.echo(f"read {counted(found.verified, 'chunk replica')}")
+    if found.damaged_replicas:
+        print_table(
+            [Column("PATH"), Column("VERSION", number=True), Column("DAMAGED ON")],
+            [(each.path, each.version, each.member) for each in found.damaged_replicas],
+        )
     if found.lost:
         print_table(
             [Column("PATH"), Column("VERSION", number=True), Column("STATE")],

@@ -98,7 +98,7 @@ _TABLE: dict[str, Callable[[Audience, Event], Event | None]] = {
     "services.changed": Readable("service", "name"),
     "triggers.changed": Readable("trigger", "name"),
     "files.moved": _moved,
-    "files.stored files.released files.placed": hidden,
+    "files.stored files.released files.purged files.placed": hidden,
     "tasks.submitted tasks.released tasks.returned tasks.ended sessions.extended": _own_submission,
     "tasks.assigned tasks.started tasks.stopping": _own_tasks,
 }

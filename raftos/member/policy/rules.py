@@ -68,6 +68,7 @@ _TABLE: dict[str, Rule] = {
     "files.open files.log files.policy files.warm chunks.replicas": needs("read", "files", "path"),
     "files.commit files.begin files.mkdir files.loosen files.remove": needs("write", "files", "path"),
     "chunks.group files.set_attributes": needs("write", "files", "path"),
+    "files.retained": needs("read", "files", "path"),
     "files.commit_many": Rule(files.check_bundle),
     "files.move files.copy files.restore": Rule(files.check_both_paths),
     "files.begun files.part files.join files.abandon": Rule(lookup=files.check_upload),
@@ -78,7 +79,8 @@ _TABLE: dict[str, Rule] = {
     "files.uploads": Rule(answer=files.list_uploads),
     "files.groups files.stores": PUBLIC,
     # Chunks are shared by all files, so a hash would give access to another user's data.
-    "files.claim files.claim_many files.chunks files.segment files.needed files.check": FORBIDDEN,
+    "files.claim files.claim_many files.chunks files.segment files.needed": FORBIDDEN,
+    "files.check files.verify": FORBIDDEN,
     "chunks.lacking chunks.store": FORBIDDEN,
     # The ledger and usage
     "ledger.open contracts.deploy": needs("write", "ledger", "name"),

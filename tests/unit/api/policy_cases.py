@@ -145,6 +145,8 @@ CASES = [
     denied("files.segment", content=CONTENT),
     denied("files.needed", hashes=HASH),
     denied("files.check"),
+    denied("files.verify"),
+    denied("files.retained", path=FOLDER),
     denied("chunks.group", path=FILE),
     denied("chunks.replicas", path=FILE),
     denied("files.warm", path=FILE),

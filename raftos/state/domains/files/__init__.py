@@ -4,5 +4,6 @@ from raftos.state.domains.files.attribute_types import *
 from raftos.state.domains.files.bundle_types import *
 from raftos.state.domains.files.chunk_types import *
 from raftos.state.domains.files.multipart_types import *
+from raftos.state.domains.files.purge_types import *
 from raftos.state.domains.files.spec import *
 from raftos.state.domains.files.vocabulary import *

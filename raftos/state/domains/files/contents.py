@@ -16,6 +16,7 @@ What time ends stands in one queue, `file_leaving`, with the moment from which o
 | TREE    | folder            | some entries at a time                                  |
 | CONTENT | content, segment  | a segment at a time; its chunks lose their references   |
 
+PURGED_CONTENT is a CONTENT whose chunks members delete even while they spare others (`files/gc.py`).
 Uploads stand in no queue but their own table, which most of them leave within a moment.
 """
 
@@ -36,6 +37,7 @@ from raftos.state.domains.files.chunk_types import (
     Claim,
     Claimed,
 )
+from raftos.state.domains.files.purge_types import ChunksPurged
 from raftos.state.domains.files.spec import (
     HASH_BYTES,
     READERS_MS,
@@ -46,7 +48,7 @@ from raftos.state.domains.files.spec import (
 from raftos.state.domains.files.tree import ID_BITS
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
-VERSION, TRASH, TREE, CONTENT = range(4)
+VERSION, TRASH, TREE, CONTENT, PURGED_CONTENT = range(5)
 
 TAKES_PARTS, BUNDLE = 0, -1
 """Uploads with these instead of a number of segments are no contents that a file could have."""
@@ -227,22 +229,29 @@ def forget_join(db: sqlite3.Connection, content: int, context: Context) -> None:
         context.counts[STATE_BYTES] -= ROW_BYTES + size
 
 
-def drop_parts(db: sqlite3.Connection, whole: int, most: int, context: Context) -> int:
+def drop_parts(db: sqlite3.Connection, whole: int, most: int, context: Context, kind: int = CONTENT) -> int:
     """Let some of the parts go that a content is made of; how many."""
     found = db.execute(_PARTS, (whole, most)).fetchall()
     for number, content, headers in found:
-        drop_part(db, whole, number, content, headers, context)
+        drop_part(db, whole, number, content, headers, context, kind=kind)
     return len(found)
 
 
 def drop_part(
-    db: sqlite3.Connection, whole: int, number: int, content: int, headers: int, context: Context
+    db: sqlite3.Connection,
+    whole: int,
+    number: int,
+    content: int,
+    headers: int,
+    context: Context,
+    *,
+    kind: int = CONTENT,
 ) -> None:
     """Let one part go at once: nobody reads it any more."""
     db.execute(_DROP_PART, (whole, number))
     context.counts[STATE_BYTES] -= ROW_BYTES + headers
     db.execute(_REFER_CONTENT, (-1, content))
-    leave(db, context.time_ms, CONTENT, content)
+    leave(db, context.time_ms, kind, content)
 
 
 # Versions take and give back references
@@ -252,14 +261,17 @@ def refer(db: sqlite3.Connection, content: int) -> None:
     db.execute(_REFER_CONTENT, (1, content))
 
 
-def give_back(db: sqlite3.Connection, content: int, context: Context) -> None:
+def give_back(db: sqlite3.Connection, content: int, context: Context, *, is_purged: bool = False) -> None:
     """One version less has the content; the last one lets it go, late enough for those who read it."""
     db.execute(_REFER_CONTENT, (-1, content))
     if db.execute(_REFS, (content,)).fetchone() == (0,):
-        leave(db, context.time_ms + READERS_MS, CONTENT, content)
+        wait_ms, kind = (0, PURGED_CONTENT) if is_purged else (READERS_MS, CONTENT)
+        leave(db, context.time_ms + wait_ms, kind, content)
 
 
-def take_apart(db: sqlite3.Connection, content: int, number: int, context: Context) -> tuple[int, int | None]:
+def take_apart(
+    db: sqlite3.Connection, content: int, number: int, context: Context, kind: int = CONTENT
+) -> tuple[int, int | None]:
     """Release one segment's chunks: how many, and the number of the next one, or None after the last."""
     chunks = 0
     segment = content << SEGMENT_BITS | number
@@ -269,7 +281,7 @@ def take_apart(db: sqlite3.Connection, content: int, number: int, context: Conte
         store_sizes(db, segment, (), context)
         context.counts[STATE_BYTES] -= ROW_BYTES + len(found[1])
         chunks = len(found[1]) // HASH_BYTES
-        _release(db, hashes_in(found[1]), context)
+        _release(db, hashes_in(found[1]), context, kind)
         if db.execute(_SEGMENT, (segment + 1,)).fetchone() is not None:
             return chunks, number + 1
     db.execute(_DROP_CONTENT, (content,))
@@ -277,7 +289,7 @@ def take_apart(db: sqlite3.Connection, content: int, number: int, context: Conte
     return chunks, None
 
 
-def _release(db: sqlite3.Connection, hashes: list[bytes], context: Context) -> None:
+def _release(db: sqlite3.Connection, hashes: list[bytes], context: Context, kind: int) -> None:
     gone: list[bytes] = []
     for name, times in Counter(hashes).items():
         _, refs, _ = db.execute(_CHUNK, (name,)).fetchone()
@@ -288,4 +300,4 @@ def _release(db: sqlite3.Connection, hashes: list[bytes], context: Context) -> N
             gone.append(name)
     context.counts[STATE_BYTES] -= ROW_BYTES * len(gone)
     if gone:
-        context.emit(ChunksReleased(gone))
+        context.emit(ChunksPurged(gone) if kind == PURGED_CONTENT else ChunksReleased(gone))

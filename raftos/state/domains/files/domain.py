@@ -44,7 +44,10 @@ from raftos.state.domains.files.chunk_types import (
 from raftos.state.domains.files.contents import apply_abandon, apply_claim
 from raftos.state.domains.files.drop import apply_drop
 from raftos.state.domains.files.multipart_types import Begin, Begun, Join, Part, Parts, Uploads, Walk
+from raftos.state.domains.files.purge import apply_purge, retained
+from raftos.state.domains.files.purge_types import ChunksPurged, Purge, Retained
 from raftos.state.domains.files.queries import (
+    at_once,
     begun_file,
     chunks,
     due,
@@ -283,6 +286,7 @@ DOMAIN = Domain(
         Expire: apply_expire,
         Replicate: apply_replicate,
         Drop: apply_drop,
+        Purge: apply_purge,
     },
     queries={
         Stat: stat,
@@ -295,6 +299,7 @@ DOMAIN = Domain(
         Uploads: uploads,
         Parts: parts,
         Walk: walk,
+        Retained: at_once(retained),
         Needed: needed,
         Chunks: chunks,
         Groups: groups,
@@ -308,6 +313,7 @@ DOMAIN = Domain(
         FolderMade,
         ChunksStored,
         ChunksReleased,
+        ChunksPurged,
         GroupsPlaced,
     ),
     tallies={OLD_BYTES: Tally(since=FILES_SINCE)},

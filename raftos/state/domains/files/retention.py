@@ -8,12 +8,15 @@ was brought back meanwhile is not found any more, and its place in the queue is 
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Callable
+from functools import partial
 
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.chunk_types import Done, Expire
 from raftos.state.domains.files.contents import (
     CONTENT,
+    PURGED_CONTENT,
     TRASH,
     TREE,
     VERSION,
@@ -29,6 +32,8 @@ from raftos.state.domains.files.tree import drop_folder, unlink
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 FILE, FOLDER = 0, 1
+IS_PURGED = 1
+"""The `part` of a TREE whose contents are released without waiting for readers."""
 
 _CURRENT = """
 SELECT version, content, ifnull(bytes, 0) FROM file_versions LEFT JOIN file_contents ON id = content
@@ -125,10 +130,12 @@ def _end_upload(db: sqlite3.Connection, content: int, context: Context) -> int:
     return 2
 
 
-def _end_content(db: sqlite3.Connection, number: int, content: int, part: int, context: Context) -> int:
-    if dropped := drop_parts(db, content, _MOST, context):
+def _end_content(
+    db: sqlite3.Connection, number: int, content: int, part: int, context: Context, *, kind: int = CONTENT
+) -> int:
+    if dropped := drop_parts(db, content, _MOST, context, kind):
         return 4 * dropped
-    chunks, following = take_apart(db, content, part, context)
+    chunks, following = take_apart(db, content, part, context, kind)
     if following is None:
         db.execute(_LEFT, (number,))
     else:
@@ -151,21 +158,28 @@ def find_version(db: sqlite3.Connection, file: int, version: int) -> tuple[int, 
 
 
 def drop_version(
-    db: sqlite3.Connection, file: int, found: tuple[int, int, int, int], context: Context
+    db: sqlite3.Connection,
+    file: int,
+    found: tuple[int, int, int, int],
+    context: Context,
+    *,
+    is_purged: bool = False,
 ) -> None:
     version, content, size_bytes, headers = found
     db.execute(_DROP_VERSION, (file, version))
     context.counts[STATE_BYTES] -= ROW_BYTES + headers
     context.counts[OLD_BYTES] -= size_bytes
     if content:
-        give_back(db, content, context)
+        give_back(db, content, context, is_purged=is_purged)
 
 
-def _drop_file(db: sqlite3.Connection, file: int, most: int, context: Context) -> tuple[int, bool]:
+def drop_file(
+    db: sqlite3.Connection, file: int, most: int, context: Context, *, is_purged: bool = False
+) -> tuple[int, bool]:
     """Drop the oldest versions: how many (a predecessor link counts as one), and whether all are gone."""
     found = db.execute(_VERSIONS, (file, most + 1)).fetchall()
     for each in found[:most]:
-        drop_version(db, file, each, context)
+        drop_version(db, file, each, context, is_purged=is_purged)
     if len(found) > most:
         return most, False
     return len(found) + unlink_predecessor(db, file, context), True
@@ -177,7 +191,7 @@ def _end_trash(db: sqlite3.Connection, number: int, removal: int, _part: int, co
     if found is not None:
         kind, subject, path = found
         if kind == FILE:
-            dropped, is_over = _drop_file(db, subject, _MOST, context)
+            dropped, is_over = drop_file(db, subject, _MOST, context)
             rows += 4 * dropped
         else:
             leave(db, context.time_ms, TREE, subject)
@@ -188,17 +202,17 @@ def _end_trash(db: sqlite3.Connection, number: int, removal: int, _part: int, co
     return rows + 2
 
 
-def _end_tree(db: sqlite3.Connection, number: int, folder: int, _part: int, context: Context) -> int:
+def _end_tree(db: sqlite3.Connection, number: int, folder: int, part: int, context: Context) -> int:
     entries = db.execute(_ENTRIES, (folder, _MOST + 1)).fetchall()
     left = _MOST
     for name, subject in entries:
         if left <= 0:
             return 4 * _MOST
         if name.endswith("/"):
-            leave(db, context.time_ms, TREE, subject)
+            leave(db, context.time_ms, TREE, subject, part)
             left -= 1
         else:
-            dropped, is_over = _drop_file(db, subject, left, context)
+            dropped, is_over = drop_file(db, subject, left, context, is_purged=part == IS_PURGED)
             left -= dropped
             if not is_over:
                 return 4 * _MOST
@@ -208,9 +222,10 @@ def _end_tree(db: sqlite3.Connection, number: int, folder: int, _part: int, cont
     return 4 * (_MOST - left) + 2
 
 
-_STEPS = {
+_STEPS: dict[int, Callable[[sqlite3.Connection, int, int, int, Context], int]] = {
     VERSION: _end_version,
     TRASH: _end_trash,
     TREE: _end_tree,
     CONTENT: _end_content,
+    PURGED_CONTENT: partial(_end_content, kind=PURGED_CONTENT),
 }

@@ -25,6 +25,7 @@ from raftos.state.domains.files.chunk_types import ANSWERS as HOLDING_ANSWERS
 from raftos.state.domains.files.chunk_types import Upload, check_upload
 from raftos.state.domains.files.multipart_types import ANSWERS as PART_ANSWERS
 from raftos.state.domains.files.multipart_types import Written
+from raftos.state.domains.files.purge_types import ANSWERS as PURGE_ANSWERS
 from raftos.state.domains.files.spec import (
     MAX_COPIES,
     MAX_KEEP_MS,
@@ -503,6 +504,7 @@ ANSWERS: Answers = {
     **HOLDING_ANSWERS,
     **PART_ANSWERS,
     **BUNDLE_ANSWERS,
+    **PURGE_ANSWERS,
     Commit: Written,
     Mkdir: Status,
     Loosen: Loosened,

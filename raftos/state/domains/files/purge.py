@@ -1,0 +1,175 @@
+"""Applies `files.purge`, and measures what it would erase.
+
+A purge only makes versions unreachable. It queues their folders and contents as due now, and `files.expire`
+releases the chunks. Every step leaves a consistent state, so a purge can stop anywhere and start again.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from itertools import chain
+
+from raftos.state.command import MAX_ROWS, Ok, Result
+from raftos.state.domain import Context
+from raftos.state.domains.files.contents import CONTENT, PURGED_CONTENT, TREE, leave
+from raftos.state.domains.files.purge_types import Purge, Purged, Retained, RetainedSize
+from raftos.state.domains.files.retention import FILE, FOLDER, IS_PURGED, current, dig_up, drop_file
+from raftos.state.domains.files.spec import OLD_BYTES, READERS_MS, parts_of
+from raftos.state.domains.files.tree import Spot, add_totals, find, folder_of, unlink
+
+MAX_VERSIONS = 100
+VERSION_ROWS = 3
+STEP_ROWS = MAX_ROWS // 5
+"""No new item starts after this many rows. One item adds up to MAX_VERSIONS, and the folders above it."""
+
+_TRASH = tuple(
+    f"SELECT id, path, kind, subject FROM file_trash WHERE {condition} ORDER BY path, id"  # noqa: S608
+    for condition in ("path = ?1", "path > ?1 || '/' AND path < ?1 || '0'")
+)
+"""Deletions at a path, and under it: `0` follows `/`."""
+_OLD = "SELECT 1 FROM file_versions WHERE file = ? LIMIT ? OFFSET 1"
+_TREES = "SELECT subject FROM file_trash WHERE path = ? AND kind = ? ORDER BY id"
+_NEXT_ENTRY = "SELECT name, id FROM file_entries WHERE parent = ? AND name > ? ORDER BY name LIMIT 1"
+_ENTRY = "SELECT id FROM file_entries WHERE parent = ? AND name = ?"
+_HURRY = """
+UPDATE file_leaving SET due_ms = ?1, kind = ?2
+WHERE id IN (
+    SELECT id FROM file_leaving WHERE kind = ?3 AND due_ms > ?1 AND due_ms <= ?1 + ?4
+    ORDER BY due_ms, id LIMIT ?5
+)
+"""
+_BYTES = """
+WITH RECURSIVE tree (id) AS (
+    SELECT ? UNION ALL SELECT e.id FROM tree JOIN file_entries AS e ON parent = tree.id
+)
+SELECT ifnull(sum(bytes), 0) FROM tree CROSS JOIN file_versions ON file = tree.id
+JOIN file_contents AS c ON c.id = content
+"""
+
+
+def apply_purge(db: sqlite3.Connection, command: Purge, context: Context) -> Result:
+    step = _Step(db, command, context)
+    rows = 0
+    for item_rows in chain(step.trash(), step.inside_deleted_folders(), step.old_versions(), step.released()):
+        rows += item_rows
+        if rows >= STEP_ROWS:
+            return Ok(Purged(command.path, step.size_bytes, step.after))
+    return Ok(Purged(command.path, step.size_bytes))
+
+
+class _Step:
+    """Each generator yields the rows that an item took. The state is consistent at every yield."""
+
+    def __init__(self, db: sqlite3.Connection, command: Purge, context: Context) -> None:
+        self._db = db
+        self._path = command.path
+        self._context = context
+        self.after = command.after
+        """The last live entry that is done, relative to the path."""
+        self.size_bytes = 0
+
+    def trash(self) -> Iterator[int]:
+        base = self._path.removesuffix("/")
+        for query in _TRASH:
+            while row := self._db.execute(f"{query} LIMIT 1", (base,)).fetchone():
+                number, path, kind, subject = row
+                if kind == FILE:
+                    yield from self._drop_old(subject)
+                self._drop(kind, subject)
+                dig_up(self._db, number, path, self._context)
+                yield 2 + VERSION_ROWS
+
+    def inside_deleted_folders(self) -> Iterator[int]:
+        for spot in _inside_deleted_folders(self._db, self._path):
+            if spot.file is not None:
+                yield from self._drop_old(spot.file)
+                files, size_bytes, name = 1, current(self._db, spot.file)[2], spot.name
+                self._drop(FILE, spot.file)
+            else:
+                assert spot.folder is not None
+                files, size_bytes, name = spot.folder.files, spot.folder.size_bytes, f"{spot.name}/"
+                self._drop(FOLDER, spot.folder.number)
+            unlink(self._db, spot.chain[-1].number, name, self._context)
+            add_totals(self._db, spot.chain, -files, -size_bytes)
+            yield 2 + VERSION_ROWS + len(spot.chain)
+
+    def old_versions(self) -> Iterator[int]:
+        spot = find(self._db, self._path)
+        if spot.file is not None:
+            yield from self._drop_old(spot.file)
+        for name, number in _entries(self._db, spot.folder.number, self.after) if spot.folder else ():
+            if not name.endswith("/"):
+                yield from self._drop_old(number)
+            self.after = name
+            yield 1
+
+    def released(self) -> Iterator[int]:
+        """Expired contents wait an hour for readers. They have no path, so only a purge of `/` takes them."""
+        values = (self._context.time_ms, PURGED_CONTENT, CONTENT, READERS_MS, STEP_ROWS)
+        while self._path == "/" and (rows := self._db.execute(_HURRY, values).rowcount):
+            yield rows
+
+    def _drop_old(self, file: int) -> Iterator[int]:
+        """Drop all versions but the newest."""
+        while count := len(self._db.execute(_OLD, (file, MAX_VERSIONS)).fetchall()):
+            self._drop_versions(file, count)
+            yield VERSION_ROWS * count
+
+    def _drop(self, kind: int, subject: int) -> None:
+        """Drop a file that has one version left, or queue a folder."""
+        if kind == FILE:
+            self._drop_versions(subject, 1)
+        else:
+            self.size_bytes += folder_of(self._db, subject).size_bytes
+            leave(self._db, self._context.time_ms, TREE, subject, IS_PURGED)
+
+    def _drop_versions(self, file: int, count: int) -> None:
+        before = self._context.counts[OLD_BYTES]
+        drop_file(self._db, file, count, self._context, is_purged=True)
+        self.size_bytes += before - self._context.counts[OLD_BYTES]
+
+
+def _inside_deleted_folders(db: sqlite3.Connection, path: str) -> Iterator[Spot]:
+    """The path in each deleted folder above it."""
+    parts = parts_of(path)
+    for cut in range(1, len(parts)):
+        for (tree,) in db.execute(_TREES, ("/" + "/".join(parts[:cut]), FOLDER)).fetchall():
+            if (spot := find(db, "/" + "/".join(parts[cut:]), tree)).exists:
+                yield spot
+
+
+def _entries(db: sqlite3.Connection, folder: int, after: str) -> Iterator[tuple[str, int]]:
+    """The entries under a folder that follow the relative path `after`, depth first."""
+    *above, last = after.split("/")
+    stack, prefix = [], ""
+    for part in above:
+        stack.append((folder, prefix, f"{part}/"))
+        if (row := db.execute(_ENTRY, (folder, f"{part}/")).fetchone()) is None:
+            break
+        folder, prefix = row[0], f"{prefix}{part}/"
+    else:
+        stack.append((folder, prefix, last))
+    while stack:
+        folder, prefix, last = stack.pop()
+        if row := db.execute(_NEXT_ENTRY, (folder, last)).fetchone():
+            name, number = row
+            stack.append((folder, prefix, name))
+            if name.endswith("/"):
+                stack.append((number, prefix + name, ""))
+            yield prefix + name, number
+
+
+def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
+    """Reads every version under the path, except for `/`. Needs a transaction."""
+    [(total_bytes,)] = db.execute("SELECT ifnull(sum(value), 0) FROM tallies WHERE name = ?", (OLD_BYTES,))
+    if query.path == "/" or not total_bytes:
+        return RetainedSize(total_bytes)
+    live = find(db, query.path)
+    spots = [live, *_inside_deleted_folders(db, query.path)]
+    roots = [spot.folder.number if spot.folder else spot.file for spot in spots]
+    roots += [row[3] for where in _TRASH for row in db.execute(where, (query.path,))]
+    size_bytes = sum(db.execute(_BYTES, (root,)).fetchone()[0] for root in roots)
+    if live.file is not None:
+        size_bytes -= current(db, live.file)[2]
+    return RetainedSize(size_bytes - (live.folder.size_bytes if live.folder else 0))

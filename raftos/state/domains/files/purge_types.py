@@ -1,0 +1,59 @@
+"""Erasing deleted files and old versions before their retention ends."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from raftos.levels import PURGE_SINCE
+from raftos.state.command import Answers, Command, Event, Query, described
+from raftos.state.domains.files.spec import Path, check_path
+
+
+class Purge(Command, frozen=True, tag="files.purge"):
+    """Permanently erase the deleted files and old versions at or under a path, which need not exist.
+
+    One bounded step: repeat it with the returned `next` until that is null. Downloads of the erased
+    versions that are in progress fail.
+    """
+
+    since: ClassVar[int] = PURGE_SINCE
+
+    path: Path
+    after: Annotated[str, described("The `next` of the previous step.")] = ""
+
+    def validate(self) -> None:
+        check_path(self.path)
+
+
+class Purged(msgspec.Struct, frozen=True):
+    """The size of the erased versions, without the old versions inside deleted folders."""
+
+    path: str
+    size_bytes: int
+    next: str | None = None
+
+
+class Retained(Query, frozen=True, tag="files.retained"):
+    """The total size of the deleted files and old versions at or under a path, which need not exist."""
+
+    path: Path
+
+    def validate(self) -> None:
+        check_path(self.path)
+
+
+class RetainedSize(msgspec.Struct, frozen=True):
+    """Contents that several versions share count once for each."""
+
+    size_bytes: int
+
+
+class ChunksPurged(Event, frozen=True, tag="files.purged"):
+    """Chunks that a purge left unreferenced."""
+
+    hashes: list[bytes]
+
+
+ANSWERS: Answers = {Purge: Purged, Retained: RetainedSize}

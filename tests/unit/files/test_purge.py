@@ -1,0 +1,52 @@
+"""A purge frees the disk, and a deep check reads it."""
+
+import time
+
+import pytest
+
+from raftos.chunks.content import name_of
+from raftos.errors import InvalidInput
+from raftos.files import verify
+from raftos.rpc.chunks import VERIFY, VerifyFiles
+from tests.unit.chunks.test_disk import flip, made
+from tests.unit.files.test_losses import run
+from tests.unit.files.test_transfers import until
+
+
+def test_member_that_spares_chunks_deletes_only_purged_ones(tmp_path):
+    async def scenario(api, fs):
+        api.files.gc._spared_until_s = time.time() + 3600
+        unknown, contents = b"of a newer state", [b"small", made(300_000)]
+        await api.files.store.keep_small([(name_of(unknown), unknown)])
+        api.files.gc.release([name_of(unknown)])
+        for content in contents:
+            await fs.put("/d/f", content)
+        await fs.rm("/d", recursive=True)
+        assert await fs.retained_bytes("/d") == 300_005
+        await fs.purge("/d")
+        while due := await api.member.due(api.member.consensus.cluster_time_ms()):
+            await api.member.submit_own(due[0], 1e9)
+        names = [name_of(each) for each in (unknown, *contents)]
+        await until(lambda: api.files.store.disk.has(names) == {names[0]})
+
+    run(tmp_path, scenario)
+
+
+def test_deep_check_names_the_damaged_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(verify, "STEP_S", 0)
+    monkeypatch.setattr(verify, "PAGE", 2)
+
+    async def scenario(_api, fs):
+        await fs.put_many([(f"/{number}", b"%d" % number) for number in range(7)])
+        await fs.put("/large", made(300_000))
+        found = await fs.fsck(deep=True)
+        assert (found.clean, found.verified) == (True, 8)
+        flip(next(tmp_path.rglob(name_of(made(300_000)).hex())), 5)
+        assert (await fs.fsck()).clean
+        found = await fs.fsck(deep=True)
+        assert (found.clean, found.damaged) == (False, 1)
+        assert [each.path for each in (*found.damaged_replicas, *found.lost)] == ["/large", "/large"]
+        with pytest.raises(InvalidInput):
+            await fs._core.ask(VERIFY, VerifyFiles("x"))
+
+    run(tmp_path, scenario)
