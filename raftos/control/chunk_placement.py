@@ -9,15 +9,17 @@ zone has none. So a member that comes or goes changes only its own share.
 | silent for less than its patience    | it stays; a majority of the copies is enough to write             |
 | silent for longer, leaving           | the next in rank takes its place, if there is one                 |
 | removed, or of another cluster       | it is no holder any more, whoever is left                         |
+| full, and the group needs room       | the next in rank with room takes its place, if there is one       |
 | not the one that the rank names      | the right one comes besides, and it goes once that has everything  |
 
 The patience is 10 s and one more for each GB that members hold: a restart must move nothing. Whoever was
 replaced is a **former** holder: its chunks are still read and fetched from there, until it has none left.
+A member that is short of space gets no group just for its rank.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import blake2b
@@ -26,8 +28,10 @@ from math import log
 
 from raftos.control.view import View
 from raftos.levels import FILES_SINCE
+from raftos.rpc.chunks import StoreReport
 from raftos.state.command import Command
 from raftos.state.domains.files import (
+    CHUNK_BYTES,
     GROUPS,
     MAX_PLACED,
     GroupHolders,
@@ -39,6 +43,7 @@ from raftos.state.domains.files import (
 )
 
 PATIENCE_MS = 10_000
+STARVED_MS = 2_000
 GIGABYTE = 10**9
 MOST_PLACED = 4 * MAX_PLACED
 """Groups that get other holders in one round because one is missing."""
@@ -65,6 +70,12 @@ class Situation:
     """By member, the newest revision of a group that it has acted on."""
     former: Mapping[str, frozenset[int]] = field(hash=False)
     """By member, the groups that it has something left of."""
+    full: frozenset[str]
+    """Members without room for a chunk."""
+    cramped: frozenset[str]
+    """Members that rebalancing could fill."""
+    starved: frozenset[int]
+    """Groups with chunks that a full holder cannot take."""
 
 
 def plan(view: View) -> list[Command]:
@@ -72,6 +83,8 @@ def plan(view: View) -> list[Command]:
         return []
     stores = tuple(store for store in view.stores if not _is_gone(view, store.member))
     patience_ms = _patience_ms(view)
+    sized = {member: report for member, report in view.reports.items() if report.capacity_bytes}
+    full = frozenset(member for member, report in sized.items() if report.free_bytes < CHUNK_BYTES)
     situation = Situation(
         max((group.revision for group in view.groups), default=0),
         view.groups,
@@ -80,6 +93,13 @@ def plan(view: View) -> list[Command]:
         frozenset(group for report in view.reports.values() for group in report.lacking),
         {member: report.revision for member, report in view.reports.items()},
         {member: frozenset(report.former) for member, report in view.reports.items()},
+        full,
+        full | _cramped(sized),
+        frozenset(
+            group
+            for member, report in sized.items()
+            for group in (*report.rejected, *(_overdue(report) if member in full else ()))
+        ),
     )
     return [*_placed(situation), *_withdrawn(view)]
 
@@ -94,6 +114,22 @@ def _placed(situation: Situation) -> tuple[Place, ...]:
     if not items:
         items = list(round_.exchanged(groups))
     return tuple(Place(tuple(items[at : at + MAX_PLACED])) for at in range(0, len(items), MAX_PLACED))
+
+
+def _overdue(report: StoreReport) -> Iterable[int]:
+    """The groups of which a member lacks chunks; a routine comparison also lists them for a moment."""
+    return report.lacking if report.lacking_ms >= STARVED_MS else ()
+
+
+def _cramped(reports: Mapping[str, StoreReport]) -> set[str]:
+    """The margin exceeds what moves at a time, so that groups do not move back and forth."""
+    most_bytes = max((report.used_bytes for report in reports.values()), default=0)
+    return {
+        member
+        for member, report in reports.items()
+        if report.free_bytes + (report.tiers.cold_free_bytes if report.tiers else 0)
+        < 4 * CHUNK_BYTES + most_bytes // 4
+    }
 
 
 def _unplaced(number: int) -> GroupHolders:
@@ -143,7 +179,9 @@ class _Round:
     def repaired(self, group: GroupHolders) -> Placing | None:
         """The group with everybody replaced who has to be, or None if it may stay as it is."""
         staying = [member for member in group.holders if self._is_fine(member)]
-        ranked = self._ranks[group.group]
+        ranked = sorted(self._ranks[group.group], key=self._situation.full.__contains__)
+        if group.group in self._situation.starved:
+            staying = self._with_room(group, staying, ranked)
         holders = [*staying, *(member for member in ranked if member not in staying)][: group.copies]
         if len(staying) >= group.copies:
             holders = staying
@@ -155,17 +193,35 @@ class _Round:
             return None
         return self._changed(group, holders)
 
+    def _with_room(self, group: GroupHolders, holders: list[str], ranked: Sequence[str]) -> list[str]:
+        """The holders with one full member replaced, if another has room."""
+        situation = self._situation
+        full = [member for member in ranked if member in holders and member in situation.full]
+        if not full or not self._have_acted(group):
+            return holders
+        rest = [member for member in holders if member != full[-1]]
+        if len(rest) >= group.copies:
+            return rest
+        others = [
+            each for each in ranked if each in situation.acted and each not in {*holders, *situation.full}
+        ]
+        return [*rest, min(others, key=situation.cramped.__contains__)] if others else holders
+
     def _is_fine(self, member: str) -> bool:
         store = self._stores.get(member)
         return store is not None and not store.leaving and member not in self._silent
 
     def exchanged(self, groups: Sequence[GroupHolders]) -> Iterator[Placing]:
         """Groups in which a member takes the place that its rank gives it, while few others are moving."""
+        situation = self._situation
         moving = sum(map(self._is_moving, groups))
         for group in groups:
             ranked = self._ranks[group.group][: group.copies]
             coming = [member for member in ranked if member not in group.holders]
+            coming = [each for each in coming if each in situation.acted and each not in situation.cramped]
             going = [member for member in group.holders if member not in ranked]
+            if not coming and len(group.holders) <= group.copies:
+                continue
             if not going or self._silent.intersection(group.holders):
                 continue
             if self._is_moving(group) or not self._have_acted(group):

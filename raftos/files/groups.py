@@ -14,7 +14,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from raftos.chunks.content import CHUNK_BYTES
 from raftos.errors import NotReady, RaftosError
+from raftos.files.room import Room
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
 from raftos.state.command import Command, Query
@@ -39,6 +41,7 @@ class Groups:
     def __init__(self, member: Member) -> None:
         self._member = member
         self._table: dict[int, files.GroupHolders] | None = None
+        self.room = Room(member.reports)
         self._reading = asyncio.Lock()
         self._changes = 0
         self._last_answers: dict[type[Query], tuple[tuple[int, Query], Any]] = {}
@@ -159,15 +162,21 @@ def majority(group: files.GroupHolders) -> int:
 async def choose(groups: Groups, copies: int, own_id: str = "") -> int:
     """A group with this replica count. Raises NotReady where no group has holders yet.
 
-    The fewest holders that are down, then this member among them, then any: so the load is spread.
+    Prefers the fewest holders that are down or full, then this member unless its disk is much fuller than
+    another. Among the rest, a group is as likely as its fullest holder has room.
     """
     table = await groups.placed()
     known = await groups.ask(members.List())
     down = {member.id for member in known.items if member.state == "down"}
     candidates = [table[number] for number in files.groups_of(copies)]
+    free = groups.room.free_bytes()
+    most_bytes = max(free.values(), default=0)
+    unusable = down | {member for member, free_bytes in free.items() if free_bytes < CHUNK_BYTES}
+    preferred = own_id if 2 * free.get(own_id, most_bytes) >= most_bytes else ""
 
     def rank(group: files.GroupHolders) -> tuple[int, bool, float]:
-        gone = sum(holder in down for holder in group.holders)
-        return gone, own_id not in group.holders, random.random()  # noqa: S311 - spreading load, not secrets
+        room_bytes = min(free.get(holder, most_bytes) for holder in group.holders)
+        gone = len(unusable.intersection(group.holders))
+        return gone, preferred not in group.holders, random.expovariate(room_bytes + 1)
 
     return min(candidates, key=rank).group

@@ -140,6 +140,7 @@ class Files:
         await self.repair.stop()
         await self.gc.stop()
         await self.uploads.close()
+        await self.groups.room.close()
         await self.peers.close()
         await self.store.close()
 
@@ -280,6 +281,7 @@ class Files:
             former=self.gc.former,
             damaged=disk.damage_count(),
             tiers=self._tiers.report() if self._tiers else None,
+            rejected=self.groups.room.rejected_groups(),
         )
 
     # Verbs for clients.

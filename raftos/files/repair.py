@@ -291,7 +291,8 @@ class RepairWorker:
             self.lacking.setdefault(group, len(wanted))
         small = [chunk for chunk in wanted if chunk.size_bytes < SMALL_BYTES]
         large = [chunk for chunk in wanted if chunk.size_bytes >= SMALL_BYTES]
-        self.misses_small_chunks |= bool(small) and is_repair
+        if small and is_repair and (self.sizes.get(group) or group not in self.looked_through):
+            self.misses_small_chunks = True  # They are not the first chunks of a group that was empty.
         lacking = await self._fetch_small(group, small)
         self.misses_small_chunks |= bool(lacking)
         lacking |= deferred.intersection(chunk.hash for chunk in chunks) - here

@@ -30,6 +30,9 @@ from raftos.state.domains import files
 from raftos.state.domains.files.queries import claimed_chunks, has_second_segment, moved_chunks
 
 SLOW_S = 2.0
+REPLACE_S = 6.0
+"""How long an upload waits for the planner to replace full holders."""
+REPLACE_POLL_S = 0.3
 
 
 class QuorumWriter:
@@ -78,7 +81,20 @@ class QuorumWriter:
             await self._keep(group, chunks[0][0][0], lambda member: self._peers.keep_small(member, chunks))
 
     async def _keep(self, group: int, turn: int, send: Callable[[str], Awaitable[None]]) -> None:
-        holders = await self._groups.present(group)
+        until_s = time.monotonic() + REPLACE_S
+        while True:
+            holders = await self._groups.present(group)
+            try:
+                return await self._keep_on(holders, turn, send)
+            except NoSpace:
+                can_move = await self._groups.room.request_other_holder(group, holders.holders)
+                if not can_move or time.monotonic() > until_s:
+                    raise
+            await asyncio.sleep(REPLACE_POLL_S)
+
+    async def _keep_on(
+        self, holders: files.GroupHolders, turn: int, send: Callable[[str], Awaitable[None]]
+    ) -> None:
         missing = majority(holders)
         others = self._peers.ranked(holders.holders, turn)
         sending: set[asyncio.Future[None]] = set()
@@ -111,7 +127,8 @@ def _failure(group: files.GroupHolders, errors: Sequence[RaftosError]) -> Raftos
     last = f" (last: {errors[-1].message})" if errors else ""
     needed = f"{majority(group)} of the {len(group.holders)} replicas of this file must store it"
     if any(isinstance(error, NoSpace) for error in errors):
-        return NoSpace(f"{needed}, and a disk is full{last}; free some space there, or add a member")
+        advice = "free some space with `raftos fs rm` and `raftos fs purge`, or add a member"
+        return NoSpace(f"{needed}, and a disk is full{last}; {advice}")
     return NoQuorum(f"{needed}, and too few are available{last}; try again in a moment")
 
 

@@ -307,7 +307,7 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
 
     capacity_bytes: int = 0
     free_bytes: int = 0
-    """Above the floor that stays free; at 0 it takes nothing more."""
+    """What chunks may still use, above the reserve."""
     used_bytes: int = 0
     revision: int = 0
     """The newest revision of a group that it has acted on: what follows is as of that placement."""
@@ -320,3 +320,5 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     damaged: int = 0
     """Chunks that were found damaged here and are not replaced yet."""
     tiers: Tiers | None = None
+    rejected: list[int] = []
+    """Groups in which a full holder has just rejected an upload through this member."""

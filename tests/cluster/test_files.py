@@ -176,3 +176,21 @@ def test_a_new_disk_is_filled_before_its_member_is_ready(cluster: Cluster) -> No
         cluster.start(member)
     for path, content in contents.items():
         assert look(cluster, cluster.members[0], path) == hashlib.sha256(content).hexdigest()
+
+
+@pytest.mark.nightly
+def test_chunks_on_a_member_that_is_no_holder_are_read_and_repaired(cluster: Cluster) -> None:
+    wait_clean(cluster, cluster.members[0])
+    contents = {"/one/small": b"small", "/one/large": content_of(1, 300_000)}
+    with cluster.client(timeout_s=30) as client:
+        client.files.mkdir("/one")
+        client.files.set("/one", copies=1)
+        client.files.put_many(contents.items())
+        cluster.stop(*cluster.members)
+        folders = [folder_of(cluster, member) for member in cluster.members]
+        spare = folders[0].with_name("spare")
+        for source, target in zip([*folders, spare], [spare, *folders], strict=True):
+            source.rename(target)
+        cluster.start()
+        assert {path: client.files.cat(path) for path in contents} == contents
+        wait_clean(cluster, cluster.members[0])

@@ -1,11 +1,16 @@
 """Seeded damage to chunk files ends in right data, or in an error and an alarm, after one scan."""
 
+import shutil
 import sqlite3
 from contextlib import closing, suppress
 
 import pytest
 
 from raftos.chunks.content import Damaged, Missing, name_of, verified
+from raftos.chunks.small_file import SmallFile, create, row_of
+from raftos.errors import RaftosError, Unavailable
+from tests.cluster.contents import folder_of, wait_clean
+from tests.cluster.daemons import running_cluster, wait_until
 from tests.damage.mutations import CASES, damage
 from tests.unit.chunks.test_disk import keep, made, make_released_layout, read
 from tests.unit.chunks.test_small import maintain, opened
@@ -89,3 +94,72 @@ def test_damaged_large_chunk_is_kept_until_it_is_replaced(tmp_path, seeds):
                 assert not disk.has([name]), case
                 assert left is None or (tmp_path / "damaged" / file.name).read_bytes() == left, case
             keep(disk, content)
+
+
+# With daemons. Each round damages many files at once, each with its own seed.
+
+
+def damage_member(folder, cases):
+    """Give each seed a small-chunk file and a large chunk, and damage both."""
+    shutil.rmtree(folder / "small")
+    for seed, (large, *small) in cases.items():
+        create(directory := folder / "small" / str(seed + 1))
+        with closing(SmallFile(directory)) as file:
+            file.put([row_of(name_of(each), each) for each in small])
+        damage(directory / "chunks.sqlite3", seed)
+        damage(next(folder.glob(f"chunks/*/{name_of(large).hex()}*")), seed)
+
+
+def put_all(fs, contents):
+    assert not [each for each in fs.put_many(contents.items()) if isinstance(each, RaftosError)]
+
+
+def unreadable(fs, contents):
+    paths = set()
+    for path, content in contents.items():
+        try:
+            assert fs.cat(path) == content
+        except Unavailable as error:
+            assert "chunk" in error.message  # noqa: PT017 - reading may also succeed
+            paths.add(path)
+    return paths
+
+
+def run_round(cluster, fs, seeds):
+    victim = cluster.members[0]
+    cases = {
+        seed: [made(300_000, seed), *(made(size, 1000 * seed + size) for size in (99, 700, 3000, 20_001))]
+        for seed in seeds
+    }
+    contents = {f"/d/{seed}/{n}": each for seed, case in cases.items() for n, each in enumerate(case)}
+    put_all(fs, contents)
+    wait_clean(cluster, victim)
+    cluster.stop(victim)
+    damage_member(folder_of(cluster, victim), cases)
+    cluster.start(victim)
+    found = fs.fsck(deep=True)
+    if len(cluster.members) == 1:
+        lost = unreadable(fs, contents)
+        assert lost == {each.path for each in fs.fsck().lost}
+        assert not found.clean
+        assert any(folder_of(cluster, victim).glob("small/damaged-*"))
+        assert "DAMAGED" in str(cluster.status(victim)["alarms"])
+        put_all(fs, {path: contents[path] for path in lost})
+    wait_clean(cluster, victim)
+    assert not unreadable(fs, contents)
+    found = fs.fsck(deep=True)
+    assert (found.clean, found.verified) == (True, len(contents) * len(cluster.members))
+    fs.rm("/d", recursive=True)
+    fs.purge("/")
+    wait_until("the chunks are released", lambda: not fs.fsck().chunks)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_cluster_repairs_or_reports_damaged_chunk_files(tmp_path, replicas):
+    with running_cluster(tmp_path, replicas) as cluster:
+        cluster.start()
+        with cluster.client(cluster.members[0], timeout_s=30) as client:
+            for start in range(0, CASES, 50):
+                run_round(cluster, client.files, range(start, start + 50))

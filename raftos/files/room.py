@@ -1,0 +1,51 @@
+"""What this member knows of all members' free space, for the choice of a placement group."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping
+
+from raftos.chunks.content import CHUNK_BYTES
+from raftos.member.reports import Report
+
+FRESH_S = 1.0
+REJECTED_S = 3.0
+
+
+class Room:
+    """`reports` asks all members. Uploads never wait for that, unless a full disk has rejected them."""
+
+    def __init__(self, reports: Callable[[], Awaitable[Mapping[str, Report]]]) -> None:
+        self._reports = reports
+        self._free_bytes: dict[str, int] = {}
+        self._asked_s = 0.0
+        self._asking: asyncio.Task[None] | None = None
+        self._rejected: dict[int, float] = {}
+
+    def free_bytes(self) -> Mapping[str, int]:
+        """By member, as last reported. Starts a refresh if that was a while ago."""
+        if time.monotonic() > self._asked_s + FRESH_S:
+            self._asked_s = time.monotonic()
+            self._asking = asyncio.create_task(self.refresh(), name="ask for free space")
+        return self._free_bytes
+
+    async def refresh(self) -> None:
+        reports = await self._reports()
+        self._free_bytes = {member: each.store.free_bytes for member, each in reports.items() if each.store}
+
+    async def request_other_holder(self, group: int, holders: tuple[str, ...]) -> bool:
+        """Report a group whose upload a full disk rejected. Returns whether the planner can help."""
+        await self.refresh()
+        self._rejected[group] = time.monotonic() + REJECTED_S
+        return any(free >= CHUNK_BYTES for member, free in self._free_bytes.items() if member not in holders)
+
+    def rejected_groups(self) -> list[int]:
+        now_s = time.monotonic()
+        self._rejected = {group: until_s for group, until_s in self._rejected.items() if until_s > now_s}
+        return list(self._rejected)
+
+    async def close(self) -> None:
+        if self._asking:
+            self._asking.cancel()
+            await asyncio.gather(self._asking, return_exceptions=True)
