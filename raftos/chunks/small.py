@@ -101,8 +101,8 @@ class Small:
         if not self._reading.acquire(blocking=False):
             return None
         try:
-            contents = (file.read(name) for files in (self._files, self._damaged) for file in files)
-            return next(filter(None, contents), None)
+            files: list[SmallFile | DamagedFile] = [*self._files, *self._damaged]
+            return next((content for file in files if (content := file.read(name))), None)
         except (sqlite3.Error, Damaged):
             return None
         finally:
@@ -126,9 +126,11 @@ class Small:
             raise Damaged(f"the copy of chunk {name.hex()} on this disk is damaged")
         raise Missing(f"chunk {name.hex()} is not on this disk")
 
-    def check(self) -> None:
+    def check(self, is_stopping: Callable[[], bool] = lambda: False) -> None:
         """Look for damage that hides chunks from lookups. Reads every file. Raises sqlite3.Error."""
         for file in list(self._files):
+            if is_stopping():
+                return
             try:
                 file.check()
             except Damaged as error:
@@ -259,10 +261,11 @@ class Small:
         for file in self._damaged:
             with self._reading:
                 names = list(islice(file.chunks, MOVED_ROWS))
-                # A partial copy would free nothing. Pages can be half empty, hence the factor.
-                if not names or 2 * (file.stored_bytes + ROW_OVERHEAD_BYTES * len(file.chunks)) > free_bytes:
-                    continue
                 contents = [(name, file.read(name)) for name in names if not self._has_good_copy(name)]
+                # A partial copy would free nothing. Pages can be half empty, hence the factor.
+                needed_bytes = 2 * (file.stored_bytes + ROW_OVERHEAD_BYTES * len(file.chunks))
+            if not names or (contents and needed_bytes > free_bytes):
+                continue
             self._put([row_of(name, content) for name, content in contents if content])
             self._forget(names)
             return True

@@ -11,10 +11,11 @@ import structlog
 
 from raftos.errors import RaftosError
 from raftos.files.fsck import Fsck
+from raftos.files.peers import INSPECT_S
 from raftos.files.repair import RepairWorker
 from raftos.files.store import Store
 from raftos.rpc.base import MEMBER
-from raftos.rpc.chunks import CHECK, CheckFiles
+from raftos.rpc.chunks import CheckFiles
 
 POLL_S = 1.0
 CHECK_REST = 20
@@ -52,7 +53,7 @@ class SalvageWorker:
         try:
             if self._repair.misses_small_chunks:
                 self._repair.misses_small_chunks = False
-                await self._store.run(self._small.check)
+                await self._store.run(self._small.check, lambda: self._store.is_closed)
             if self._known and await self._is_nothing_lost():
                 await self._store.run(self._small.discard_damaged, self._known)
         finally:
@@ -60,5 +61,5 @@ class SalvageWorker:
 
     async def _is_nothing_lost(self) -> bool:
         """A damaged file cannot list what it held, so every chunk that a file needs must have a copy."""
-        found = await self._fsck.check(CheckFiles(), MEMBER, time.monotonic() + CHECK.patience_s)
+        found = await self._fsck.check(CheckFiles(), MEMBER, time.monotonic() + INSPECT_S)
         return not found.missing and not (found.few_copies and self._repair.lacking)

@@ -96,7 +96,7 @@ class Store:
         self.disk = self.tiered or Disk(folder, buffers, floor_bytes)
         self.on_client_read: Callable[[bytes], None] = lambda _name: None
         self._threads = ThreadPoolExecutor(THREADS, "chunks")
-        self._is_closed = False
+        self.is_closed = False
         self._peek_debt_s = self._peek_from_s = 0.0
         self._leaving: set[bytes] = set()
         self._asked: dict[object, set[bytes]] = {}
@@ -154,7 +154,7 @@ class Store:
     def peek(self, name: bytes) -> Content | None:
         """A short chunk without waiting, or None: then use `read`."""
         began_s = time.monotonic()
-        if self._is_closed or began_s < self._peek_from_s:
+        if self.is_closed or began_s < self._peek_from_s:
             return None
         content, now_s = self.disk.peek(name), time.monotonic()
         self._peek_debt_s = max(0.0, self._peek_debt_s + now_s - began_s - PEEK_S)
@@ -233,12 +233,12 @@ class Store:
             await self._decided.wait()
 
     def run(self, job: Callable[[*Given], Value], *given: *Given) -> asyncio.Future[Value]:
-        if self._is_closed:
+        if self.is_closed:
             raise NotReady("this member is stopping; retry at another one")
         return asyncio.get_running_loop().run_in_executor(self._threads, job, *given)
 
     async def close(self) -> None:
-        self._is_closed = True
+        self.is_closed = True
         await asyncio.to_thread(self._threads.shutdown)
         await asyncio.to_thread(self.disk.close)
 

@@ -17,12 +17,12 @@ store.close()
 
 @pytest.mark.nightly
 def test_released_version_reads_all_files(tmp_path, monkeypatch):
-    monkeypatch.setattr(small, "MAX_FILE_BYTES", 500_000)
+    monkeypatch.setattr(small, "MAX_FILE_BYTES", 60_000)
     with opened(folder := tmp_path / "files") as disk:
         for item in CONTENTS.items():
             disk.keep_small([item]).result()
     assert len(list((folder / "small").iterdir())) > 5
     release = build("69f7414", tmp_path / "release")
-    assert int(release.run("python", "-c", COUNT, str(folder)).stdout) == len(CONTENTS)
+    assert int(release.run("python", "-c", COUNT, str(folder), home=tmp_path).stdout) == len(CONTENTS)
     with opened(folder) as disk:
         assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)

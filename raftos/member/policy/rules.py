@@ -67,7 +67,7 @@ _TABLE: dict[str, Rule] = {
     # Files
     "files.open files.log files.policy files.warm chunks.replicas": needs("read", "files", "path"),
     "files.commit files.begin files.mkdir files.loosen files.remove": needs("write", "files", "path"),
-    "chunks.group files.set_attributes": needs("write", "files", "path"),
+    "chunks.group files.set_attributes files.purge": needs("write", "files", "path"),
     "files.retained": needs("read", "files", "path"),
     "files.commit_many": Rule(files.check_bundle),
     "files.move files.copy files.restore": Rule(files.check_both_paths),

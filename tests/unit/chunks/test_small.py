@@ -12,7 +12,10 @@ from raftos.chunks.content import name_of
 from raftos.chunks.disk import Disk
 from tests.unit.chunks.test_disk import BUFFERS, made, make_released_layout, read
 
-CONTENTS = {name_of(each): each for each in (made(50 + 97 * seed, seed) for seed in range(300))}
+CONTENTS = {
+    name_of(each): each
+    for each in (made(50 + 9 * seed + 20_000 * (seed % 50 == 0), seed) for seed in range(300))
+}
 
 
 def opened(folder):
@@ -79,9 +82,21 @@ def test_salvage_without_room_writes_nothing_and_serves_in_place(tmp_path):
     with opened(tmp_path) as disk:
         assert not disk.small.maintain(before // 2)
         assert (everything(disk), used_bytes(tmp_path)) == (CONTENTS, before)
-        disk.remove(list(CONTENTS)[50:])
+        disk.remove(list(CONTENTS)[20:])
         assert disk.small.maintain(before // 2)
-        assert everything(disk).keys() == set(list(CONTENTS)[:50])
+        assert everything(disk).keys() == set(list(CONTENTS)[:20])
+
+
+def test_restart_after_a_salvage_needs_no_room_to_finish(tmp_path):
+    file = fill(tmp_path)
+    file.write_bytes(HEADER_DAMAGE["zeroed header"](file.read_bytes()))
+    for free_bytes in (2**30, 0):
+        with opened(tmp_path) as disk:
+            while disk.small.maintain(free_bytes):
+                pass
+            disk.small.discard_damaged([] if free_bytes else disk.small.damaged_files)
+    with opened(tmp_path) as disk:
+        assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
 
 
 @pytest.mark.parametrize("commits", [0, 1, 2])
@@ -123,9 +138,9 @@ def test_deletes_give_space_back(tmp_path):
 def test_oversized_file_is_split(tmp_path, monkeypatch):
     make_released_layout(tmp_path)
     fill(tmp_path)
-    monkeypatch.setattr(small, "MAX_FILE_BYTES", 500_000)
-    monkeypatch.setattr(small, "MOVED_ROWS", 16)
+    monkeypatch.setattr(small, "MAX_FILE_BYTES", 100_000)
+    monkeypatch.setattr(small, "MOVED_ROWS", 8)
     with opened(tmp_path) as disk:
         maintain(disk)
         assert everything(disk) == CONTENTS
-    assert max(file.stat().st_size for file in tmp_path.glob("small/*/*")) <= 1_000_000
+    assert max(file.stat().st_size for file in tmp_path.glob("small/*/*")) <= 200_000
