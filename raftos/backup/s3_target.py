@@ -29,13 +29,14 @@ if TYPE_CHECKING:
 
 LEASE_S = 60.0
 RENEW_S = 5.0
-CREDENTIAL_VARIABLES = (
-    "AWS_ACCESS_KEY_ID",
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_METADATA_ENDPOINT",
+CREDENTIAL_SOURCES = (
+    ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+    ("AWS_METADATA_ENDPOINT",),
 )
+"""The variables that each source needs. Without a complete set, obstore falls back to the instance role."""
 
 
 class S3Target:
@@ -47,13 +48,19 @@ class S3Target:
         bucket, _, prefix = url.removeprefix("s3://").partition("/")
         if not re.fullmatch(r"[A-Za-z0-9._-]+", bucket):
             raise InvalidInput(f"{url!r} names no bucket; write s3://BUCKET/PREFIX")
-        if not any(map(os.environ.get, CREDENTIAL_VARIABLES)):
-            raise InvalidInput(f"no credentials for {url}; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+        require_credentials(url)
         options: ClientConfig = {"allow_http": True, "timeout": timedelta(minutes=10)}
         try:
             if bundle := os.environ.get("AWS_CA_BUNDLE"):
                 options["root_certificate"] = Path(bundle).read_bytes()
-            self._store = S3Store(bucket, prefix=prefix.strip("/") or None, client_options=options)
+            self._store = S3Store(
+                bucket,
+                prefix=prefix.strip("/") or None,
+                client_options=options,
+                # Object Lock rejects a write without a checksum, and some stores lack `DeleteObjects`.
+                checksum_algorithm=os.environ.get("AWS_CHECKSUM_ALGORITHM") or "SHA256",
+                disable_bulk_delete=True,
+            )
         except (BaseError, OSError, ValueError) as error:
             raise InvalidInput(f"cannot use {url}: {_cause(error)}") from error
 
@@ -141,6 +148,14 @@ class S3Target:
             yield
         except (BaseError, OSError) as error:
             raise TargetError(f"cannot {action} {self._url.rstrip('/')}/{name}: {_cause(error)}") from error
+
+
+def require_credentials(url: str) -> None:
+    """Raises InvalidInput unless the environment names a source of credentials completely."""
+    if any(all(map(os.environ.get, names)) for names in CREDENTIAL_SOURCES):
+        return
+    names = next((each for each in CREDENTIAL_SOURCES if os.environ.get(each[0])), CREDENTIAL_SOURCES[0])
+    raise InvalidInput(f"no credentials for {url}; set {' and '.join(names)}")
 
 
 def _cause(error: Exception) -> str:

@@ -165,7 +165,7 @@ def test_verify_names_a_damaged_pack_and_the_next_backup_replaces_it(source, cli
 
 def test_unusable_targets_and_roles_change_nothing(source, client, target, tmp_path, monkeypatch):
     (tmp_path / "notes").write_text("mine")
-    for name in s3_target.CREDENTIAL_VARIABLES:
+    for name, *_ in s3_target.CREDENTIAL_SOURCES:
         monkeypatch.delenv(name, raising=False)
     for unusable in (tmp_path, "ftp://127.0.0.1/x", "", "s3://", "s3://no-credentials"):
         with pytest.raises(InvalidInput):
