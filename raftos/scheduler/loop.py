@@ -57,7 +57,10 @@ from raftos.state.domains.tasks.queries import (
 from raftos.state.features import required_level
 from raftos.state.tally import SCHEDULING
 
-AWAITING_RESTORE = "the restore to finish: `raftos backup restore TARGET --contents-only`"
+AWAITING_RESTORE = (
+    "the restore to finish: `raftos backup restore TARGET --contents-only`, or after --paused, "
+    "`raftos quota set tasks.scheduling 1`"
+)
 TICK_S = 0.2
 LIVENESS_S = 0.05
 """Checking liveness visits every node, so rounds in quick succession skip it."""
@@ -284,7 +287,8 @@ class SchedulerTerm:
         failing = self._cache.failing(self._member.consensus.cluster_time_ms())
         alive = (node for node in self._cache.nodes.values() if node.alive)
         forecasts = {node.name: node.forecaster.forecast for node in alive if node.forecaster.forecast}
-        return Machines(known.loads(), failing, self._services.alarms() if self._services else (), forecasts)
+        alarms = tuple(alarm for each in (self._services, self._triggers) if each for alarm in each.alarms())
+        return Machines(known.loads(), failing, alarms, forecasts)
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
         if self._agents is None:  # The cache is not built yet, and zeros would mislead an autoscaler.

@@ -11,9 +11,12 @@ import structlog
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
+from raftos.cron import time_text
 from raftos.errors import RaftosError
+from raftos.member.alarms import CLOCK_SKEW
 from raftos.member.member import Member
 from raftos.member.monitor import wall_ms
+from raftos.rpc.cluster import Alarm
 from raftos.scheduler.triggers.planner import TriggerPlanner
 from raftos.state.command import Command
 from raftos.state.domains.triggers import TRIGGERS
@@ -69,6 +72,16 @@ class TriggerController:
         if commands:
             return 0
         return QUEUE_POLL_S if any(each.queued and not each.paused for each in planner.triggers) else 1
+
+    def alarms(self) -> tuple[Alarm, ...]:
+        if not (ahead := self._planner.ahead_of(wall_ms())):
+            return ()
+        first = ahead[0]
+        message = (
+            f"{len(ahead)} schedule(s) wait because a clock was ahead: {first.name} does not run until after "
+            f"{time_text(first.cursor)}; correct the clock, then use `raftos trigger pause` and `resume`"
+        )
+        return (Alarm(CLOCK_SKEW, message),)
 
     def metrics(self) -> Iterator[Metric]:
         labels = ["trigger"]

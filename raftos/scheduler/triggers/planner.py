@@ -22,6 +22,8 @@ GRACE_MS = 10_000
 """An occurrence that is later than this is missed, and subject to `catch_up`."""
 ALARM_WARM_UP_MS = 30_000
 """A new leader needs time to detect alarms again, so until then it considers none cleared."""
+MAX_AHEAD_MS = 60_000
+"""A schedule's cursor is never in the future, unless a clock was wrong."""
 CHECKPOINT_REVISIONS = 10_000
 CHECKPOINT_MS = 3_600_000
 MAX_ALARMS = 20
@@ -43,6 +45,11 @@ class TriggerPlanner:
     @property
     def triggers(self) -> list[TriggerRecord]:
         return list(self._decoded.values())
+
+    def ahead_of(self, now_ms: int) -> list[TriggerRecord]:
+        """The active schedules that a clock error has moved into the future."""
+        schedules = (each for each in self.triggers if each.settings.source.cron and not each.paused)
+        return [each for each in schedules if each.cursor > now_ms + MAX_AHEAD_MS]
 
     def confirm(self) -> None:
         """All commands of the last plan succeeded, so its events need not be read again."""

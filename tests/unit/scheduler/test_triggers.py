@@ -163,3 +163,16 @@ def test_idle_triggers_add_no_log_entries(world):
     for _ in range(3):
         world.wait(7_200, leader)
     assert world.machine.applied_index == index
+
+
+def test_schedule_that_a_clock_error_moved_ahead_is_reported_until_resumed(world):
+    world.add(cron="@daily")
+    leader, right_ms = TriggerPlanner(1), world.now_ms
+    for command in world.reader.at_once(lambda db: leader.plan(db, right_ms + 10**11, (), 0))[1]:
+        world.ok(command)
+    world.wait(leader=leader)
+    assert [each.name for each in leader.ahead_of(world.now_ms)] == ["job"]
+    world.ok(triggers.PauseTrigger("job", origin=ADMIN))
+    world.ok(triggers.ResumeTrigger("job", origin=ADMIN))
+    world.wait(leader=leader)
+    assert not leader.ahead_of(world.now_ms)
