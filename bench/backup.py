@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import resource
 import subprocess
 import sys
 import tempfile
@@ -11,12 +12,25 @@ import time
 from contextlib import closing, suppress
 from pathlib import Path
 
+import psutil
+
 from bench.contents import made, processor_s
 from bench.figures import parse_when_idle
 from bench.raftos_cluster import Raftos
+from tests.compat.releases import CURRENT, Installation, build
 
 FILE_BYTES = 10**9
 REPLICATION_S = 300
+UNCHECKED = "69f7414"
+"""The last release that does not check the state of a backup."""
+ROUNDS = 3
+FILL = """
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from raftos import Client
+with Client(timeout_s=60) as client, ThreadPoolExecutor(64) as pool:
+    list(pool.map(lambda number: client.kv.put(f"key/{number}", b"%100d" % number), range(int(sys.argv[1]))))
+"""
 
 
 def measure(cluster: Raftos, home: Path, *arguments: str) -> tuple[float, float]:
@@ -48,11 +62,56 @@ def wait_for_replicas(cluster: Raftos) -> None:
     raise TimeoutError("the file was not replicated")
 
 
+def backup_cpu_s(installation: Installation, home: Path, keys: int, file: Path) -> float:
+    """The least CPU seconds of client and members for a full backup of keys and a file."""
+
+    def used_s() -> float:
+        usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return usage.ru_utime + usage.ru_stime + processor_s(pids)
+
+    installation.cli("dev", "start", "--detach", home=home)
+    try:
+        pids = [
+            each.pid for each in psutil.process_iter(["cmdline"]) if str(home) in str(each.info["cmdline"])
+        ]
+        installation.run("python", "-c", FILL, keys, home=home, timeout_s=3600)
+        installation.cli("fs", "put", file, "/data/file", home=home, timeout_s=3600)
+        for _ in range(REPLICATION_S):
+            if not installation.run("raftos", "fs", "fsck", home=home, check=False).returncode:
+                break
+            time.sleep(1)
+        costs = []
+        for number in range(ROUNDS):
+            installation.cli("kv", "put", "round", number, home=home)  # Else a member reuses its snapshot.
+            before_s = used_s()
+            installation.cli("backup", "create", home / f"target-{number}", home=home, timeout_s=3600)
+            costs.append(used_s() - before_s)
+        return min(costs)
+    finally:
+        installation.cli("dev", "stop", "--purge", home=home, check=False)
+
+
+def compare_with_release(keys: int, megabytes: int) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        file = made(folder / "file", megabytes * 10**6)
+        old_s = backup_cpu_s(build(UNCHECKED, folder / "release"), folder / "old", keys, file)
+        new_s = backup_cpu_s(CURRENT, folder / "new", keys, file)
+    print(
+        f"verified backup of {keys} keys and {megabytes} MB: {new_s:.2f} s of CPU, "
+        f"{new_s / old_s:.2f} x {UNCHECKED} (target: at most 1.5)"
+    )
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("gigabytes", type=int, nargs="?", default=1)
+    parser.add_argument("--keys", type=int, default=200_000, help=f"for the comparison with {UNCHECKED}")
+    parser.add_argument("--megabytes", type=int, default=100, help=f"for the comparison with {UNCHECKED}")
     arguments = parse_when_idle(parser)
-    count = arguments.gigabytes
+    compare_with_release(arguments.keys, arguments.megabytes)
+    if not (count := arguments.gigabytes):
+        return
     with tempfile.TemporaryDirectory() as name, closing(Raftos(home := Path(name) / "home")) as cluster:
         cluster.start()
         for number in range(count):

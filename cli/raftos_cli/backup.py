@@ -1,4 +1,4 @@
-"""`raftos backup`: create, list, verify, prune and restore backups."""
+"""`raftos backup`: create, list, verify, prune and restore backups, and copy files out of them."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos.backup.results import Backup, DamagedBackup, RestoredContents, no_progress
-from raftos.errors import InvalidInput, RaftosError
+from raftos.backup.passphrase import PASSPHRASE, read_passphrase
+from raftos.backup.results import REVOCATIONS, Backup, DamagedBackup, RestoredContents, no_progress
+from raftos.errors import Conflict, RaftosError
 from raftos.portable import require_linux
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, one_line, print_table
 from raftos_cli.common.sizes import counted, progress_bar, readable_size
 from raftos_cli.dev.commands import MOST_MEMBERS
+from raftos_cli.snapshot import RESUME, paused_option
 
 if TYPE_CHECKING:
     from raftos.backup.repository import Repository
 
 REQUEST_TIMEOUT_S = 60.0
-PASSPHRASE = "RAFTOS_BACKUP_PASSPHRASE"  # noqa: S105 - the name of a variable
 
 backup = Group(
     "backup",
@@ -41,21 +41,13 @@ backup = Group(
 
 
 def _read_passphrase(ctx: click.Context, _param: click.Parameter, file: str | None) -> str | None:
-    if ctx.resilient_parsing:
-        return None
-    if file is not None:
-        text = read_text(sys.stdin.buffer if file == "-" else file, MAX_SECRET_BYTES)
-    elif PASSPHRASE in os.environ:
-        text = os.environ[PASSPHRASE]
-    else:
-        return None
-    lines = [line for line in text.replace("\r", "\n").split("\n") if line.strip()]
-    if len(lines) != 1:
-        raise InvalidInput(f"{file or PASSPHRASE} must hold the passphrase on one line; it has {len(lines)}")
-    return lines[0]
+    return None if ctx.resilient_parsing else read_passphrase(file)
 
 
 target_argument = click.argument("target", type=click.Path(readable=False))
+id_option = click.option(
+    "--id", "backup_id", metavar="ID", help="The backup.  [default: the newest complete one]"
+)
 passphrase_option = click.option(
     "--passphrase-file",
     "passphrase",
@@ -74,9 +66,10 @@ passphrase_option = click.option(
     """,
 )
 @target_argument
+@click.option("--stale", is_flag=True, help="Back up one member's local state; works without a quorum.")
 @passphrase_option
 @pass_invocation
-def create(run: Invocation, target: str, passphrase: str | None) -> None:
+def create(run: Invocation, target: str, stale: bool, passphrase: str | None) -> None:
     """Back up the cluster to TARGET, at one point in time.
 
     Needs the role admin. Only contents that TARGET lacks are copied.
@@ -84,7 +77,7 @@ def create(run: Invocation, target: str, passphrase: str | None) -> None:
     If no member has some contents, the backup is marked incomplete and the exit code is 1.
     """
     with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("backup") as progress:
-        made = client.backup.create(target, passphrase=passphrase, progress=progress)
+        made = client.backup.create(target, passphrase=passphrase, progress=progress, stale=stale)
     run.output.data(made, lambda: made.id)
     run.output.say(
         f"Backed up revision {made.revision} with {counted(made.files, 'file')}: "
@@ -135,7 +128,7 @@ def _row(item: Backup) -> list[object]:
 @passphrase_option
 @pass_invocation
 def verify(run: Invocation, target: str, backup_id: str | None, passphrase: str | None) -> None:
-    """Read the backups in TARGET and check every byte.
+    """Read the backups in TARGET and check every byte, and the integrity of each state.
 
     Damaged packs and the affected files are named, and the exit code is 1.
     """
@@ -177,6 +170,60 @@ def prune(
 
 
 @backup.command(
+    "get",
+    examples="""
+        raftos backup get /mnt/backup /docs/report.pdf
+        raftos backup get /mnt/backup /docs restored-docs --id 20270105-020000-3fa1
+    """,
+)
+@target_argument
+@click.argument("path")
+@click.argument("local", required=False, type=click.Path(path_type=Path, readable=False))
+@id_option
+@click.option("--force", is_flag=True, help="Replace existing local files.")
+@passphrase_option
+@pass_invocation
+def get(
+    run: Invocation,
+    target: str,
+    path: str,
+    local: Path | None,
+    backup_id: str | None,
+    force: bool,
+    passphrase: str | None,
+) -> None:
+    """Copy a file or a folder out of a backup, without a cluster.
+
+    LOCAL defaults to the last part of PATH, in the current directory. A folder's contents go into LOCAL.
+    """
+    from raftos.client.backup import get_files
+
+    repository = _open(target, passphrase)
+    backup_id = backup_id or _ask_for_backup(repository)
+    path = "/" + path.strip("/")
+    with progress_bar("get") as progress:
+        destination = local or Path(path.rpartition("/")[2])
+        if local is None and destination.is_dir() and path != "/" and not force:
+            raise Conflict(f"{destination} exists; name another destination, or use --force")
+        got = get_files(repository, backup_id, path, destination, progress or no_progress, overwrite=force)
+    run.output.data(got, lambda: None)
+    run.output.say(
+        f"Copied {counted(got.files, 'file')} ({readable_size(got.size_bytes)}) from backup {got.id} to "
+        f"{one_line(got.path)}."
+    )
+
+
+def _ask_for_backup(repository: Repository) -> str | None:
+    """On a terminal, ask which cluster is meant if there are several."""
+    if sys.stdin is None or not (sys.stdin.isatty() and sys.stderr.isatty()):
+        return None
+    if not (problem := repository.ambiguity()):
+        return None
+    click.echo(f"{one_line(problem)}.", err=True)
+    return str(click.prompt("Backup id", type=click.Choice(repository.ids()), show_choices=False, err=True))
+
+
+@backup.command(
     "restore",
     examples="""
         raftos backup restore /mnt/backup --detach
@@ -185,7 +232,7 @@ def prune(
     """,
 )
 @target_argument
-@click.option("--id", "backup_id", metavar="ID", help="The backup.  [default: the newest complete one]")
+@id_option
 @click.option("--nodes", type=WholeNumber(1, MOST_MEMBERS), metavar="N", help="Local members.  [default: 3]")
 @click.option(
     "--data-dir", metavar="D", type=click.Path(path_type=Path), help="The local cluster's directory."
@@ -198,6 +245,7 @@ def prune(
     help="Only write the state to FILE, for `raftos snapshot restore`.",
 )
 @click.option("--contents-only", is_flag=True, help="Only send the contents that the running cluster lacks.")
+@paused_option
 @passphrase_option
 @pass_invocation
 def restore(
@@ -209,6 +257,7 @@ def restore(
     detach: bool,
     state_file: Path | None,
     contents_only: bool,
+    paused: bool,
     passphrase: str | None,
 ) -> None:
     """Restore a backup into a new cluster.
@@ -222,17 +271,23 @@ def restore(
 
     if bool(nodes or data_dir or detach) + bool(state_file) + contents_only > 1:
         raise click.UsageError("choose one of --state-file, --contents-only and the local cluster's options")
+    if paused and state_file:
+        raise click.UsageError("a state file is always paused; give --paused to the --contents-only step")
     if contents_only:
         if backup_id is not None:
             raise click.UsageError("--contents-only reads from all backups in TARGET; omit --id")
-        run.output.data(_restore_contents(run, target, passphrase), lambda: None)
+        run.output.data(_restore_contents(run, target, passphrase, paused=paused), lambda: None)
         return
     repository = _open(target, passphrase)
+    backup_id = backup_id or _ask_for_backup(repository)
     chosen = repository.choose(backup_id).backup
+    if backup_id is None and (problem := repository.ambiguity()):
+        run.output.warn(f"{problem}; restoring {chosen.id}. Choose another with --id")
     run.output.say(
         f"Backup {chosen.id}: {counted(chosen.files, 'file')} as of {timestamp(chosen.created_ms)}."
     )
     _warn_without_store_key(run, chosen)
+    run.output.warn(REVOCATIONS)
     if state_file is not None:
         write_state_file(repository, chosen.id, state_file)
         run.output.data({"id": chosen.id, "file": str(state_file)}, lambda: None)
@@ -249,19 +304,25 @@ def restore(
             run,
             chosen.id,
             Path(f"/proc/{os.getpid()}/fd/{state.fileno()}"),
-            lambda local: _restore_contents(local, target, passphrase),
+            lambda local: _restore_contents(local, target, passphrase, paused=paused),
             nodes or 3,
             data_dir,
             detach=detach,
         )
 
 
-def _restore_contents(run: Invocation, target: str, passphrase: str | None) -> RestoredContents:
+def _restore_contents(
+    run: Invocation, target: str, passphrase: str | None, *, paused: bool
+) -> RestoredContents:
     with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("restore") as progress:
-        result = client.backup.restore_contents(target, passphrase=passphrase, progress=progress)
+        result = client.backup.restore_contents(
+            target, passphrase=passphrase, progress=progress, paused=paused
+        )
     run.output.say(
         f"Sent {readable_size(result.sent_bytes)}; {counted(result.files, 'file')}, fsck is clean."
     )
+    if paused:
+        run.output.say(RESUME)
     return result
 
 

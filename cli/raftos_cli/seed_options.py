@@ -16,7 +16,7 @@ from typing import Any
 import click
 import msgspec
 
-from raftos.config import API_PORT, Start, split_address, with_port
+from raftos.config import API_PORT, Restore, Start, split_address, with_port
 from raftos.config_env import ADDRESSES, read_overrides, variable_of
 from raftos.errors import InvalidInput, StartupError
 from raftos_cli.common.base import Text
@@ -29,6 +29,9 @@ VARIABLES = {
     "secret_file": "RAFTOS_SECRET_FILE",
     "incarnation": "RAFTOS_INCARNATION",
     "cluster": "RAFTOS_CLUSTER",
+    "restore_from": "RAFTOS_RESTORE_FROM",
+    "restore_id": "RAFTOS_RESTORE_ID",
+    "restore_passphrase_file": "RAFTOS_RESTORE_PASSPHRASE_FILE",
 }
 _OPTIONS = {
     "seeds": ("HOST,...", "The initial members, identical on each: join their cluster or bootstrap it."),
@@ -44,11 +47,20 @@ _OPTIONS = {
     "secret_file": ("FILE", "With --seeds: the secret of the cluster, 32 bytes as hex."),
     "incarnation": ("ID", "With --seeds: an id that changes when the host is replaced, such as a pod's uid."),
     "cluster": ("C", "With --seeds: the name of the cluster to bootstrap.  [default: main]"),
+    "restore_from": ("TARGET", "With --seeds: if all seeds are empty, bootstrap from a backup in TARGET."),
+    "restore_id": ("ID", "With --restore-from: the backup.  [default: the newest complete one]"),
+    "restore_passphrase_file": ("FILE", "With --restore-from: the passphrase of an encrypted TARGET."),
 }
 
 
 def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options in VARIABLES, and `--tasks`."""
+    """Give a command the options in VARIABLES, `--paused` and `--tasks`."""
+    command = click.option(
+        "--paused",
+        is_flag=True,
+        envvar="RAFTOS_RESTORE_PAUSED",
+        help="With --restore-from: start no task, trigger or service.",
+    )(command)
     command = click.option(
         "--tasks/--no-tasks",
         default=None,
@@ -64,7 +76,25 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def start_of(folder: Path, name: str | None, tasks: bool | None, given: Mapping[str, str | None]) -> str:
+def restore_of(given: Mapping[str, str | None], *, has_seeds: bool, paused: bool) -> Restore | None:
+    """Raises InvalidInput."""
+    backup_id, file = given["restore_id"] or None, given["restore_passphrase_file"] or None
+    if target := given["restore_from"]:
+        if not has_seeds:
+            raise InvalidInput("--restore-from needs --seeds; without them, use `raftos backup restore`")
+        return Restore(target=target, backup_id=backup_id, passphrase_file=file, paused=paused)
+    if backup_id or file or paused:
+        raise InvalidInput("--restore-id, --restore-passphrase-file and --paused need --restore-from")
+    return None
+
+
+def start_of(
+    folder: Path,
+    name: str | None,
+    tasks: bool | None,
+    given: Mapping[str, str | None],
+    restore: Restore | None = None,
+) -> str:
     """The options as the daemon takes them. Raises InvalidInput."""
     if not given["secret_file"]:
         raise InvalidInput(
@@ -96,6 +126,7 @@ def start_of(folder: Path, name: str | None, tasks: bool | None, given: Mapping[
         incarnation=given["incarnation"] or "",
         cluster=given["cluster"] or "main",
         tasks=tasks,
+        restore=restore,
     )
     return msgspec.json.encode(start).decode()
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import click
 
+from raftos.backup.results import REVOCATIONS
 from raftos.errors import RaftosError
 from raftos.portable import require_linux
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
@@ -30,6 +30,12 @@ snapshot = Group(
         raftos snapshot restore backup.snapshot --detach
     """,
 )
+RESUME = "No task, trigger or service starts until `raftos quota set tasks.scheduling 1`."
+paused_option = click.option(
+    "--paused",
+    is_flag=True,
+    help="Start no task, trigger or service until `raftos quota set tasks.scheduling 1`.",
+)
 file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 
 
@@ -42,21 +48,20 @@ file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=
 )
 @file_argument
 @click.option("--stale", is_flag=True, help="Save one member's local state; works without a leader.")
-@click.option("--no-verify", is_flag=True, help="Skip checksum verification.")
+@click.option("--no-verify", is_flag=True, help="Skip the check of checksums and integrity.")
 @pass_invocation
 def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
     """Save the replicated state in FILE, without file contents.
 
-    The snapshot is written to FILE.part, synced and verified before it replaces FILE. If it is damaged, FILE
-    is unchanged. Only you can read the file. For a backup that includes file contents, use `raftos backup
-    create`.
+    The snapshot is written to FILE.part, synced and verified before it replaces FILE. If a member sends a
+    damaged state, another is asked. Only you can read the file. For a backup that includes file contents,
+    use `raftos backup create`.
     """
     import msgspec
 
     began = time.monotonic()
     with run.client(run.chosen_timeout_s or SAVE_TIMEOUT_S) as client, progress_bar() as progress:
-        check = None if no_verify else _verified_for(file)
-        saved = client.snapshot.save(file, stale=stale, progress=progress, check=check)
+        saved = client.snapshot.save(file, stale=stale, progress=progress, verify=not no_verify)
     took_s = time.monotonic() - began
     run.output.data({"file": str(file), **msgspec.to_builtins(saved)}, lambda: None)
     checked = "" if no_verify else ", checked"
@@ -76,7 +81,7 @@ def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
 @file_argument
 @pass_invocation
 def inspect(run: Invocation, file: Path) -> None:
-    """Show a snapshot's metadata and verify its checksums.
+    """Show a snapshot's metadata and verify its checksums and its state.
 
     For a damaged file, shows the header and exits 1.
     """
@@ -107,9 +112,16 @@ def inspect(run: Invocation, file: Path) -> None:
     type=click.Path(path_type=Path),
     help="Restore only the member with this configuration file.",
 )
+@paused_option
 @pass_invocation
 def restore(
-    run: Invocation, file: Path, nodes: int | None, data_dir: Path | None, detach: bool, config: Path | None
+    run: Invocation,
+    file: Path,
+    nodes: int | None,
+    data_dir: Path | None,
+    detach: bool,
+    config: Path | None,
+    paused: bool,
 ) -> None:
     """Create a cluster from the state in FILE, without file contents.
 
@@ -120,43 +132,28 @@ def restore(
     from raftos_cli.common.offline import run_offline
 
     run.output.say(CONTENTS_NEXT)
+    run.output.warn(REVOCATIONS)
+    if paused:
+        run.output.say(RESUME)
     require_linux("`raftos snapshot restore`")
     if config is not None:
         if nodes or data_dir or detach:
             raise click.UsageError(
                 "--config restores one data directory; omit --nodes, --data-dir and --detach"
             )
-        value = run_offline("snapshot", "restore", file, "--config", config)
+        value = run_offline("snapshot", "restore", file, "--config", config, *["--paused"] * paused)
         run.output.data(value, lambda: None)
         run.output.say(f"{value['member']} will start from the state at index {value['index']}.")
         return
     from raftos_cli.dev.restore import restore_cluster
 
-    restore_cluster(run, file, nodes or 3, data_dir, detach=detach)
+    restore_cluster(run, file, nodes or 3, data_dir, detach=detach, paused=paused)
 
 
 def _inspected(file: Path) -> dict[str, Any]:
     from raftos_cli.common.offline import run_offline
 
     return run_offline("snapshot", "inspect", file)
-
-
-def _verified_for(file: Path) -> Callable[[Path], None]:
-    """A check of what is to take the place of `file`."""
-
-    def verify(part: Path) -> None:
-        try:
-            value = _inspected(part)
-        except RaftosError as error:
-            raise type(error)(
-                f"the downloaded snapshot cannot be verified: {error.message}; {file} is unchanged"
-            ) from None
-        if not value["ok"]:
-            raise RaftosError(
-                f"the downloaded snapshot is damaged: {value['trouble']}; {file} is unchanged, try again"
-            )
-
-    return verify
 
 
 def _refuse_damaged(value: dict[str, Any]) -> None:

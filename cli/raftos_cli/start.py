@@ -20,15 +20,17 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 import msgspec
 
+from raftos.backup.rejoin import REQUEST_FILE
 from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
 from raftos.config_env import read_overrides
+from raftos.durable import write_file
 from raftos.errors import InvalidInput
 from raftos.home import home
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.connect import renew, take_seat
 from raftos_cli.common.member_dir import Home, Role, give_up
-from raftos_cli.seed_options import seeds_options, start_of
+from raftos_cli.seed_options import restore_of, seeds_options, start_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -44,6 +46,7 @@ if TYPE_CHECKING:
         raftos start --join http://127.0.0.1:4001 --agent
         raftos start --rejoin              rejoin after data damage
         raftos start --seeds db1,db2,db3 --secret-file /etc/raftos/secret
+        raftos start --seeds db1,db2,db3 --secret-file secret --restore-from /mnt/backup
     """,
 )
 @seeds_options
@@ -70,8 +73,11 @@ if TYPE_CHECKING:
     type=click.Path(path_type=Path),
     help="Data directory.  [default: member/ in RAFTOS_HOME]",
 )
-@click.option("--rejoin", is_flag=True, help="Move the old data aside and join with a new id.")
-@click.option("--purge", is_flag=True, help="With --rejoin: delete the old data.")
+@click.option("--rejoin", is_flag=True, help="Join with a new id; keeps file contents, moves the rest aside.")
+@click.option("--purge", is_flag=True, help="With --rejoin: delete the old data, including file contents.")
+@click.option(
+    "--offline", is_flag=True, help="With --rejoin, for a member with seeds: rejoin at its next start."
+)
 @click.option("--prepare", is_flag=True, help="Join without starting the daemon.")
 @pass_invocation
 def start(
@@ -85,7 +91,9 @@ def start(
     data_dir: Path | None,
     rejoin: bool,
     purge: bool,
+    offline: bool,
     prepare: bool,
+    paused: bool,
     tasks: bool | None,
     **place: str | None,
 ) -> None:
@@ -97,10 +105,18 @@ def start(
     """
     read_overrides()  # Reject a malformed variable before anything changes.
     home = Home(data_dir or default_folder())
-    if place["seeds"] and not (through or agent):
+    has_seeds = bool(place["seeds"]) and not (through or agent)
+    restore = restore_of(place, has_seeds=has_seeds, paused=paused)
+    if offline:
+        _request_rejoin(run, home, is_valid=rejoin and not (purge or learner or through or port))
+        return
+    if has_seeds:
         if learner or port or rejoin or prepare:
-            raise InvalidInput("--learner, --port, --rejoin and --prepare cannot be combined with --seeds")
-        run_process("--start", start_of(home.folder, name, tasks, place))
+            raise InvalidInput(
+                "--learner, --port, --rejoin and --prepare cannot be combined with --seeds; to rejoin, use "
+                "--rejoin --offline"
+            )
+        run_process("--start", start_of(home.folder, name, tasks, place, restore))
     home.unlock()
     if agent or home.agent() is not None:
         _begin_agent(run, home, through, name, place["advertise"])
@@ -127,6 +143,17 @@ def start(
     tell(run, home, config)
     if not prepare:
         run_daemon(home)
+
+
+def _request_rejoin(run: Invocation, home: Home, *, is_valid: bool) -> None:
+    if not is_valid:
+        raise InvalidInput("--offline needs --rejoin, and takes no option but --data-dir")
+    if not (home.folder / "seat.json").exists():
+        raise InvalidInput(f"{home.folder} contains no member that was started with --seeds; omit --offline")
+    with home.exclusively():
+        home.refuse_in_use()
+        write_file(home.folder / REQUEST_FILE, b"")
+    run.output.say("At its next start this member rejoins under a new id, and keeps its file contents.")
 
 
 def _as_of_today(run: Invocation, home: Home, before: Config, port: int | None, tasks: bool | None) -> Config:

@@ -12,14 +12,15 @@ import time
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import BinaryIO, NamedTuple, Protocol, cast
 
 from raftos.backup.catalog import Catalog, open_catalog
 from raftos.backup.index import ChunkIndex, open_index
 from raftos.backup.repository import PACK_BYTES, PACK_CHUNKS, Manifest, Repository
-from raftos.backup.results import Backup, Progress, TargetError
+from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
+from raftos.errors import Conflict
 from raftos.rpc.chunks import MAX_TOGETHER_BYTES
 from raftos.rpc.secrets import StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS
@@ -31,7 +32,13 @@ READ_AHEAD = 3
 class Source(Protocol):
     """The cluster to back up."""
 
+    stale: bool
+    """Whether snapshots are one member's local state."""
+
     def save_snapshot(self, file: BinaryIO) -> None: ...
+
+    def reject_snapshot(self, damage: DamagedBackup) -> None:
+        """Avoid the last snapshot's member. `save_snapshot` raises DamagedBackup if no other is left."""
 
     def store_keys(self) -> StoreKeys: ...
 
@@ -88,15 +95,16 @@ def _copy(
     missing: list[str] = []
     with tempfile.TemporaryFile() as snapshot:
         for _ in range(MAX_SNAPSHOTS):
-            source.save_snapshot(cast("BinaryIO", snapshot))
-            created_s = time.time()
-            with open_catalog(snapshot) as catalog:
+            with _intact_catalog(source, cast("BinaryIO", snapshot)) as catalog:
+                created_s = time.time()
+                if source.stale:
+                    _refuse_older(repository, catalog)
                 wanted = catalog.store_key_ids if repository.cipher.encrypts else set()
                 exported = source.store_keys() if wanted else StoreKeys({}, [])
                 _copy_chunks(catalog, index, writer, source, progress)
                 before, missing = missing, catalog.unreadable_versions(index.find)
                 size_bytes = sum(size for _, size, _ in catalog.chunks()) + catalog.header.raw_bytes
-            was_rotated = not wanted <= {*exported.keys, *exported.locked}
+            was_rotated = not source.stale and not wanted <= {*exported.keys, *exported.locked}
             if not was_rotated and (not missing or missing == before):
                 break
         # In packs of its own, which are freed together with this backup.
@@ -124,6 +132,30 @@ def _copy(
     # A damaged manifest is for `verify` to report; it must not stop new backups.
     sequence = max((each.sequence for each in repository.manifests(problems=[])), default=0) + 1
     return Manifest(backup, sequence, names, exported.keys)
+
+
+@contextmanager
+def _intact_catalog(source: Source, snapshot: BinaryIO) -> Iterator[Catalog]:
+    with ExitStack() as stack:
+        while True:
+            source.save_snapshot(snapshot)
+            try:
+                catalog = stack.enter_context(open_catalog(snapshot))
+                break
+            except DamagedBackup as error:
+                source.reject_snapshot(error)
+        yield catalog
+
+
+def _refuse_older(repository: Repository, catalog: Catalog) -> None:
+    """The state of a lagging member would become the newest backup, which `restore` and `prune` prefer."""
+    header = catalog.header
+    for backup in (each.backup for each in repository.manifests(problems=[])):
+        if backup.complete and backup.cluster_id == header.cluster_id and backup.index > header.index:
+            raise Conflict(
+                f"backup {backup.id} (index {backup.index}) is newer than this member's state (index "
+                f"{header.index}); nothing was added. Use another member, or another target"
+            )
 
 
 def _new_id(created_s: float, taken: list[str]) -> str:

@@ -63,6 +63,7 @@ def prune(
     """Delete backups older than the `keep` newest complete ones, then the packs that no backup uses.
 
     Each cluster counts separately: backups of a reinstalled, empty cluster must not displace the real ones.
+    No backup of a cluster is deleted until a newer one has been read whole and found intact.
     """
     if keep < 1:
         raise InvalidInput("keep at least 1 backup")
@@ -73,17 +74,22 @@ def prune(
         unused = dict(index.packs)
         if not (manifests := repository.manifests()):  # The packs may be the only copy of the contents.
             raise NotFound(f"there are no backups in {repository.target}; nothing was pruned")
-        for manifest in reversed(manifests):
+        clusters = ["" if across_clusters else each.backup.cluster_id for each in manifests]
+        for manifest, cluster in zip(reversed(manifests), reversed(clusters), strict=True):
             backup = manifest.backup
-            cluster = "" if across_clusters else backup.cluster_id
             if complete[cluster] >= keep:
                 removed.insert(0, backup.id)
                 continue
             kept.insert(0, backup.id)
             try:
                 with catalog_of(repository, index, manifest) as catalog:
+                    packs = _packs_of(manifest, catalog, index)
+                    if backup.complete and not complete[cluster] and clusters.count(cluster) > keep:
+                        for pack in packs:
+                            progress(0, 0)
+                            _verify_pack(repository, index, pack)
                     complete[cluster] += backup.complete and not catalog.unreadable_versions(index.find)
-                    for pack in _packs_of(manifest, catalog, index):
+                    for pack in packs:
                         unused.pop(pack, None)
             except DamagedBackup as error:
                 raise DamagedBackup(

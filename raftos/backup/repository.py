@@ -120,6 +120,19 @@ class Repository:
             raise NotFound(f"there is no complete backup in {self.target}; see `raftos backup ls`")
         return complete[-1]
 
+    def newest_per_cluster(self) -> list[Backup]:
+        """The newest backup of each cluster, a complete one if it has any; oldest first."""
+        backups = [each.backup for each in self.manifests()]
+        newest = {each.cluster_id: each for each in sorted(backups, key=lambda each: each.complete)}
+        return sorted(newest.values(), key=backups.index)
+
+    def ambiguity(self) -> str:
+        """Names the candidates if there are backups of several clusters; else empty."""
+        if len(newest := self.newest_per_cluster()) < 2:
+            return ""
+        names = (f"{each.id} (cluster {each.cluster_id[:8]}, {each.files} files)" for each in newest)
+        return f"{self.target} has backups of {len(newest)} clusters, whose newest are {', '.join(names)}"
+
     def write_manifest(self, manifest: Manifest) -> None:
         name = f"{BACKUPS}/{manifest.backup.id}"
         self.target.write(name, self._encode(manifest, name))

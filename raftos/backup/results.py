@@ -15,9 +15,14 @@ Progress = Callable[[int, int], None]
 MAX_PATHS = 1_000
 """The most affected file versions that a result names."""
 
+REVOCATIONS = (
+    "tokens, users and grants that were revoked after this state was saved work again; revoke them again "
+    "(`raftos token ls`, `raftos user ls`)"
+)
+
 
 class DamagedBackup(RaftosError):
-    """An object in the target is missing or fails its checksum."""
+    """An object in the target is missing or fails its checksum, or a state is damaged."""
 
     code: ClassVar[str] = "damaged"
 
@@ -70,6 +75,15 @@ class RestoredContents(msgspec.Struct, frozen=True):
 
     files: int
     sent_bytes: int
+
+
+class Extracted(msgspec.Struct, frozen=True):
+    """The backup that files were copied from, their local path, their number and their total size."""
+
+    id: str
+    path: str
+    files: int
+    size_bytes: int
 
 
 def no_progress(_done_bytes: int, _total_bytes: int) -> None:

@@ -5,19 +5,28 @@ from __future__ import annotations
 import asyncio
 import builtins
 import time
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from raftos.backup.results import Backup, DamagedBackup, Progress, Pruned, RestoredContents, Verification
+from raftos.backup.results import (
+    Backup,
+    DamagedBackup,
+    Extracted,
+    Progress,
+    Pruned,
+    RestoredContents,
+    Verification,
+)
 from raftos.client.backup_worker import BackupWorker
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.chunk_reader import decode_groups, decode_members
 from raftos.client.core import Core
 from raftos.client.quota import AsyncQuota
 from raftos.client.transfer.atomic_file import begun, place_of, put_in_place, sync, sync_folder
-from raftos.errors import Denied, NotEnabled, NotReady
+from raftos.errors import Denied, InvalidInput, NotEnabled, NotReady
 from raftos.rpc.chunks import CHECK, HAS, AskStore, Checked, CheckFiles
 from raftos.rpc.secrets import EXPORT, UNLOCK, ExportKeys, UnlockSecrets
 from raftos.state.domains import files, members
@@ -40,14 +49,21 @@ class AsyncBackup:
         self._core = core
 
     async def create(
-        self, target: str | Path, *, passphrase: str | None = None, progress: Progress | None = None
+        self,
+        target: str | Path,
+        *,
+        passphrase: str | None = None,
+        progress: Progress | None = None,
+        stale: bool = False,
     ) -> Backup:
         """Back up everything that was acknowledged before the call; needs the role admin.
 
         `target` is a directory or `s3://BUCKET/PREFIX`. A `passphrase` given with its first backup encrypts
         it. `progress(done_bytes, total_bytes)` is called on another thread. **Check `complete` in the
-        result**: it is false if no member had some contents. Raises Denied, Conflict (another writer),
-        InvalidInput, Unavailable, and RaftosError if the target fails.
+        result**: it is false if no member had some contents. `stale` backs up one member's state, which may
+        lack acknowledged writes, and works without a quorum. Raises Denied, Conflict (another writer, or a
+        newer backup than the stale state), DamagedBackup (no member has an intact state), InvalidInput,
+        Unavailable, and RaftosError if the target fails.
         """
         from raftos.backup.create import create
         from raftos.backup.repository import open_for_backup, open_target
@@ -57,6 +73,31 @@ class AsyncBackup:
                 return create(repository, worker, worker.progress)
 
         await self._require_admin()
+        return await BackupWorker(self._core, progress, stale=stale).run(operation)
+
+    async def get(
+        self,
+        target: str | Path,
+        path: str,
+        destination: str | Path,
+        backup_id: str | None = None,
+        *,
+        overwrite: bool = False,
+        passphrase: str | None = None,
+        progress: Progress | None = None,
+    ) -> Extracted:
+        """Copy a file or a folder out of a backup, by default the newest complete one. Needs no cluster.
+
+        A folder's contents go into `destination`. Raises NotFound, Denied, Conflict (a local file exists),
+        InvalidInput (several clusters and no `backup_id`), OSError, and DamagedBackup after copying the rest.
+        """
+
+        def operation(worker: BackupWorker) -> Extracted:
+            repository = _open(target, passphrase)
+            return get_files(
+                repository, backup_id, path, Path(destination), worker.progress, overwrite=overwrite
+            )
+
         return await self._run(operation, progress)
 
     async def list(self, target: str | Path, *, passphrase: str | None = None) -> builtins.list[Backup]:
@@ -71,7 +112,7 @@ class AsyncBackup:
         passphrase: str | None = None,
         progress: Progress | None = None,
     ) -> Verification:
-        """Read one backup, or all, and check every chunk. Raises NotFound, Denied."""
+        """Check the state and every chunk of one backup, or of all. Raises NotFound, Denied."""
         from raftos.backup.maintenance import verify
 
         return await self._run(
@@ -109,18 +150,32 @@ class AsyncBackup:
     ) -> Backup:
         """Write the state of a backup, by default the newest complete one, for `raftos snapshot restore`.
 
-        A cluster restored from that file starts no task until `restore_contents` has succeeded.
+        A cluster restored from that file starts no task until `restore_contents` has succeeded. Without
+        `backup_id`, it warns if the target has backups of several clusters.
         """
-        return await self._run(lambda _: write_state_file(_open(target, passphrase), backup_id, Path(file)))
+
+        def operation(_: BackupWorker) -> Backup:
+            repository = _open(target, passphrase)
+            if backup_id is None and (problem := repository.ambiguity()):
+                warnings.warn(f"{problem}; restoring the newest complete one", stacklevel=1)
+            return write_state_file(repository, backup_id, Path(file))
+
+        return await self._run(operation)
 
     async def restore_contents(
-        self, target: str | Path, *, passphrase: str | None = None, progress: Progress | None = None
+        self,
+        target: str | Path,
+        *,
+        passphrase: str | None = None,
+        progress: Progress | None = None,
+        paused: bool = False,
     ) -> RestoredContents:
         """Send the file contents that the cluster lacks, wait for a clean fsck, and resume task scheduling.
 
         It changes no name or version, so it is safe on a live cluster and can be repeated. Needs the role
         admin. Raises NotFound, Denied, Unavailable, and RaftosError if contents are still missing.
-        An encrypted target also unlocks the restored secrets.
+        An encrypted target also unlocks the restored secrets. With `paused`, no task, trigger or service
+        starts until the quota `tasks.scheduling` is set to 1.
         """
         from raftos.backup.restore import send_contents
 
@@ -141,7 +196,7 @@ class AsyncBackup:
                 f"{target} lacks {checked.missing} of the cluster's chunks{packs}; the rest is restored, and "
                 f"`raftos fs fsck` names the affected files{tasks}"
             )
-        if is_paused:
+        if is_paused and not paused:
             await quotas.set(SCHEDULING, 1)
         if not checked.clean:
             raise NotReady("all contents are restored, but not yet fully replicated; check `raftos fs fsck`")
@@ -206,6 +261,27 @@ def write_state_file(repository: Repository, backup_id: str | None, file: Path) 
     return backup
 
 
+def get_files(
+    repository: Repository,
+    backup_id: str | None,
+    path: str,
+    destination: Path,
+    progress: Progress,
+    *,
+    overwrite: bool,
+) -> Extracted:
+    """`AsyncBackup.get` on an open repository."""
+    from raftos.backup.extract import extract
+    from raftos.client.transfer.local_names import LocalNames
+
+    if backup_id is None and (problem := repository.ambiguity()):
+        raise InvalidInput(f"{problem}; choose one by its id (--id)")
+    manifest = repository.choose(backup_id)
+    return extract(
+        repository, manifest, path, destination, progress, LocalNames().reserve, overwrite=overwrite
+    )
+
+
 def _open(target: str | Path, passphrase: str | None) -> Repository:
     from raftos.backup.repository import Repository, open_target
 
@@ -216,6 +292,7 @@ class BlockingBackup(Blocking):
     """`client.backup`: backups of the state and all file contents."""
 
     create = blocking(AsyncBackup.create)
+    get = blocking(AsyncBackup.get)
     list = blocking(AsyncBackup.list)
     verify = blocking(AsyncBackup.verify)
     prune = blocking(AsyncBackup.prune)

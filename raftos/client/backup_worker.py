@@ -10,13 +10,14 @@ from typing import Any, BinaryIO, TypeVar
 
 import msgspec
 
-from raftos.backup.results import Progress
+from raftos.backup.results import DamagedBackup, Progress
 from raftos.chunks.content import Content
 from raftos.client.chunk_reader import ChunkReader
 from raftos.client.core import Core
-from raftos.client.snapshot import AsyncSnapshot
+from raftos.client.snapshot import SnapshotSource
 from raftos.client.transfer.bundler import Chunk
 from raftos.client.transfer.sender import Sender
+from raftos.errors import Unavailable
 from raftos.rpc.chunks import LACKING, FindLacking
 from raftos.rpc.secrets import EXPORT, ExportKeys, StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS, Needed, NeededChunks
@@ -29,11 +30,13 @@ _decode_needed = msgspec.msgpack.Decoder(NeededChunks).decode
 class BackupWorker:
     """The cluster as the source or destination of one operation; public methods are for its thread."""
 
-    def __init__(self, core: Core, progress: Progress | None) -> None:
+    def __init__(self, core: Core, progress: Progress | None, *, stale: bool = False) -> None:
+        self.stale = stale
+        self._snapshots = SnapshotSource(core, stale=stale)
         self._core = core
         self._progress = progress
         self._loop = asyncio.get_running_loop()
-        self._reader = ChunkReader(core)
+        self._reader = ChunkReader(core, stale=stale)
         self._sender = Sender(core)
         self._requests: set[asyncio.Task[Any]] = set()
         self._is_stopped = False
@@ -58,11 +61,19 @@ class BackupWorker:
             self._progress(done_bytes, total_bytes)
 
     def save_snapshot(self, file: BinaryIO) -> None:
-        self._start(AsyncSnapshot(self._core).save(file)).result()
+        self._start(self._snapshots.download(file)).result()
         self._start(self._reader.refresh()).result()
 
+    def reject_snapshot(self, damage: DamagedBackup) -> None:
+        self._snapshots.reject(damage)
+
     def store_keys(self) -> StoreKeys:
-        return self._start(self._core.ask(EXPORT, ExportKeys())).result()
+        try:
+            return self._start(self._core.ask(EXPORT, ExportKeys())).result()
+        except Unavailable:
+            if not self.stale:
+                raise
+            return StoreKeys({}, [])  # The export needs a quorum; the result says that the key is missing.
 
     def fetch(self, group: int, names: list[bytes]) -> Future[dict[bytes, Content]]:
         return self._start(self._reader.read(group, names))

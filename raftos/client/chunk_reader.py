@@ -28,8 +28,9 @@ decode_members = msgspec.msgpack.Decoder(members.Members).decode
 
 
 class ChunkReader:
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, *, stale: bool = False) -> None:
         self._core = core
+        self._stale = stale
         self._pools: dict[str, Pool] = {}
         """By URL."""
         self._reachable: dict[str, Pool] = {}
@@ -40,8 +41,8 @@ class ChunkReader:
     async def refresh(self) -> None:
         """Find out where the chunks are, and which members this client can reach."""
         self._refreshed_s = time.monotonic()
-        groups = await self._core.query(files.Groups(), decode_groups)
-        known = await self._core.query(members.List(), decode_members)
+        groups = await self._core.query(files.Groups(), decode_groups, stale=self._stale)
+        known = await self._core.query(members.List(), decode_members, stale=self._stale)
         self._holders = {each.group: (*each.holders, *each.former) for each in groups.items}
         await asyncio.gather(*(self._probe(each) for each in known.items if each.endpoint))
 
@@ -61,7 +62,9 @@ class ChunkReader:
         if time.monotonic() - self._refreshed_s > REFRESH_S:
             await self.refresh()
         found: dict[bytes, Content] = {}
-        for member in self._holders.get(group, ()):
+        # Without a quorum the placement may be outdated, so every member is asked.
+        others = tuple(self._reachable) if self._stale else ()
+        for member in dict.fromkeys((*self._holders.get(group, ()), *others)):
             if (pool := self._reachable.get(member)) and len(found) < len(names):
                 try:
                     found |= await _read_from(pool, [name for name in names if name not in found])

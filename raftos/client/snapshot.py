@@ -9,8 +9,10 @@ from typing import BinaryIO
 
 import msgspec
 
+from raftos.backup.results import DamagedBackup
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import Pool, Request
 from raftos.client.http.streaming import Stream
 from raftos.client.transfer.atomic_file import begun, part_of, place_of, put_in_place, sync, sync_folder
@@ -47,47 +49,90 @@ class AsyncSnapshot:
         stale: bool = False,
         progress: Progress | None = None,
         check: Check | None = None,
+        verify: bool = True,
     ) -> Saved:
         """Save the replicated state as of the call. File contents are not included: see `client.backup`.
 
-        A path is written as FILE.part and renamed atomically. `check` is called with the temporary file
-        first; if it raises, FILE is unchanged. Symbolic links are followed. A file object is not checked, and
-        must be seekable because a failed download restarts on another member. `stale` saves one member's
-        local state and works without a leader. Raises InvalidInput (FILE is not a regular file), Conflict
-        (another save to it is in progress), NoQuorum, NotReady, LimitReached, Unreachable, OSError, and any
-        error from `check`.
+        A path is written as FILE.part and renamed atomically. With `verify`, its checksums and the state's
+        integrity are checked first, which needs the state's size in TMPDIR, and a damaged state is fetched
+        again from another member. Then `check` is called with the temporary file; if it raises, FILE is
+        unchanged. Symbolic links are followed. A file object is not checked, and must be seekable because a
+        failed download restarts on another member. `stale` saves one member's local state and works without a
+        leader. Raises InvalidInput (FILE is not a regular file), Conflict (another save to it is in
+        progress), DamagedBackup, NoQuorum, NotReady, LimitReached, Unreachable, OSError, and any error from
+        `check`.
         """
+        source = SnapshotSource(self._core, stale=stale)
         if not isinstance(file, str | Path):
             if check is not None:
                 raise InvalidInput("`check` needs a path, not a file object; check the file yourself")
-            return await self._save(file, stale=stale, progress=progress)
+            return await source.download(file, progress)
         target = place_of(Path(file))
         with begun(target) as opened:
-            saved = await self._save(opened, stale=stale, progress=progress)
-            await asyncio.to_thread(sync, opened, target)
+            while True:
+                saved = await source.download(opened, progress)
+                await asyncio.to_thread(sync, opened, target)
+                try:
+                    if verify:
+                        await asyncio.to_thread(_verify, part_of(target))
+                    break
+                except DamagedBackup as error:
+                    source.reject(error)
             if check is not None:
                 await asyncio.to_thread(check, part_of(target))
             put_in_place(opened, target)  # Not on a thread: that might do it after this call was cancelled.
         await asyncio.to_thread(sync_folder, target)
         return saved
 
-    async def _save(self, file: BinaryIO, *, stale: bool, progress: Progress | None) -> Saved:
+
+class SnapshotSource:
+    """Downloads snapshots, from another member once one has failed or sent a damaged state."""
+
+    def __init__(self, core: Core, *, stale: bool) -> None:
+        self._core = core
+        self._stale = stale
+        self._last_url = ""
+        self._damaged: dict[str, str] = {}
+
+    async def download(self, file: BinaryIO, progress: Progress | None = None) -> Saved:
+        """Raises DamagedBackup once every member that answers has been rejected."""
         pool = self._core.open_pool()
         last: RaftosError | None = None
+        failed: set[str] = set()
         for _ in range(len(pool) + 1):
-            # The member that answers this comes first; so nobody waits long for one that does not.
-            await self._core.request(Request("GET", "/livez" if stale else "/readyz"), bytes)
+            # Makes a responsive member the preferred one, so that no download waits for a hung member.
+            await self._core.request(Request("GET", "/livez" if self._stale else "/readyz"), bytes)
+            known = [pool.pick(), *(pool.rotate() for _ in range(len(pool)))]
+            if not (usable := [each for each in known if each.address.url not in self._damaged]):
+                break
+            endpoint = min(usable, key=lambda each: each.address.url in failed)
+            self._last_url = endpoint.address.url
             try:
-                return await _save_once(pool, file, stale=stale, progress=progress)
+                return await _save_once(pool, endpoint, file, stale=self._stale, progress=progress)
             except Unavailable as error:
                 last = error
-        assert last is not None
-        raise last
+                failed.add(self._last_url)
+        if last is not None and not self._damaged:
+            raise last
+        found = "; ".join(f"{url}: {damage}" for url, damage in self._damaged.items())
+        raise DamagedBackup(f"no reachable member sent an intact state ({found}); nothing was saved")
+
+    def reject(self, damage: DamagedBackup) -> None:
+        """The last download is damaged."""
+        self._damaged[self._last_url] = damage.message
 
 
-async def _save_once(pool: Pool, file: BinaryIO, *, stale: bool, progress: Progress | None) -> Saved:
+def _verify(file: Path) -> None:
+    from raftos.backup.state_copy import verify_snapshot  # Slow to import.
+
+    with file.open("rb") as snapshot:
+        verify_snapshot(snapshot)
+
+
+async def _save_once(
+    pool: Pool, endpoint: Endpoint, file: BinaryIO, *, stale: bool, progress: Progress | None
+) -> Saved:
     """One attempt at one member, from the beginning of the file."""
-    endpoint = pool.pick()
     path = "/v1/snapshot?consistency=" + ("stale" if stale else "linearizable")
     try:
         stream = await pool.stream(endpoint, path, PREPARE_S)

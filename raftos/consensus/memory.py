@@ -17,14 +17,15 @@ entry.
 from __future__ import annotations
 
 import asyncio
+import tempfile
 import time
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Self
-
-import msgspec
 
 from raftos.consensus.base import Handler, Role, Status
 from raftos.consensus.configuration import Add, Change, Configuration, Peer, Remove, Standing, changed
+from raftos.consensus.snapshots.format import Header, encoded
 from raftos.errors import Busy, Conflict, InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unreachable
 from raftos.state.command import encode_entry
 from raftos.state.machine import Machine
@@ -279,12 +280,19 @@ class MemoryConsensus:
 
 
 class MemorySnapshot:
-    """All entries as bytes, counted by its member while it is held."""
+    """A snapshot in memory, counted by its member while it is held."""
 
     def __init__(self, member: MemoryConsensus) -> None:
         self._member = member
-        self.index = member.machine.applied_index
-        self._content = msgspec.msgpack.encode(member.cluster.entries)
+        member.machine.save()
+        with tempfile.TemporaryDirectory() as folder:
+            copy = member.machine.copy_to(path := Path(folder, "state"))
+            header = Header(
+                copy.cluster_id, copy.applied_index, 1, b"", copy.time_ms, copy.revision, copy.state_hash,
+                copy.format, copy.size_bytes, "", 0,
+            )  # fmt: skip
+            self._content = b"".join(encoded(header, [path.read_bytes()]))
+        self.index = copy.applied_index
         self.size_bytes = len(self._content)
         member.held_snapshots += 1
 

@@ -22,13 +22,17 @@ from __future__ import annotations
 
 import argparse
 import shutil
+import sqlite3
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO
 
 import msgspec
 
+from raftos.backup.results import DamagedBackup
+from raftos.backup.state_copy import require_restorable, use_rollback_journal, verify_snapshot
 from raftos.config import Config, load
 from raftos.consensus import snapshots
 from raftos.consensus.configuration import decode, encode
@@ -39,14 +43,14 @@ from raftos.durable import DRAFT, sync_folder
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
 from raftos.state.adoption import adopt
-from raftos.state.snapshot import refuse_unfit
+from raftos.state.snapshot import copied, refuse_unfit
 
 WORDS = ("snapshot", "recover")
 """The first word of what belongs here; anything else runs a daemon."""
 RESTORING = "restoring"
 INTERRUPTED = 130
-_BEFORE = {"identity.json", f"identity.json{DRAFT}", RESTORING}
-"""What a data directory may hold that was never used: an interrupted restore leaves no more."""
+_BEFORE = {"identity.json", f"identity.json{DRAFT}", RESTORING, "files"}
+"""What a data directory may hold that was never used: what an interrupted restore leaves, and chunks."""
 
 
 class Inspected(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,7 +121,10 @@ def _parser() -> argparse.ArgumentParser:
     )
     restore_.add_argument("file", type=Path)
     restore_.add_argument("--config", required=True, type=Path)
-    restore_.set_defaults(run=lambda chosen: restore(chosen.file, _config(chosen.config)))
+    restore_.add_argument("--paused", action="store_true", help="start no task, trigger or service")
+    restore_.set_defaults(
+        run=lambda chosen: restore(chosen.file, _config(chosen.config), paused=chosen.paused)
+    )
     recover_ = words.add_parser("recover", help="make a stopped member the only voter of its cluster")
     recover_.add_argument("--config", required=True, type=Path)
     recover_.add_argument(
@@ -149,8 +156,8 @@ def inspect(file: Path) -> Inspected:
         header = snapshots.read_header(source)
         source.seek(0)
         try:
-            summary = snapshots.verify(source)
-        except snapshots.CorruptSnapshot as error:
+            summary = verify_snapshot(source)
+        except DamagedBackup as error:
             trouble = error.message
         except OSError as error:
             trouble = f"cannot read {file}: {error.strerror}"
@@ -181,7 +188,7 @@ def _members_in(configuration: bytes) -> list[dict[str, str]]:
     return [{"id": peer.id, "address": peer.address, "standing": str(peer.standing)} for peer in peers]
 
 
-def restore(file: Path, config: Config) -> Restored:
+def restore(file: Path, config: Config, *, paused: bool = False) -> Restored:
     """Let a member of a new cluster begin with the state in a snapshot. Raises RaftosError."""
     from raftos.node.directory import DataDirectory
 
@@ -197,11 +204,11 @@ def restore(file: Path, config: Config) -> Restored:
         try:
             shutil.rmtree(work, ignore_errors=True)
             work.mkdir(mode=0o700)
-            header = _put_together(file, config, work)
+            header = _put_together(file, config, work, paused=paused)
             work.rename(folder / "snapshots")
             sync_folder(folder)
-        except OSError as error:
-            raise StartupError(f"cannot write to {folder}: {error.strerror}; nothing was restored") from error
+        except (OSError, sqlite3.Error) as error:
+            raise StartupError(f"cannot write to {folder}: {error}; nothing was restored") from error
     return Restored(config.name, config.data_dir, header.index, header.revision)
 
 
@@ -213,7 +220,7 @@ def _refuse_used(folder: Path) -> None:
         )
 
 
-def _put_together(file: Path, config: Config, work: Path) -> snapshots.Header:
+def _put_together(file: Path, config: Config, work: Path, *, paused: bool) -> snapshots.Header:
     """Make the snapshot of the new cluster out of the old one's; returns its header."""
     state = work / "state.db"
     with _opened(file) as source, state.open("wb") as target:
@@ -222,12 +229,16 @@ def _put_together(file: Path, config: Config, work: Path) -> snapshots.Header:
             raise InvalidInput(f"{file} {why}")
         for piece in decoder.chunks():
             target.write(piece)
+        use_rollback_journal(target)
+    with closing(sqlite3.connect(state)) as db:
+        require_restorable(db, decoder.header)
     refuse_unfit(state, decoder.header.cluster_id)
-    adopt(state, config.cluster_id)
+    adopt(state, config.cluster_id, paused=paused)
     header = msgspec.structs.replace(
         decoder.header,
         cluster_id=config.cluster_id,
         configuration=encode(first_configuration(config)),
+        state_format=copied(state).format,
         raw_bytes=state.stat().st_size,
     )
     store = snapshots.SnapshotStore(FileStorage(work), config.cluster_id)

@@ -8,29 +8,21 @@ from contextlib import closing
 from pathlib import Path
 
 from raftos.errors import StartupError
+from raftos.levels import FIRST_LEVEL, OLDEST_FORMAT, RECOVERY_SINCE
+from raftos.state import migrations
+from raftos.state.recovery import RESTORED
+from raftos.state.restorability import BASE_SCHEMA
+from raftos.state.tally import CLUSTER_LEVEL, SCHEDULING, UNLIMITED, enabled_level
 
-# The new cluster has an id of its own, so that machines of the old one cannot join it by mistake, and its
-# members are other machines. Everything else stays: keys, rooms, events, the memory of requests, revisions,
-# the hash. Nothing depends on where or when it is done, so members that each do it alone hold equal states.
-# Revisions of etcd keys go on far above all that the old cluster can have reached after the snapshot, and
-# what was before is compacted. So a client that comes back with a revision of the old cluster is told to
-# read everything anew. It would wait in silence for that revision, and miss all changes until then.
-
-_SKIPPED = 1_000_000_000
-"""Revisions, as many as etcd's documentation advises: a week of 1 600 writes a second."""
-_GIVE_AWAY = f"""
-    BEGIN IMMEDIATE;
-    DELETE FROM members;
-    UPDATE tallies SET value = value + {_SKIPPED} WHERE name = 'etcd.revision' AND value > 0;
-    UPDATE tallies SET value = (SELECT value + 1 FROM tallies WHERE name = 'etcd.revision')
-    WHERE name = 'etcd.compacted' AND (SELECT value > 0 FROM tallies WHERE name = 'etcd.revision');
-"""  # noqa: S608 - a constant
+_SET = "REPLACE INTO tallies VALUES (?, ?, ?, ?)"
 
 
-def adopt(path: Path, cluster_id: str) -> None:
-    """Give the state in a closed file to another cluster, durably. Raises StartupError.
+def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
+    """Assign the state in a closed file to a new cluster, atomically and durably. Raises StartupError.
 
-    Interrupted, it left the file as it was, or gave it away.
+    The result depends on neither place nor time, so members that each do this alone hold equal states. The
+    new cluster's first entry does the rest (`recovery.py`); the level keeps out versions that would skip it.
+    With `paused`, no task, trigger or service starts.
     """
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", uri=True)) as db:
@@ -38,7 +30,16 @@ def adopt(path: Path, cluster_id: str) -> None:
             # Whole in the one file, with nothing beside it that would have to move along.
             db.execute("PRAGMA journal_mode = DELETE")
             db.execute("PRAGMA synchronous = FULL")
-            db.executescript(_GIVE_AWAY)
+            [(found,)] = db.execute("SELECT format FROM machine")
+            upgrade = migrations.FROM_FIRST_RELEASE if found == OLDEST_FORMAT else ""
+            db.executescript(f"BEGIN IMMEDIATE; {upgrade} {BASE_SCHEMA}")
+            level = max(enabled_level(db), RECOVERY_SINCE)
+            migrations.migrate(db, level)
+            db.execute(_SET, (CLUSTER_LEVEL, level, UNLIMITED, FIRST_LEVEL))
+            db.execute(_SET, (RESTORED, 1, UNLIMITED, FIRST_LEVEL))
+            if paused:
+                db.execute(_SET, (SCHEDULING, 0, 0, FIRST_LEVEL))
+            db.execute("DELETE FROM members")
             db.execute("UPDATE machine SET cluster_id = ?", (cluster_id,))
             db.execute("COMMIT")
         _sync(path)

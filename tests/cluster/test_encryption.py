@@ -16,6 +16,7 @@ import psutil
 import pytest
 from click.testing import CliRunner
 
+from raftos.backup import rejoin
 from raftos.client import AsyncClient
 from raftos.encryption import fscrypt, tree
 from raftos.state.domains import etcd
@@ -242,6 +243,18 @@ def test_start_is_refused_without_the_right_key(node, image, tmp_path, monkeypat
     (node.folder / "data.keyring").unlink()
     assert "data.keyring is missing" in refused_start(node)
     assert "data.keyring is missing" in cli("start", "--prepare", code=1)
+
+
+def test_rejoin_keeps_chunks_and_sets_the_rest_aside_encrypted(node, image, tmp_path):
+    (node.data / "files").mkdir()
+    (node.data / "files" / "chunk").write_text("contents")
+    cli("encryption", "enable", "--key-file", key_file(tmp_path))
+    rejoin.set_aside(node.data, "old")
+    image.reboot()
+    node.unlock()
+    assert fscrypt.key_id_of(former := node.folder / "data.was-old") == fscrypt.key_id_of(node.data)
+    assert (former / "journal" / "log").read_text() == "entries"
+    assert (node.data / "files" / "chunk").read_text() == "contents"
 
 
 def test_unsupported_filesystem_names_the_remedy(tmp_path, monkeypatch):

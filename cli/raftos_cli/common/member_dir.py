@@ -10,7 +10,8 @@ Nothing else writes here: neither `raftos start` nor the development cluster, wh
         member.log     the output of its daemon, if it was started by `raftos dev`
         secret         the cluster's secret, mode 0600 (a dev cluster has one for all)
         data/          its journal, its snapshots and its state
-        data.was-ID/   the data of the member it was before, kept for people
+        data.was-ID/   the data of the member it was before, except its chunks, which stay in data/
+        storage.json   the storage settings of the member it was before
 
     nothing -> joining.json -> (asked, let in) -> member.json -> joining.json is removed: joined
     joined, to join anew -> (the cluster removes it) -> joining.json that says whom it replaces -> data/ moved
@@ -37,6 +38,7 @@ from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
+from raftos.backup import rejoin
 from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_agent, save, split_address
 from raftos.durable import make_folder, write_file, write_json
 from raftos.encryption import fscrypt
@@ -211,27 +213,24 @@ class Home:
     ) -> Config:
         """Write the configuration of a member in this folder, durably. Raises InvalidInput, OSError."""
         make_private_folder(self.folder)
-        return self._write(
-            Config(
-                cluster=cluster,
-                cluster_id=cluster_id,
-                member_id=member.id,
-                name=member.name,
-                data_dir=str(self.data),
-                secret_file=str(self.secret_file),
-                voters=voters,
-                joined=joined,
-                peer_address=f"{_bracketed(member.listens_on)}:{member.peer_port}",
-                api_address=f"{_bracketed(member.listens_on)}:{member.api_port}",
-                advertised_peer_address=None if member.listens_on == member.host else member.peer_address,
-                advertised_endpoint=None if member.listens_on == member.host else member.endpoint,
-                task_user=task_user,
-                tls=member.tls,
-                etcd_listen=f"{_bracketed(member.listens_on)}:{member.etcd_port}"
-                if member.etcd_port
-                else None,
-            )
+        config = Config(
+            cluster=cluster,
+            cluster_id=cluster_id,
+            member_id=member.id,
+            name=member.name,
+            data_dir=str(self.data),
+            secret_file=str(self.secret_file),
+            voters=voters,
+            joined=joined,
+            peer_address=f"{_bracketed(member.listens_on)}:{member.peer_port}",
+            api_address=f"{_bracketed(member.listens_on)}:{member.api_port}",
+            advertised_peer_address=None if member.listens_on == member.host else member.peer_address,
+            advertised_endpoint=None if member.listens_on == member.host else member.endpoint,
+            task_user=task_user,
+            tls=member.tls,
+            etcd_listen=f"{_bracketed(member.listens_on)}:{member.etcd_port}" if member.etcd_port else None,
         )
+        return self._write(rejoin.with_storage_settings(config, self.folder))
 
     def administration(self) -> Context:
         """The way to the cluster of this member, as its administrator: whoever reads this folder is that.
@@ -427,20 +426,14 @@ class Home:
     def _leave_behind(self, plan: Plan, old_id: str) -> None:
         """Put the data of the member that this folder was out of the way."""
         self.refuse_in_use()
-        if self.data.exists():
+        if self.has_data or self.data.exists():  # The first unlocks it.
             if plan.purge:
                 shutil.rmtree(self.data)
             else:
-                self.data.rename(self._free_name(f"data.was-{old_id}"))
-        self.config_file.unlink(missing_ok=True)
-
-    def _free_name(self, name: str) -> Path:
-        target = self.folder / name
-        for number in range(2, 1_000):
-            if not target.exists():
-                break
-            target = self.folder / f"{name}.{number}"
-        return target
+                rejoin.set_aside(self.data, old_id)
+                with contextlib.suppress(OSError):  # It stays if it has chunks.
+                    self.data.rmdir()
+        rejoin.drop_config(self.config_file)
 
     def _join(self, client: Client, plan: Plan) -> Config:
         joined = client.members.add(

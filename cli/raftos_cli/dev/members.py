@@ -172,10 +172,10 @@ def _let_go(cluster: DevCluster, client: Client, member: Member, *, force: bool)
 @purge_option
 @pass_invocation
 def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) -> None:
-    """Rejoin member N with a new id and empty data.
+    """Rejoin member N with a new id.
 
-    Use this if its data is lost or damaged, or it was removed. It keeps its name, and its old data is moved
-    aside. Nothing changes if the cluster does not accept the request.
+    Use this if its data is lost or damaged, or it was removed. It keeps its name and its file contents; the
+    rest of its data is moved aside. Nothing changes if the cluster does not accept the request.
     """
     cluster = Place.of(run).current()
     if cluster.process(member := cluster.member(number)) is not None:

@@ -16,14 +16,16 @@ from raftos_cli.dev.cluster import DevCluster, is_unused
 from raftos_cli.dev.location import Place, changing
 
 
-def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool) -> None:
+def restore_cluster(
+    run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool, paused: bool = False
+) -> None:
     """Make it, and start it as `dev start` does. Raises RaftosError; half filled it is not used."""
     place = Place.of(run)
     directory = place.directory(data_dir)
     began = time.monotonic()
     dev.end_with_terminal()
     with place.exclusively(run):
-        cluster = _filled(_create(place, directory, size), file)
+        cluster = _filled(_create(place, directory, size), file, *["--paused"] * paused)
         place.take(cluster)
         late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
     dev.stay(run, cluster, late, time.monotonic() - began, detach=detach)
@@ -104,12 +106,14 @@ def _is_current(place: Place, directory: Path) -> bool:
         return False
 
 
-def _filled(cluster: DevCluster, file: Path) -> DevCluster:
+def _filled(cluster: DevCluster, file: Path, *options: str) -> DevCluster:
     """The cluster with the state in every data directory: until then it is no cluster to be started."""
     try:
         cluster.assign_ports(None)
         for member in cluster.members:
-            run_offline("snapshot", "restore", file.absolute(), "--config", cluster.home(member).config_file)
+            run_offline(
+                "snapshot", "restore", file.absolute(), "--config", cluster.home(member).config_file, *options
+            )
     except BaseException:  # Also Ctrl-C: nothing half made is to stay.
         cluster.purge()
         raise

@@ -102,6 +102,8 @@ def _together(own: Seed, answers: Answers) -> Step:
     for each in here:
         if each.state == "removed":
             return Wait(f"{each.name} was removed from a cluster, which may still exist; empty its directory")
+        if each.restores != own.restores:
+            return Wait(f"only one of {each.name} and {own.name} has --restore-from; give it to all or none")
         if each.seeds != own.seeds:
             return Wait(f"{each.name} was started with other seeds than {own.name}; give all the same ones")
     seeds = [each for host, each in answers.items() if host in own.seeds and isinstance(each, Seed)]
@@ -114,4 +116,6 @@ def _together(own: Seed, answers: Answers) -> Step:
     assert isinstance(first, Seed)
     if first.id != own.id:
         return Wait(f"{first.name} is about to bootstrap the cluster")
+    if own.restores:  # Only this seed has the state, and empty voters could outvote it. The others join.
+        seeds = [first]
     return Begin(tuple(Founder(each.id, each.name, each.peer_address, each.endpoint) for each in seeds))

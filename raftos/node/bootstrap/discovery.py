@@ -24,6 +24,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from raftos.agent.supervisor_client import stop_supervisor
 from raftos.api.bootstrap import BootstrapApp
 from raftos.api.server import Port, Server
 from raftos.client.contexts import Target
@@ -88,9 +89,29 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
         str(administrator(secrets[0], pin_of(certificates.authorities_pem))),
         authority=certificates.authorities_pem,
     )
+    if folder.must_rejoin:
+        stop_supervisor(folder.data / "agent")
+        folder.set_aside()
     if (config := folder.config()) is not None:
         await _refuse_other_secret(start, access, config)
-        return folder.addressed(config)
+        config = folder.addressed(config)
+    else:
+        config = await _bootstrap(start, secrets, folder, port, certificates, access)
+    if (restore := folder.pending_restore()) is not None:
+        from raftos.node.bootstrap.restore import start_sending_contents
+
+        start_sending_contents(restore, folder, access, len(start.seeds))
+    return config
+
+
+async def _bootstrap(
+    start: Start,
+    secrets: Sequence[bytes],
+    folder: Folder,
+    port: Port,
+    certificates: Certificates,
+    access: Target,
+) -> Config:
     seeker = Bootstrapper(start, folder, access)
     room = BootstrapApp(seeker.seed, lambda: seeker.reason, secrets, certificates.authorities_pem)
     with port.open() as listener:
@@ -99,6 +120,7 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
         try:
             if folder.is_removed:
                 await seeker.sit_out()
+            folder.discard_interrupted_restore()
             config = await seeker.seek()
             await server.drain()
             return config
@@ -144,6 +166,7 @@ class Bootstrapper:
             peer_address=start.peer_address,
             endpoint=start.endpoint,
             seeds=start.seeds,
+            restores=start.restore is not None,
         )
 
     async def close(self) -> None:
@@ -156,7 +179,7 @@ class Bootstrapper:
             return
         self._wait(
             f"{self._start.name} was removed from the cluster; it rejoins once it is started with another "
-            "--incarnation, as in a new pod, or with an empty directory"
+            "--incarnation, as in a new pod, or after `raftos start --rejoin --offline`"
         )
         await asyncio.Event().wait()
 
@@ -182,13 +205,23 @@ class Bootstrapper:
             case decision.Begin(founders):
                 voters = tuple(Voter(**msgspec.structs.asdict(each)) for each in founders)
                 _log.info("begins a cluster", members=[each.name for each in voters])
-                return self._folder.settle(self._start.cluster, str(uuid.uuid4()), voters, joined=False)
+                return await self._begin(voters)
             case decision.Follow(member):
                 voters = tuple(Voter(**msgspec.structs.asdict(each)) for each in member.founders)
                 return self._folder.settle(member.cluster, member.cluster_id, voters, joined=False)
             case decision.Join(hosts):
                 return await self._join(hosts)
         return None
+
+    async def _begin(self, voters: tuple[Voter, ...]) -> Config:
+        cluster, cluster_id = self._start.cluster, str(uuid.uuid4())
+        if (restore := self._start.restore) is not None:
+            from raftos.node.bootstrap.restore import restore_state
+
+            self._wait(f"it is restoring the state from {restore.target}")
+            config = self._folder.new_config(cluster, cluster_id, self._own_id, voters, joined=False)
+            await asyncio.to_thread(restore_state, restore, self._folder, config)
+        return self._folder.settle(cluster, cluster_id, voters, joined=False)
 
     def _wait(self, reason: str) -> None:
         if reason != self.reason:

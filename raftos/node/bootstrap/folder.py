@@ -4,6 +4,8 @@
         seat.json     the id it will have, written before anybody is asked
         member.json   the configuration of its daemon, there once it belongs to a cluster
         incarnation   that of the machine when it last belonged to its cluster
+        restore.json  the backup that it bootstraps from, until the restore is finished
+        rejoin        asks the next start to rejoin under a new id
         data/         journal, snapshots, state; `removed.json` once it was removed
 
     empty -> seat.json -> (found, or let in) -> incarnation -> member.json: a member
@@ -26,13 +28,14 @@ from pathlib import Path
 
 import msgspec
 
-from raftos.config import Config, Start, Voter, load, next_port, save, split_address
+from raftos.backup import rejoin
+from raftos.config import Config, Restore, Start, Voter, load, next_port, save, split_address
 from raftos.config_env import apply_overrides
 from raftos.durable import make_folder, sync_folder, write_file, write_json
 from raftos.errors import StartupError
 from raftos.node.directory import REMOVED
 
-MEMBERSHIP = ("journal", "snapshots", "state", "agent", "identity.json", "corrupt.json")
+MEMBERSHIP = ("journal", "snapshots", "state", "agent", "restoring", "identity.json", "corrupt.json")
 """The parts of `data/` that belong to one id. `identity.json` goes after the data that it tells of."""
 NO_INCARNATION = "-"
 
@@ -45,6 +48,7 @@ class Folder:
         self._path = Path(start.folder)
         self.data = self._path / "data"
         self.config_file = self._path / "member.json"
+        self._restore_file = self._path / "restore.json"
 
     @contextmanager
     def exclusively(self) -> Iterator[None]:
@@ -66,11 +70,12 @@ class Folder:
 
     def config(self) -> Config | None:
         """The configuration of the member that is here, as of the last start; None without one."""
-        if self.is_removed:
+        if self.is_removed or self.must_rejoin:
             return None
         if self.config_file.exists():
             return load(self.config_file)
-        if (self.data / "identity.json").exists() or (self.data / "journal").exists():
+        is_claimed = (self.data / "identity.json").exists() and not self._restore_file.exists()
+        if is_claimed or (self.data / "journal").exists():
             raise StartupError(
                 f"{self.data} holds data, but there is no {self.config_file.name} beside it; restore that "
                 "file, or empty the directory, and this member rejoins its cluster"
@@ -81,6 +86,10 @@ class Folder:
     def is_removed(self) -> bool:
         """Whether the cluster removed the member that is here."""
         return (self.data / REMOVED).exists()
+
+    @property
+    def must_rejoin(self) -> bool:
+        return (self._path / rejoin.REQUEST_FILE).exists()
 
     def belongs(self) -> None:
         """Note that the member belongs to its cluster in this incarnation of the machine."""
@@ -120,14 +129,14 @@ class Folder:
 
     def settle(self, cluster: str, cluster_id: str, voters: tuple[Voter, ...], *, joined: bool) -> Config:
         """Make this the folder of a member, durably."""
-        config = self._new_config(cluster, cluster_id, self.own_id(), voters, joined=joined)
+        config = self.new_config(cluster, cluster_id, self.own_id(), voters, joined=joined)
         self.belongs()
         return self.addressed(config)
 
     def preview(self) -> Config:
         """The settings that this member will run with; ids are empty before bootstrap. Writes nothing."""
         return self.effective(
-            self._with_options(self.config() or self._new_config("", "", "", (), joined=True))
+            self._with_options(self.config() or self.new_config("", "", "", (), joined=True))
         )
 
     def effective(self, config: Config) -> Config:
@@ -136,11 +145,11 @@ class Folder:
         names = (*config.names, split_address(service)[0]) if service else config.names
         return msgspec.structs.replace(config, names=names)
 
-    def _new_config(
+    def new_config(
         self, cluster: str, cluster_id: str, own_id: str, voters: tuple[Voter, ...], *, joined: bool
     ) -> Config:
         start = self._start
-        return Config(
+        config = Config(
             cluster=cluster,
             cluster_id=cluster_id,
             member_id=own_id,
@@ -153,6 +162,7 @@ class Folder:
             api_address=start.listen,
             tls=True,
         )
+        return rejoin.with_storage_settings(config, self._path)
 
     def addressed(self, config: Config) -> Config:
         """The configuration with the addresses and paths of this start, written down if they are others."""
@@ -176,24 +186,73 @@ class Folder:
             tasks=config.tasks if start.tasks is None else start.tasks,
         )
 
+    # Restoring.
+
+    def begin_restore(self, restore: Restore) -> None:
+        with self._writing():
+            write_json(self._restore_file, restore)
+
+    def pending_restore(self) -> Restore | None:
+        """The restore that is not finished. The options of this start replace the recorded ones."""
+        try:
+            recorded = msgspec.json.decode(self._restore_file.read_bytes(), type=Restore)
+        except FileNotFoundError:
+            return None
+        except (OSError, msgspec.MsgspecError) as error:
+            raise StartupError(
+                f"cannot read {self._restore_file}: {error}; remove it, and finish with `raftos backup "
+                "restore TARGET --contents-only`"
+            ) from error
+        return self._start.restore or recorded
+
+    def end_restore(self) -> None:
+        with self._writing():
+            self._restore_file.unlink(missing_ok=True)
+            sync_folder(self._path)
+
+    def discard_interrupted_restore(self) -> None:
+        """Call it without a configuration: the restored state has never run, and the backup still has it."""
+        if self._restore_file.exists():
+            with self._writing():
+                self._delete_membership()
+            self.end_restore()
+
     # And back.
 
     def forget(self) -> None:
         """Delete all that made this a member, the note that it was removed last."""
         with self._writing():
-            self.config_file.unlink(missing_ok=True)
-            self.config_file.with_suffix(".begun").unlink(missing_ok=True)
-            for name in MEMBERSHIP:
-                part = self.data / name
-                if part.is_dir():
-                    shutil.rmtree(part)
-                else:
-                    part.unlink(missing_ok=True)
-            sync_folder(self.data)
+            self._drop_config()
+            self._delete_membership()
         self.mint()
         with self._writing():
             (self.data / REMOVED).unlink()
             sync_folder(self.data)
+
+    def set_aside(self) -> None:
+        """Carry out a request to rejoin. No cluster has confirmed it, so nothing is deleted."""
+        with self._writing():
+            make_folder(self.data)
+            self._drop_config()
+            rejoin.set_aside(self.data, self.own_id())
+            self.mint()
+            (self._path / rejoin.REQUEST_FILE).unlink()
+            sync_folder(self._path)
+
+    def _drop_config(self) -> None:
+        self._restore_file.unlink(missing_ok=True)
+        rejoin.drop_config(self.config_file)
+        self.config_file.with_suffix(".begun").unlink(missing_ok=True)
+
+    def _delete_membership(self) -> None:
+        make_folder(self.data)
+        for name in MEMBERSHIP:
+            part = self.data / name
+            if part.is_dir():
+                shutil.rmtree(part)
+            else:
+                part.unlink(missing_ok=True)
+        sync_folder(self.data)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from pathlib import Path
 
 import pytest
@@ -72,7 +73,8 @@ def test_a_change_under_way_is_waited_for_until_the_deadline(tmp_path: Path) -> 
 
 async def fill(api: Api, megabytes: int) -> None:
     for number in range(megabytes):
-        stored = await api.post("/v1/kv/put", {"key": f"k{number}", "value": "x" * 1_000_000})
+        value = random.Random(number).randbytes(500_000).hex()  # A snapshot is compressed.
+        stored = await api.post("/v1/kv/put", {"key": f"k{number}", "value": value})
         assert stored.status == 200
 
 

@@ -340,7 +340,7 @@ def test_a_sole_voter_keeps_its_log_and_remembers_whom_it_dropped(tmp_path: Path
     assert done.dropped == ("b", "c")
     assert done.applied_index == 6
     with opened(folder) as parts:
-        assert parts.journal.last_index == done.index == 7
+        assert parts.journal.last_index == done.index == 8
         assert parts.journal.last_term == parts.journal.term == done.term == 1 + TERMS_AHEAD
         assert parts.journal.mark is not None
         alone = decode(parts.journal.mark.payload)
@@ -364,7 +364,7 @@ def test_a_sole_voter_remembers_who_was_removed_before(tmp_path: Path) -> None:
 def test_a_member_without_a_log_can_be_a_sole_voter_too(tmp_path: Path) -> None:
     folder = tmp_path / "a"
     folder.mkdir()
-    assert make_sole_voter(folder, config(folder)).index == 2
+    assert make_sole_voter(folder, config(folder)).index == 3
 
 
 def test_asked_twice_it_drops_nobody_more(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftos.errors import StartupError
-from raftos.levels import BASE_FORMAT
+from raftos.levels import BASE_FORMAT, LEVEL
 from raftos.state import db_files, storage
 from raftos.state.adoption import adopt
 from raftos.state.domains import chat, etcd, kv, members
@@ -274,7 +274,7 @@ def test_what_the_pieces_raise_goes_on(tmp_path: Path) -> None:
 
 
 def register(name: str) -> members.Register:
-    return members.Register(id=name, name=name, endpoint="", peer_address="", version="1", level=2)
+    return members.Register(id=name, name=name, endpoint="", peer_address="", version="1", level=LEVEL)
 
 
 def test_members_that_adopt_alone_hold_equal_states(feeders: Callable[..., Feeder], tmp_path: Path) -> None:
@@ -298,7 +298,7 @@ def test_members_that_adopt_alone_hold_equal_states(feeders: Callable[..., Feede
     assert adopted[0] == adopted[1] == adopted[2]
     expected = old.rows()
     different = {name for name, rows in expected.items() if rows != adopted[0][0][name]}
-    assert different == {"machine", "members"}
+    assert different == {"machine", "members", "tallies"}
 
 
 def test_a_watch_of_the_old_cluster_has_to_begin_anew(feeders: Callable[..., Feeder], tmp_path: Path) -> None:
@@ -310,9 +310,10 @@ def test_a_watch_of_the_old_cluster_has_to_begin_anew(feeders: Callable[..., Fee
     path = extracted(tmp_path / "copy", old.machine.copy_to(tmp_path / "copy"), new.folder)
     adopt(path, "new")
     new.machine.replace(path)
+    new.now_ms += 1  # Its requests are other ones than those of the old cluster.
+    new.ok(kv.Put("first", b"entry"))
     assert new.ask(etcd.Changes(since=50)).compacted
     revision = new.ask(etcd.Range(b"a")).revision
-    new.now_ms += 1  # Its requests are other ones than those of the old cluster.
     assert new.ok(write)["revision"] == revision + 1
     assert [change.pair.version for change in new.ask(etcd.Changes(revision + 1)).changes] == [2]
 

@@ -1,0 +1,86 @@
+"""`raftos start --restore-from`: the first seed bootstraps the cluster from a backup.
+
+It restores the state as the only voter, and the other seeds join it. Once they have, it sends the file
+contents. `restore.json` exists from before the first step until after the last, so a restart resumes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+import structlog
+
+from raftos.backup.passphrase import read_passphrase
+from raftos.backup.repository import Repository, open_target
+from raftos.backup.restore import export_state
+from raftos.backup.results import REVOCATIONS
+from raftos.client.backup import AsyncBackup
+from raftos.client.contexts import Target
+from raftos.client.core import Core
+from raftos.config import Config, Restore
+from raftos.errors import InvalidInput, NotReady, RaftosError, StartupError
+from raftos.node import offline
+from raftos.node.bootstrap.folder import Folder
+from raftos.rpc.cluster import MEMBERS, ShowMembers
+
+CALL_S = 60.0
+FIRST_RETRY_S, MAX_RETRY_S = 0.5, 300.0
+
+_log = structlog.get_logger(__name__)
+
+
+def restore_state(restore: Restore, folder: Folder, config: Config) -> None:
+    """Fill the data directory of the member that `config` will be. Raises RaftosError."""
+    repository = Repository(open_target(restore.target), read_passphrase(restore.passphrase_file))
+    if restore.backup_id is None and (problem := repository.ambiguity()):
+        raise InvalidInput(f"{problem}; choose one with --restore-id")
+    try:
+        with tempfile.TemporaryFile() as state:
+            backup = export_state(repository, restore.backup_id, state)
+            state.flush()
+            folder.begin_restore(restore)
+            offline.restore(Path(f"/proc/self/fd/{state.fileno()}"), config)
+    except OSError as error:
+        raise StartupError(f"cannot extract the backup: {error}; check the space in TMPDIR") from error
+    _log.warning("restored the state", backup=backup.id, reason=REVOCATIONS)
+
+
+def start_sending_contents(restore: Restore, folder: Folder, access: Target, seeds: int) -> None:
+    """Send the contents in the background, until that succeeds or the process exits."""
+
+    def run() -> None:
+        pause_s = FIRST_RETRY_S
+        while True:
+            try:
+                asyncio.run(_send(restore, access, seeds))
+                folder.end_restore()
+            except RaftosError as error:
+                _log.warning("the restore is not finished, and is retried", reason=error.message)
+                time.sleep(pause_s)
+                pause_s = min(2 * pause_s, MAX_RETRY_S)
+            except RuntimeError:  # No new thread can be started while the process exits.
+                if threading.main_thread().is_alive():
+                    raise
+                return
+            else:
+                _log.info("the restore is finished", paused=restore.paused)
+                return
+
+    threading.Thread(target=run, name="raftos-restore", daemon=True).start()
+
+
+async def _send(restore: Restore, access: Target, seeds: int) -> None:
+    core = Core(access, timeout_s=CALL_S, attempt_timeout_s=CALL_S)
+    try:
+        known = (await core.ask(MEMBERS, ShowMembers())).items
+        if sum(each.role == "voter" for each in known) < seeds:
+            raise NotReady("some seeds have not joined yet")
+        await AsyncBackup(core).restore_contents(
+            restore.target, passphrase=read_passphrase(restore.passphrase_file), paused=restore.paused
+        )
+    finally:
+        await core.close()

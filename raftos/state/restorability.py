@@ -1,0 +1,71 @@
+"""Checks that a cluster can start from a copy of the state. Backups, snapshots and restores share it."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from functools import cache
+
+from raftos import levels
+from raftos.errors import UNDECODABLE
+from raftos.state import clock, dedup, events, migrations, storage, tally
+from raftos.state.domains.table import DOMAINS
+from raftos.state.domains.triggers import records
+from raftos.state.integrity import find_damage
+
+BASE_SCHEMA = "".join(
+    (storage.SCHEMA, tally.SCHEMA, clock.SCHEMA, events.SCHEMA, dedup.SCHEMA, *(d.schema for d in DOMAINS))
+)
+Stamp = tuple[str, int, bytes, int]
+"""Cluster id, log index, state hash and format."""
+
+_TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0"
+
+
+def find_fault(db: sqlite3.Connection, expected: Stamp) -> str | None:
+    """Why a state cannot be restored, or None. Raises sqlite3.Error if the local disk fails."""
+    try:
+        return find_damage(db) or _find_misfit(db, expected)
+    except sqlite3.Error as error:
+        if storage.is_own_trouble(error) and not storage.is_damage(error):
+            raise
+        return str(error)
+    except UNDECODABLE as error:
+        return f"a name or a record cannot be decoded: {error}"
+
+
+def _find_misfit(db: sqlite3.Connection, expected: Stamp) -> str | None:
+    """Damage that leaves a well-formed database."""
+    stamps = db.execute("SELECT cluster_id, applied_index, state_hash, format FROM machine").fetchall()
+    if [stamp[:3] for stamp in stamps] != [expected[:3]] or stamps[0][3] > expected[3]:
+        return "it does not match the snapshot's header"
+    if (found := stamps[0][3]) == levels.OLDEST_FORMAT:
+        return None
+    if why := levels.unreadable(found):
+        return f"it {why}"
+    level = tally.enabled_level(db)
+    if found != max((each.format for each in migrations.MIGRATIONS if each.level <= level), default=found):
+        return f"its format {found} does not match its feature level {level}"
+    columns = _columns(db)
+    for table, names in _expected_columns(level).items():
+        if columns.get(table, names) != names:
+            return f"the table {table!r} has the wrong columns"
+    if "triggers" in columns:
+        records.load_all(db)  # The first entry of a restored cluster rewrites them.
+    return None
+
+
+def _columns(db: sqlite3.Connection) -> dict[str, set[str]]:
+    return {
+        table: {name for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", (table,))}
+        for (table,) in db.execute(_TABLES).fetchall()
+    }
+
+
+@cache
+def _expected_columns(level: int) -> dict[str, set[str]]:
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(BASE_SCHEMA)
+        db.execute("INSERT INTO machine VALUES (1, ?, '', 0, 0, 0, 0, x'')", (levels.BASE_FORMAT,))
+        migrations.migrate(db, level)
+        return _columns(db)
