@@ -210,6 +210,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     @property
     def peer_address(self) -> str:
         return next_port(self.advertise)
+
     restore: Restore | None = None
 
 

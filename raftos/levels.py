@@ -16,7 +16,7 @@ rejected as `not_enabled` until its level is enabled. The enabled level never fa
 | 4     | 0.3.0   | principals, task credentials, access policies, secrets, triggers, services        |
 |       |         | usage, budgets, the ledger, variable-size chunks, file attributes                 |
 |       |         | node addresses, group retries, containers, sessions, longer S3 keys               |
-| 5     | 0.4.0   | comparison of the members' contents, `files.purge`, counters raised by a recovery |
+| 5     | 0.4.0   | `files.purge`, counters raised by a recovery, tokens named like a user            |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -108,9 +108,6 @@ VARIABLE_CHUNKS_SINCE = 4
 
 FILE_ATTRIBUTES_SINCE = 4
 """From this level on folders have a mode and a modification time, and a file's can change in place."""
-
-CONTENT_CHECK_SINCE = 5
-"""From this level on members compare the rows of their states."""
 
 PURGE_SINCE = 5
 """From this level on deleted files and old versions can be erased before their retention ends."""

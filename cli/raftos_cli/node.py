@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import NotFound, RaftosError
+from raftos.errors import Denied, NotFound, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, cell, print_table
+from raftos_cli.common.sizes import readable_size
 from raftos_cli.status import ask_status, skew
 
 if TYPE_CHECKING:
@@ -179,6 +180,42 @@ def _forget(client: Client, name: str, error: NotFound) -> dict[str, Any]:
     except NotFound:  # Somebody else was quicker, or an earlier attempt of this very command.
         changed = False
     return {"id": machine.id, "name": name, "role": "agent", "changed": changed}
+
+
+@node.command(
+    "compact",
+    examples="""
+        raftos node compact
+        raftos node compact n2
+    """,
+)
+@click.argument("name", type=Text(), required=False, shell_complete=nodes)
+@pass_invocation
+def compact(run: Invocation, name: str | None) -> None:
+    """Return the space of deleted data on the member NAME, or on each member in turn.
+
+    A member serves no writes while its state is copied, and needs free space for that copy. In a cluster of
+    one, writes wait meanwhile.
+    """
+    import msgspec
+
+    items, failures = [], []
+    with run.client() as client:
+        for target in [name] if name else [each.name for each in client.members.show().items]:
+            try:
+                done = client.members.compact(target)
+            except RaftosError as error:
+                if name or isinstance(error, Denied):
+                    raise
+                failures.append(f"{target}: {error.message}")
+                continue
+            items.append(msgspec.to_builtins(done))
+            run.output.say(
+                f"{done.name}: {readable_size(done.before_bytes)} to {readable_size(done.after_bytes)}"
+            )
+    run.output.data({"items": items}, lambda: None)
+    if failures:
+        raise RaftosError(f"not compacted: {'; '.join(failures)}")
 
 
 @node.command(

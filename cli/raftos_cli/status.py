@@ -54,6 +54,7 @@ COLUMNS = (
     Column("TASKS", number=True),
     Column("CPU", number=True),
     Column("MEM", number=True),
+    Column("DISK", number=True),
 )
 
 
@@ -233,6 +234,9 @@ def _row(node: Value) -> list[Any]:
         load.get("tasks_running"),
         _percent(load.get("cpu_percent")),
         _percent(load.get("memory_percent")),
+        _percent(
+            100 - 100 * load["disk_free_bytes"] / total if (total := load.get("disk_total_bytes")) else None
+        ),
     ]
 
 

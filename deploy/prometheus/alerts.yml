@@ -33,6 +33,14 @@ groups:
         annotations:
           summary: "A member's disk is full"
           runbook: docs/operations/alarms.md#disk_full
+      - alert: RaftosDiskLow
+        expr: max by (job) (raftos_alarm{alarm="DISK_LOW"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A member's disk is nearly full"
+          runbook: docs/operations/alarms.md#disk_low
       - alert: RaftosTrouble
         expr: max by (job) (raftos_alarm{alarm="TROUBLE"}) == 1
         for: 1m

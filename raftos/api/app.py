@@ -36,6 +36,7 @@ from raftos.api.routes.watch import Streams
 from raftos.errors import Denied, Fault, LimitReached, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
 from raftos.member.access import AccessService
+from raftos.member.compaction import CompactionService
 from raftos.member.contracts import ContractService
 from raftos.member.definitions import DefinitionService
 from raftos.member.member import Member
@@ -93,6 +94,7 @@ def routes_of(
         *ClusterService(member).served,
         *MembershipService(member).served,
         *SnapshotService(member).served,
+        *CompactionService(member).served,
         *ContractService(member).served,
         *BeaconService(member).served,
         *DefinitionService(member).served,

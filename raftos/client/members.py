@@ -6,6 +6,7 @@ For member health, use `client.status()`.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Sequence
 from typing import Literal
 
@@ -15,11 +16,14 @@ from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Moving
 from raftos.rpc.cluster import (
+    COMPACT,
     JOIN,
     MEMBERS,
     PROMOTE,
     REMOVE,
     Changed,
+    Compact,
+    CompactedMember,
     Join,
     Joined,
     Membership,
@@ -30,6 +34,7 @@ from raftos.rpc.cluster import (
 from raftos.state.domains.members import List, Member, Members
 
 MOVING_S = 1.0
+COMPACT_S = 3600.0
 
 _decode_members = msgspec.msgpack.Decoder(Members).decode
 
@@ -83,6 +88,19 @@ class AsyncMembers:
             except Moving:
                 await asyncio.sleep(MOVING_S)
 
+    async def compact(self, target: str) -> CompactedMember:
+        """Return a member's unused space to its filesystem, and wait up to an hour until it serves again.
+
+        It needs free space for a copy of the live data. Raises NotFound, NoSpace, Busy, Unavailable.
+        """
+        deadline = time.monotonic() + COMPACT_S
+        while True:
+            try:
+                return await self._core.ask(COMPACT, Compact(target))
+            except Moving:
+                if time.monotonic() > deadline:
+                    raise
+
 
 class BlockingMembers(Blocking):
     """`client.members`: the members of the cluster, and changing who belongs to it."""
@@ -92,3 +110,4 @@ class BlockingMembers(Blocking):
     add = blocking(AsyncMembers.add)
     promote = blocking(AsyncMembers.promote)
     remove = blocking(AsyncMembers.remove)
+    compact = blocking(AsyncMembers.compact)

@@ -16,6 +16,7 @@ step that concerns two of them can be cut short, and is finished here:
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -26,6 +27,8 @@ import structlog
 from raftos.config import Config
 from raftos.consensus.configuration import Configuration, Peer, decode
 from raftos.consensus.journal import DiskFull, FileStorage, Identity, Journal, JournalFailed
+from raftos.consensus.journal.journal import SEGMENT_BYTES
+from raftos.consensus.journal.writer import GROWTH_BYTES
 from raftos.consensus.snapshots import CorruptSnapshot, SnapshotFailed, SnapshotStore, Stored
 from raftos.consensus.snapshots.manager import extract, refuse_unreadable
 from raftos.errors import UNDECODABLE, StartupError
@@ -52,7 +55,10 @@ def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = Fa
     """
     with suppress(StateIncomplete):  # A snapshot replaces it, below.
         stored_format(folder / "state", cluster_id)  # Reject newer data before recovery touches the journal.
-    journal = Journal.open(_storage(folder / "journal"), Identity(cluster_id, member_id))
+    storage = _storage(folder / "journal")
+    # The journal is trimmed by whole segments, so a small disk needs small ones.
+    segment_bytes = min(SEGMENT_BYTES, max(GROWTH_BYTES, shutil.disk_usage(folder).total // 64))
+    journal = Journal.open(storage, Identity(cluster_id, member_id), segment_bytes=segment_bytes)
     if begun and journal.is_new:
         journal.close()
         raise StartupError(

@@ -5,7 +5,8 @@
 | `NOSPACE`   | the state holds as much as its quota allows                                           |
 | `SPACE_LOW` | it holds 90 % of that                                                                 |
 | `CORRUPT`   | a member's state is not to be trusted; or members differ and no majority says who errs |
-| `DISK_FULL` | a member cannot write because its disk is full                                        |
+| `DISK_FULL` | a member's disk has only its reserve left, or cannot be written because it is full    |
+| `DISK_LOW`  | a member's disk is close to its reserve                                               |
 | `TROUBLE`   | a member says of itself that something else is wrong                                  |
 | `LAGGING`   | a member has been `lagging_entries` behind for `lagging_after_ms`                     |
 | `CLOCK_SKEW`| a member's wall clock differs from the leader's by more than `clock_skew_ms`, for sure |
@@ -34,13 +35,15 @@ import msgspec
 from raftos.config import Config
 from raftos.member.reports import Judgement, Reading, Report
 from raftos.rpc.cluster import Alarm
-from raftos.state.domains.files import OLD_BYTES
+from raftos.state.domains.files import CHUNK_BYTES, OLD_BYTES
+from raftos.state.space import margin_bytes
 from raftos.state.tally import STATE_BYTES
 
 NO_SPACE = "NOSPACE"
 SPACE_LOW = "SPACE_LOW"
 CORRUPT = "CORRUPT"
 DISK_FULL = "DISK_FULL"
+DISK_LOW = "DISK_LOW"
 TROUBLE = "TROUBLE"
 LAGGING = "LAGGING"
 CLOCK_SKEW = "CLOCK_SKEW"
@@ -56,7 +59,7 @@ COLD_TIER = "COLD_TIER"
 SECRET_KEY = "SECRET_KEY"  # noqa: S105 - the name of an alarm
 NAMES = (
     NO_SPACE, SPACE_LOW, CORRUPT, DISK_FULL, TROUBLE, LAGGING, CLOCK_SKEW, DOWN, NO_STARTS, NO_SPARE,
-    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED,
+    NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
 """A copy that comes later than the others is fetched within a moment, and worth no alarm."""
@@ -129,6 +132,26 @@ def _own_trouble(picture: AlarmInputs) -> Iterable[Alarm]:
             needs_help = full and "free some space" not in report.trouble
             help_is = "; free some space there, and it resumes automatically" if needs_help else ""
             yield Alarm(DISK_FULL if full else TROUBLE, f"{report.trouble}{help_is}", name)
+        if report.scan_problem and report.lost is None:
+            yield Alarm(TROUBLE, f"its state could not be checked: {report.scan_problem}", name)
+
+
+def _disks(picture: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in picture.reports():
+        disk, store = report.disk, report.store
+        if disk is None or any(words in (report.trouble or "") for words in FULL_DISK):
+            continue
+        usage = f"its disk has {disk.free_bytes >> 20} of {disk.capacity_bytes >> 20} MiB free"
+        remedy = "delete data, run `raftos fs purge` and `raftos node compact`, or enlarge the disk"
+        if disk.is_full:
+            reserve = f"less than the {disk.reserve_bytes >> 20} MiB reserved for deletes and backups"
+            yield Alarm(DISK_FULL, f"{usage}, {reserve}; {remedy}", name)
+        elif disk.is_low:
+            yield Alarm(DISK_LOW, f"{usage}, and will soon take no more data; {remedy}", name)
+        elif store and store.free_bytes < margin_bytes(disk.capacity_bytes):
+            yield Alarm(
+                DISK_LOW, f"it has room for {store.free_bytes >> 20} MiB more of files; {remedy}", name
+            )
 
 
 def _space(picture: AlarmInputs) -> Iterable[Alarm]:
@@ -212,11 +235,11 @@ def _files(picture: AlarmInputs) -> Iterable[Alarm]:
                 name,
             )
     for name, store in stores:
-        if store.capacity_bytes and not store.free_bytes:
+        if store.capacity_bytes and store.free_bytes < CHUNK_BYTES:
             yield Alarm(
                 STORE_FULL,
                 f"it has no space for more files; free some space, or add a member. {_old(picture)} bytes "
-                "are used by deleted files and old versions (`raftos fs set --keep`)",
+                "are used by deleted files and old versions (`raftos fs purge`)",
                 name,
             )
 
@@ -242,6 +265,7 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
     _quorum,
     _space,
     _own_trouble,
+    _disks,
     _down,
     _starts,
     _lagging,

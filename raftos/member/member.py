@@ -30,19 +30,25 @@ import msgspec
 from raftos.config import Config
 from raftos.consensus.base import Consensus, Handler
 from raftos.errors import (
-    UNDECODABLE,
     Conflict,
     Denied,
     InvalidInput,
     NoQuorum,
     NotFound,
-    NotReady,
     RaftosError,
     Unauthorized,
     Unavailable,
 )
 from raftos.levels import FIRST_LEVEL, LEVEL, POLICIES_SINCE
-from raftos.member import agent_calls, agent_relay, beacons, load_history, ownership
+from raftos.member import (
+    agent_calls,
+    agent_relay,
+    beacons,
+    content_check,
+    disk_guard,
+    load_history,
+    ownership,
+)
 from raftos.member.admission import Admission, in_order
 from raftos.member.authorizer import Authorizer
 from raftos.member.batcher import CallBatcher
@@ -56,10 +62,11 @@ from raftos.member.policy.secrets import check_spec
 from raftos.member.proposer import Outcome, Proposer, Settle, Write, unsettled
 from raftos.member.quarantine import Quarantine
 from raftos.member.queries import Admitted, Guarded, answer_all
-from raftos.member.reports import Report, Verdict, decode_verdict, encode_report
+from raftos.member.reports import Report, encode_report
 from raftos.member.secret_cipher import SecretCipher
 from raftos.member.signatures import check_signatures
 from raftos.member.trigger_sources import check_source
+from raftos.member.trust import StateTrust
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
@@ -116,7 +123,10 @@ class Member:
         self.load = load
         self.is_stopping = False
         """It was told to stop: it finishes what it has, and wants nothing new."""
-        self._quarantine = trust or Quarantine()
+        self.content_check = content_check.ContentCheck(consensus, machine)
+        self.trust = StateTrust(trust or Quarantine(), consensus, machine, self.content_check.digests)
+        self.distrust = self.trust.distrust
+        self.disk_guard = disk_guard.DiskGuard(consensus, machine)
         self.credentials = credentials or Credentials()
         self.credentials.find = lambda token_id: self.read_now(lambda db: find(db, token_id))
         self.credentials.find_task = lambda task: self.read_now(lambda db: owners.credential_of(db, task))
@@ -143,29 +153,37 @@ class Member:
         stored_age_s = time.time() - (machine.time_ms + machine.ahead_ms) / 1000
         self._freshness = Freshness(time.monotonic() - max(0.0, stored_age_s))
         self.beacons = beacons.Beacons(config.member_id, consensus)
-        self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus)
+        self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus, config.cluster_id)
         self.agent_caller = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
         self.monitor = ClusterMonitor(
-            config, consensus, machine, report=self.report, records=self.records, heed=self._heed
+            config,
+            consensus,
+            machine,
+            report=self.report,
+            records=self.records,
+            heed=self.trust.check_verdict,
         )
         self.load_history = load_history.LoadHistory(config.member_id, consensus, self.status)
-        self._peer_answers: Mapping[bytes, Handler] = {
-            ASK_REPORT: self._answer_report,
-            TELL_VERDICT: self._hear_verdict,
-            beacons.ASK: self.beacons.receive,
-            load_history.ASK: self.load_history.receive,
-            agent_relay.ASK: self.agent_relay.receive,
-            agent_relay.NEWS: self.agent_relay.receive_updates,
-            agent_calls.ERRAND: self.agent_caller.receive,
-        }
+        self.peer_handlers = self._peer_handlers()
         consensus.on_ask(self._answer_peer)
         consensus.on_applied(self._note_freshness)
         consensus.on_applied(self._note_access)
         machine.on_replaced(self._note_access)
         self._note_access()
         self.credentials.on_change(machine.try_save)  # A restart must not bring back a revoked token.
-        if self._quarantine.lost is not None:
-            consensus.distrust(self._quarantine.lost)
+
+    def _peer_handlers(self) -> dict[bytes, Handler]:
+        return {
+            ASK_REPORT: self._answer_report,
+            TELL_VERDICT: self.trust.receive_verdict,
+            content_check.REQUEST: self.content_check.receive,
+            disk_guard.NOTICE: self.disk_guard.receive,
+            beacons.ASK: self.beacons.receive,
+            load_history.ASK: self.load_history.receive,
+            agent_relay.ASK: self.agent_relay.receive,
+            agent_relay.NEWS: self.agent_relay.receive_updates,
+            agent_calls.ERRAND: self.agent_caller.receive,
+        }
 
     # Writes and reads
 
@@ -181,6 +199,9 @@ class Member:
             refused |= await ownership.refusals(who, others, self.consensus, self.read_now, deadline)
         if batch.lookups:  # These errors replace those of the ownership check, which name other users.
             refused |= await self.authorizer.look_up(who, batch.lookups, deadline)
+        if self.disk_guard.is_rejecting and who is not MEMBER:
+            refused = await self.disk_guard.rejections(batch.admitted, deadline) | refused
+            batch.refused = refused
         if batch.uploads and self.settle:
             refused |= await unsettled(self.settle, batch.uploads, writes, deadline)
         accepted = batch.accepted()
@@ -299,7 +320,7 @@ class Member:
         self, queries: Sequence[Admitted], consistency: Consistency, deadline: float
     ) -> list[Any | RaftosError]:
         try:
-            self._require_trust()
+            self.trust.require()
             if consistency == "stale":
                 return await self._answer_queries(queries)
             return await self._reads.call(queries, deadline)
@@ -308,7 +329,7 @@ class Member:
 
     def _admit(self, who: Identity, command: Command) -> Command:
         """A command as it is proposed. Raises InvalidInput, NotEnabled, NotReady."""
-        self._require_trust()
+        self.trust.require()
         level = self.machine.level
         if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):
             raise not_enabled(tag_of(type(command)), needed, level, self.records().values())
@@ -334,12 +355,12 @@ class Member:
 
         With `wants`, those it accepts come with what they are about, while that is still there.
         """
-        self._require_trust()
+        self.trust.require()
         return await self._scan(Reader.events, after_revision, most_bytes, wants)
 
     def latest_events(self, after_revision: int, most_bytes: int, wants: Wants | None = None) -> events.Page:
         """The same without waiting: up to the last one applied, unless it says that there are more."""
-        self._require_trust()
+        self.trust.require()
         return self._loop_reader.events(after_revision, most_bytes, wants)
 
     async def read_at_once(self, read: Callable[[sqlite3.Connection], Value]) -> tuple[int, Value]:
@@ -388,8 +409,8 @@ class Member:
         status = self.consensus.status()
         if self.is_stopping:
             return "this member is stopping"
-        if status.trouble:
-            return status.trouble
+        if trouble := self.lost or status.trouble:
+            return trouble
         if status.leader_id is None or not status.has_quorum:
             return "no leader is known: a majority of the members cannot be reached"
         if self.config.member_id in status.joining:
@@ -416,13 +437,16 @@ class Member:
             trouble=status.trouble or self._fault(),
             state_hash=StateHash(self.machine.applied_index, self.machine.state_hash.hex()),
             level=LEVEL,
-            lost=self._quarantine.lost,
+            lost=self.lost,
             wall_ms=wall_ms(),
             stamps=list(self.machine.stamps),
             lagging=dict(self.monitor.heard.lagging),
             store=self.report_store(),
             machines=self.agent_relay.machines(),
             secret_key=self._secret_key_problem(),
+            digests=list(self.content_check.digests),
+            scan_problem=self.content_check.problem,
+            disk=self.machine.space.latest,
         )
 
     def _secret_key_problem(self) -> str | None:
@@ -433,24 +457,10 @@ class Member:
         except RaftosError:  # An unreadable state has its own alarm.
             return None
 
-    def distrust(self, reason: str) -> None:
-        """The state of this member is wrong, because of `reason`: it serves no more, also after a restart."""
-        self._quarantine.lose(reason)
-        if self._quarantine.lost is not None:
-            self.consensus.distrust(self._quarantine.lost)
-
-    def keep_verdict(self) -> None:
-        """Write down why the state is not to be trusted, where the disk did not take it before."""
-        self._quarantine.keep()
-
     @property
     def lost(self) -> str | None:
         """Why the state of this member is not to be trusted, or None."""
-        return self._quarantine.lost
-
-    def _require_trust(self) -> None:
-        if self._quarantine.lost is not None:
-            raise NotReady(self._quarantine.lost)
+        return self.trust.lost
 
     def _fault(self) -> str | None:
         faults = self.machine.faults
@@ -460,29 +470,13 @@ class Member:
 
     async def _answer_peer(self, peer_id: str, body: bytes) -> bytes:
         kind, _, content = body.partition(b" ")
-        answer = self._peer_answers.get(kind)
+        answer = self.peer_handlers.get(kind)
         if answer is None:
             raise InvalidInput("this version does not support the peer's request")
         return await answer(peer_id, content)
 
     async def _answer_report(self, _peer_id: str, _content: bytes) -> bytes:
         return encode_report(self.report())
-
-    async def _hear_verdict(self, peer_id: str, content: bytes) -> bytes:
-        """The leader found that this state is wrong; only a difference that is really here counts."""
-        try:
-            verdict = decode_verdict(content)
-        except UNDECODABLE as error:
-            raise InvalidInput("this version cannot decode the result of the state comparison") from error
-        if peer_id == self.consensus.status().leader_id:
-            self._heed(verdict)
-        return b""
-
-    def _heed(self, verdict: Verdict) -> None:
-        noted = {self.machine.applied_index: self.machine.state_hash, **dict(self.machine.stamps)}
-        found = noted.get(verdict.index, verdict.right)
-        if found != verdict.right:
-            self.distrust(f"at entry {verdict.index} it differs from the state of a majority of the members")
 
     # The cluster, as seen from here
 
@@ -547,7 +541,7 @@ class Member:
 
         Raises NotFound, Conflict, InvalidInput, Unavailable.
         """
-        target_id = self._id_of(target) if target else None
+        target_id = self.id_of(target) if target else None
         try:
             return self.name_of(await self.consensus.transfer(target_id, deadline))
         except Conflict as error:
@@ -559,7 +553,7 @@ class Member:
             message = message.replace(known.id, known.name)
         return message
 
-    def _id_of(self, name_or_id: str) -> str:
+    def id_of(self, name_or_id: str) -> str:
         for known in (*self.all_records().values(), *self.config.voters):
             if name_or_id in {known.id, known.name}:
                 return str(known.id)
@@ -588,6 +582,7 @@ class Member:
             await self.submit_own(own, deadline)
 
     def close(self) -> None:
+        self.content_check.close()
         self.beacons.close()
         self.agent_relay.close()
         self._thread.shutdown(cancel_futures=True)

@@ -23,7 +23,7 @@ from raftos.durable import write_file
 FILE_NAME = "corrupt.json"
 REMEDY = (
     "stop it and let it rejoin under a new id, with `raftos dev rejoin N` or `raftos start --rejoin`; the "
-    "other members have all the data"
+    "other members have all the data. Without healthy members, see CORRUPT in docs/operations/alarms.md"
 )
 
 _log = structlog.get_logger(__name__)

@@ -4,7 +4,8 @@ A **report** is what one member tells a peer that asks; a field that a later ver
 `/v1/status` shows is made of reports.
 
 `judge` compares states. Every report carries **stamps**, (log index, state hash) at indexes that all members
-note alike, so that two members under load are compared at an index that both have passed:
+note alike, so that two members under load are compared at an index that both have passed. Its **digests**
+of the stored rows are compared in the same way:
 
 | at one index                                     | verdict                                              |
 |--------------------------------------------------|------------------------------------------------------|
@@ -23,6 +24,7 @@ import msgspec
 from raftos.consensus.base import Role
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, LoadForecast, StateHash
+from raftos.state.space import DiskSpace
 
 
 class Machines(msgspec.Struct, frozen=True):
@@ -66,6 +68,11 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """On the leader."""
     secret_key: str | None = None
     """What is wrong with the store key of the secrets, if anything."""
+    digests: list[tuple[int, bytes]] = []
+    """Log indexes, each with the digest of the rows there (`content_check.py`)."""
+    scan_problem: str | None = None
+    """Why the last scan could not be completed."""
+    disk: DiskSpace | None = None
 
 
 encode_report = msgspec.msgpack.Encoder().encode
@@ -87,6 +94,8 @@ class Verdict(msgspec.Struct, frozen=True):
 
     index: int
     right: bytes
+    is_digest: bool = False
+    """Whether `right` is a digest of the rows instead of the rolling hash."""
 
 
 encode_verdict = msgspec.msgpack.Encoder().encode
@@ -103,13 +112,23 @@ class Judgement(msgspec.Struct, frozen=True):
 
 def judge(reports: Mapping[str, Report], voters: Collection[str]) -> Judgement:
     """Compare all members at every index that two of them report; those already found out are left aside."""
-    stamps = {member_id: _stamps(report) for member_id, report in reports.items() if report.lost is None}
+    trusted = {member_id: report for member_id, report in reports.items() if report.lost is None}
+    by_hash = _compare({each: _stamps(report) for each, report in trusted.items()}, voters, is_digest=False)
+    by_rows = _compare(
+        {each: dict(report.digests) for each, report in trusted.items()}, voters, is_digest=True
+    )
+    return Judgement(by_rows.wrong | by_hash.wrong, by_rows.suspects | by_hash.suspects)
+
+
+def _compare(
+    stamps: Mapping[str, Mapping[int, bytes]], voters: Collection[str], *, is_digest: bool
+) -> Judgement:
     wrong: dict[str, Verdict] = {}
     for index, sides in _differences(stamps):
         right = _majority(sides, voters)
         if right is not None:
             for member_id in _others(sides, right):
-                wrong.setdefault(member_id, Verdict(index, right))
+                wrong.setdefault(member_id, Verdict(index, right, is_digest))
     rest = {member_id: noted for member_id, noted in stamps.items() if member_id not in wrong}
     suspects: dict[str, int] = {}
     for index, sides in _differences(rest):

@@ -10,7 +10,8 @@
     audit         what operators did, and once a minute how many strangers were refused
     renew         the certificate, with TLS: browsers take none that is older than a year
     wrap          with two cluster secrets: wrap the store key of the secrets under both
-    scan          look through the state for damage, table by table, on threads that give way to all else
+    scan          check the state for damage (`scan.py`)
+    space         measure the disk, and notify the peers when only its reserve is left
     jobs          on the leader: delete the expired files of jobs
     control       on the leader: the planners (raftos/control)
     scheduler     on the leader: tasks and agents (`scheduler/loop.py`)
@@ -22,13 +23,10 @@ A job that fails is logged and tried again; none of them may take the member dow
 from __future__ import annotations
 
 import asyncio
-import os
-import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 import structlog
 
@@ -43,6 +41,7 @@ from raftos.member import beacons
 from raftos.member.audit import Audit
 from raftos.member.member import Member
 from raftos.member.secrets import SecretService
+from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS
 from raftos.scheduler.loop import Scheduler
@@ -50,21 +49,17 @@ from raftos.state.command import Command, Query
 from raftos.state.machine import CannotApply
 
 CHECKPOINT_INTERVAL_S = 2.0
+WAL_CHECK_S = 0.25
+"""On a nearly full disk, an oversized write-ahead log gets a checkpoint this often."""
 REGISTER_RETRY_S = 0.25
 REFUSED_RETRY_S = 10.0
 """A name that is taken, or a bug, does not go away in a moment; each time is logged."""
-VERDICT_RETRY_S = 5.0
+VERDICT_RETRY_S = 1.0
 WRAP_S = 0.25
 SUM_UP_S = 60.0
 RENEW_S = 24 * 3600.0
-SCAN_REST_S = 1.0
-"""Between two tables, so that a scan is never what the disk is busy with."""
-LOWEST_PRIORITY = 19
 REPORTS_PER_LEASE = 5
 """How many times a silent member is asked before `down_after_ms` is over."""
-
-Given = TypeVarTuple("Given")
-Found = TypeVar("Found")
 
 _log = structlog.get_logger(__name__)
 
@@ -78,7 +73,9 @@ class Background:
         probe: LoadSampler,
         renew: Callable[[], None] | None = None,
         audit: Audit | None = None,
+        scanner: Scanner | None = None,
     ) -> None:
+        self._scanner = scanner or Scanner(member)
         self._audit = audit or Audit(member, {})
         self._member = member
         self._renew = renew
@@ -88,6 +85,7 @@ class Background:
         self._control = ControlLoop(view=self._view, submit=self._submit)
         self._scheduler = Scheduler(member, self._control.wake)
         self._checkpointed_index = member.machine.applied_index
+        self._checkpoint_due_s = time.monotonic() + CHECKPOINT_INTERVAL_S
         self._tasks: list[asyncio.Task[None]] = []
         member.consensus.on_role(self._follow_role)
 
@@ -98,7 +96,8 @@ class Background:
         self._tasks = [
             asyncio.create_task(self._register(), name="register"),
             asyncio.create_task(_every(SAMPLE_INTERVAL_S, self._sample), name="sample"),
-            asyncio.create_task(_every(CHECKPOINT_INTERVAL_S, self._checkpoint), name="checkpoint"),
+            asyncio.create_task(_every(WAL_CHECK_S, self._checkpoint), name="checkpoint"),
+            asyncio.create_task(self._member.disk_guard.run(), name="space"),
             asyncio.create_task(_every(beacons.BEAT_S, self._member.beacons.beat), name="beat"),
             asyncio.create_task(_every(hear_interval_s, self._hear), name="hear"),
             asyncio.create_task(_every(STEP_MS / 1000, self._member.load_history.note), name="history"),
@@ -111,9 +110,8 @@ class Background:
             self._tasks.append(asyncio.create_task(_every(RENEW_S, self._renew_certificate), name="renew"))
         if len(self._member.credentials.secrets) > 1:
             self._tasks.append(asyncio.create_task(_every(WRAP_S, self._wrap_store_keys), name="wrap"))
-        scan_s = self._member.config.scan_interval_ms / 1000
-        if scan_s:
-            self._tasks.append(asyncio.create_task(_every(scan_s, self.scan), name="scan"))
+        if self._member.config.scan_interval_ms:
+            self._tasks.append(asyncio.create_task(self._scanner.run(), name="scan"))
 
     async def stop(self) -> None:
         await self._scheduler.stop()
@@ -149,7 +147,8 @@ class Background:
     async def _checkpoint(self) -> None:
         machine = self._member.machine
         index = machine.saved_index
-        if index == self._checkpointed_index:
+        is_due = index != self._checkpointed_index and time.monotonic() >= self._checkpoint_due_s
+        if not is_due and not (machine.space.should_reclaim and machine.is_wal_oversized):
             return
         try:
             await asyncio.to_thread(machine.checkpoint)
@@ -157,6 +156,7 @@ class Background:
             _log.warning("no checkpoint for now", reason=str(error))
         else:
             self._checkpointed_index = index
+        self._checkpoint_due_s = time.monotonic() + CHECKPOINT_INTERVAL_S
 
     async def _renew_certificate(self) -> None:
         assert self._renew is not None
@@ -167,17 +167,7 @@ class Background:
             await SecretService(self._member).wrap_for_both_secrets(self._deadline())
 
     async def _keep_verdict(self) -> None:
-        self._member.keep_verdict()
-
-    async def scan(self) -> None:
-        """Look through the whole state once; damage ends the trust in this member."""
-        machine = self._member.machine
-        for table in await _aside(machine.tables):
-            damage = await _aside(machine.damage, table)
-            if damage is not None:
-                self._member.distrust(damage)
-                return
-            await asyncio.sleep(SCAN_REST_S)
+        self._member.trust.persist()
 
     async def expire_job_files(self) -> None:
         consensus, machine = self._member.consensus, self._member.machine
@@ -225,32 +215,6 @@ class Background:
 
     def _deadline(self) -> float:
         return time.monotonic() + self._member.config.request_timeout_ms / 1000
-
-
-def _aside(look: Callable[[*Given], Found], *given: *Given) -> Awaitable[Found]:
-    """Have something looked up on a thread of its own, which nobody waits for when the process ends.
-
-    A big table takes minutes, and SQLite is not interrupted in the middle of it everywhere; the threads of an
-    executor would be waited for.
-    """
-    told: Future[Found] = Future()
-
-    def run() -> None:
-        _give_way()
-        try:
-            told.set_result(look(*given))
-        except BaseException as error:  # noqa: BLE001 - it is raised where the answer is awaited
-            told.set_exception(error)
-
-    told.set_running_or_notify_cancel()
-    threading.Thread(target=run, name="scan", daemon=True).start()
-    return asyncio.wrap_future(told)
-
-
-def _give_way() -> None:
-    """Let this thread run when nobody else wants to; where threads have priorities of their own."""
-    with suppress(OSError):
-        os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), LOWEST_PRIORITY)
 
 
 async def _every(interval_s: float, job: Callable[[], Awaitable[None]]) -> None:

@@ -65,6 +65,7 @@ from raftos.node.hostnames import certificate_names
 from raftos.node.journal_marker import JournalMarker
 from raftos.node.local_agent import LocalAgent, user_of
 from raftos.node.logs import configure_logs
+from raftos.node.scan import Scanner
 from raftos.security.keys import administrator, pin_of
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import members
@@ -237,9 +238,8 @@ async def running(
             credentials=Credentials(secrets, accept_secret=not config.tls),
         )
         stack.callback(member.close)
-        background = Background(
-            member, probe, certificates.renew if certificates else None, Audit(member, refusals.counts)
-        )
+        renew, audit = certificates.renew if certificates else None, Audit(member, refusals.counts)
+        background = Background(member, probe, renew, audit, Scanner(member, opened))
         await driver.start()
         stack.push_async_callback(driver.stop)
         authority = certificates.authorities_pem if certificates else ""

@@ -17,6 +17,7 @@ from raftos.errors import (
     InvalidInput,
     LimitReached,
     NoQuorum,
+    NoSpace,
     NotFound,
     NotReady,
     OutcomeUnknown,
@@ -247,6 +248,24 @@ class Changed(msgspec.Struct, frozen=True):
     changed: bool
 
 
+class Compact(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Return the unused space of a member's state, old snapshots and log to its filesystem.
+
+    The member keeps voting, but does not lead or serve writes while its state is copied. `moving` while the
+    compaction is in progress: repeat the request to get its result.
+    """
+
+    target: Target
+
+
+class CompactedMember(msgspec.Struct, frozen=True):
+    """The size of a member's state file before and after a compaction."""
+
+    name: str
+    before_bytes: int
+    after_bytes: int
+
+
 class ShowSeed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Get this member's bootstrap state: waiting for a cluster, or part of one.
 
@@ -304,5 +323,12 @@ JOIN = Verb(
 SEED = Verb(name="cluster.seed", request=ShowSeed, answer=Seed, method="GET", path="/v1/seed")
 PROMOTE = Verb(name="cluster.promote", request=Promote, answer=Changed, raises=_CHANGING, patience_s=CHANGE_S)
 REMOVE = Verb(name="cluster.remove", request=Remove, answer=Changed, raises=_CHANGING, patience_s=CHANGE_S)
+COMPACT = Verb(
+    name="cluster.compact",
+    request=Compact,
+    answer=CompactedMember,
+    raises=(NotFound, Busy, NoSpace, NotReady),
+    patience_s=CHANGE_S,
+)
 
-VERBS = (STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE)
+VERBS = (STATUS, LEADER, TRANSFER, MEMBERS, SEED, JOIN, PROMOTE, REMOVE, COMPACT)

@@ -5,6 +5,7 @@
     *-wal, *-shm           belong to the file whose name they begin with
     incoming.sqlite3       being extracted from a snapshot
     copy.sqlite3           being copied for a snapshot
+    compacted.sqlite3      being copied for a compaction
 
 A replacement comes under a number of its own, and the one rename that gives it its name is the whole
 change: before it the folder holds the old state, after it the new one, and never half of each. What else
@@ -26,6 +27,7 @@ from raftos.durable import sync_folder
 FIRST_NAME = "state.sqlite3"
 INCOMING_NAME = "incoming.sqlite3"
 COPY_NAME = "copy.sqlite3"
+COMPACTED_NAME = "compacted.sqlite3"
 
 _STATE = re.compile(r"state(?:-([1-9]\d*))?\.sqlite3")
 _BESIDES = ("-wal", "-shm", "-journal")
@@ -37,6 +39,13 @@ class Place:
     def __init__(self, folder: Path, path: Path) -> None:
         self.folder = folder
         self.path = path
+        self.damage: str | None = None
+        """The first corruption that any connection has met in the current file."""
+
+    def note_damage(self, path: Path | None, reason: object) -> None:
+        """Ignored for a file that has been replaced, whose write-ahead log is gone."""
+        if path == self.path and self.damage is None:
+            self.damage = f"{self.path.name} is damaged ({reason})"
 
 
 def generation(path: Path) -> int | None:
@@ -73,7 +82,7 @@ def clean(folder: Path, current: Path) -> None:
         owner = path.with_name(_owner(path.name))
         number = generation(owner)
         is_older = number is not None and number < newest
-        if is_older or owner.name in {INCOMING_NAME, COPY_NAME}:
+        if is_older or owner.name in {INCOMING_NAME, COPY_NAME, COMPACTED_NAME}:
             path.unlink(missing_ok=True)
 
 

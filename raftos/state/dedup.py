@@ -132,6 +132,9 @@ class DedupTable:
             )
         return None
 
+    def __contains__(self, request_id: bytes) -> bool:
+        return request_id in self.known
+
     def recall(self, request_id: bytes) -> tuple[int, bytes]:
         """The checksum of the body and the first result of a known id, from the rows."""
         anchor = self.known[request_id]

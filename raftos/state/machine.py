@@ -34,13 +34,16 @@ from typing import TypeVar
 from raftos.durable import sync_folder
 from raftos.state import clock, dedup, events, snapshot, storage, tally
 from raftos.state.apply_batch import STAMPS, Stamp, Vocabulary
-from raftos.state.db_files import Place, current_file, put_in_place, remove
+from raftos.state.command import Command
+from raftos.state.db_files import Place, beside, current_file, put_in_place, remove
 from raftos.state.domain import Domain, upgrades_of
 from raftos.state.domains.table import DOMAINS
 from raftos.state.events import EventBatch
 from raftos.state.reader import LocalReader, Reader
 from raftos.state.snapshot import Copied
+from raftos.state.space import DiskSpace, SpaceMeter, file_bytes
 from raftos.state.storage import CannotApply, StateIncomplete
+from raftos.state.view import LongReads, StateView, Viewed
 from raftos.state.writer import StateWriter
 
 __all__ = ["CannotApply", "Copied", "Machine", "Reader", "StateIncomplete"]
@@ -79,7 +82,12 @@ class Machine:
         )
         self._upgrades = upgrades_of(domains)
         self._copy_lock = threading.Lock()
-        self._is_copying = False
+        self._long_reads = LongReads()
+        self._view_request: tuple[int, Callable[[Viewed], None]] | None = None
+        self._carried: list[list[bytes]] = []
+        """Results of the entries before a view, while those after it in the same call cannot be applied."""
+        self.pause_reason: str | None = None
+        """While it is set, `apply` raises CannotApply with it."""
         self._lock_wanted = threading.Event()
         self._synced_folder_of: Path | None = None
         self._sync_trouble = ""
@@ -95,6 +103,7 @@ class Machine:
         """Commands that ended `Failed` since this process opened the state; above 0 health is red."""
         self._db = storage.open_state(path, cluster_id, self._schema, self._upgrades)
         self._place = Place(path, current_file(path))
+        self.space = SpaceMeter(self._place)
         try:
             self._load(self._place.path)
         except BaseException:  # Whatever it is, nobody else can close what this one has opened.
@@ -106,7 +115,7 @@ class Machine:
         with storage.startup_sentences(path):
             declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
             self._writer = StateWriter(
-                self._db, self._vocabulary, declared, self._max_requests, self._note_lost_sync
+                self._db, self._vocabulary, declared, self._max_requests, self._note_error
             )
             self._stamps = deque([(self.applied_index, self.state_hash)], STAMPS)
 
@@ -175,6 +184,29 @@ class Machine:
         """Indexes with the `state_hash` there: that of this start, and the last of those all members note."""
         return tuple(self._stamps)
 
+    @property
+    def known_damage(self) -> str | None:
+        """The corruption that a read, write or copy has met, if any."""
+        return self._place.damage
+
+    @property
+    def is_wal_oversized(self) -> bool:
+        path = self._place.path
+        return file_bytes(beside(path, "-wal")) > storage.wal_limit_bytes(path)
+
+    def measure_space(self) -> DiskSpace:
+        """Call it where `apply` is called. Raises OSError, sqlite3.Error."""
+        return self.space.measure(self._db)
+
+    def grows(self, command: Command) -> bool:
+        """Whether a command stores something, and so is rejected when space runs out."""
+        grows = self._vocabulary.grows.get(type(command))
+        return grows is not None and grows(command)
+
+    def has_result(self, request_id: bytes) -> bool:
+        """Whether a request was applied recently, so that a retry only returns its result."""
+        return request_id in self._writer.requests
+
     def on_events(self, listener: Callable[[Sequence[EventBatch]], None]) -> None:
         """Call `listener(told)` with the events of each turn, right after it was applied."""
         self._listeners.append(listener)
@@ -187,8 +219,43 @@ class Machine:
         """Apply entries of consecutive indexes, the first being `applied_index + 1`.
 
         Returns, for each entry, one encoded result for each of its requests. Raises CannotApply when
-        this member cannot: then nothing of the call happened, and the same call may be made again.
+        this member cannot: then the same call may be made again, also with further entries.
         """
+        if self.pause_reason:
+            raise CannotApply(self.pause_reason)
+        if self._view_request is None and not self._carried:
+            return self._apply(entries)
+        if self._view_request is not None:
+            head = [each for each in entries[len(self._carried) :] if each[0] <= self._view_request[0]]
+            self._carried += self._apply(head)
+            self._serve_view_request()
+        results = self._carried + self._apply(entries[len(self._carried) :])
+        self._carried = []
+        return results
+
+    def request_view(self, index: int, receive: Callable[[Viewed], None]) -> bool:
+        """Call `receive` once exactly `index` is applied; it closes the view. False if that is past.
+
+        It replaces an earlier request. Call it where `apply` is called.
+        """
+        if index < self.applied_index:
+            return False
+        self._view_request = index, receive
+        self._serve_view_request()
+        return True
+
+    def _serve_view_request(self) -> None:
+        if self._view_request is not None and self._view_request[0] == self.applied_index:
+            (_, receive), self._view_request = self._view_request, None
+            try:
+                self.save()
+                view = StateView(self._place.path, self._long_reads)
+            except (CannotApply, sqlite3.Error) as error:
+                receive(error)
+            else:
+                receive(view)
+
+    def _apply(self, entries: Sequence[tuple[int, bytes]]) -> list[list[bytes]]:
         for at, (index, _) in enumerate(entries, self.applied_index + 1):
             if index != at:
                 raise ValueError(f"entry {index} was handed over where {at} was due")
@@ -246,11 +313,13 @@ class Machine:
             # What the log lacks on the disk must not be moved: a power cut would leave half of it.
             self._refuse_unsynced()
             try:
-                storage.checkpoint(path, in_full=not self._is_copying, before_locking=self._lock_wanted.set)
+                storage.checkpoint(
+                    path, in_full=not self._long_reads.count, before_locking=self._lock_wanted.set
+                )
             except (sqlite3.Error, OSError) as error:
                 if path != self._place.path:
                     return  # Replaced meanwhile: there is nothing to move in the old one.
-                self._note_lost_sync(error)
+                self._note_error(error)
                 raise CannotApply(f"cannot write the state to disk: {error}; free some space") from error
             finally:
                 self._lock_wanted.clear()
@@ -262,12 +331,8 @@ class Machine:
         does not take it. One copy is made at a time; `path` has to be on no other's way, `COPY_NAME` in the
         folder of the state is removed when that is opened.
         """
-        with self._copy_lock:
-            self._is_copying = True
-            try:
-                return self._copy(path)
-            finally:
-                self._is_copying = False
+        with self._copy_lock, self._long_reads.running():
+            return self._copy(path)
 
     def _copy(self, path: Path) -> Copied:
         while True:
@@ -276,8 +341,12 @@ class Machine:
                 return snapshot.copy_state(source, path)
             except (sqlite3.Error, OSError) as error:
                 # Replaced meanwhile: then the old file is gone, and the new one is copied.
-                if source == self._place.path:
-                    raise CannotApply(f"cannot copy the state: {error}; free some space") from error
+                if source != self._place.path:
+                    continue
+                if storage.is_damage(error):
+                    self._place.note_damage(source, error)
+                    raise CannotApply(f"cannot copy the state, which is damaged: {error}") from error
+                raise CannotApply(f"cannot copy the state: {error}; free some space") from error
 
     def sync(self) -> int:
         """Make durable what is saved; up to which log index it is. Call it on a thread.
@@ -311,6 +380,11 @@ class Machine:
         """
         return self._sync_trouble
 
+    def _note_error(self, error: BaseException) -> None:
+        if storage.is_damage(error):
+            self._place.note_damage(self._place.path, error)
+        self._note_lost_sync(error)
+
     def _note_lost_sync(self, error: BaseException) -> None:
         if storage.is_lost_sync(error):
             self._sync_trouble = f"cannot sync the state: {error}; check the disk and start again"
@@ -331,7 +405,22 @@ class Machine:
         too, leaves the machine closed: the process has to end, and opens one of the two states when it starts
         again.
         """
-        found = snapshot.refuse_unfit(incoming, self._cluster_id, self.applied_index)
+        self._switch_to(incoming, snapshot.refuse_unfit(incoming, self._cluster_id, self.applied_index))
+        self._view_request, self._carried = None, []
+        for listener in self._replaced_listeners:
+            listener()
+
+    def replace_by_copy(self, copy: Path) -> None:
+        """Continue in a synced copy of the applied state. Fails as `replace` does; see `sync_trouble`."""
+        stamps, found = self._stamps, snapshot.refuse_unfit(copy, self._cluster_id, self.applied_index - 1)
+        try:
+            self._switch_to(copy, found)
+        except Exception as error:
+            self._sync_trouble = f"cannot switch to the compacted state: {error}; start this member again"
+            raise
+        self._stamps = stamps
+
+    def _switch_to(self, incoming: Path, found: Copied) -> None:
         old, old_path = self._db, self._place.path
         try:
             self._writer.discard()
@@ -346,8 +435,6 @@ class Machine:
         old.close()
         with suppress(OSError):  # Opening the state removes what is left.
             remove(old_path)
-        for listener in self._replaced_listeners:
-            listener()
 
     def tables(self) -> list[str]:
         """What `damage` can be asked about; call both on a thread."""
@@ -362,7 +449,8 @@ class Machine:
         while True:
             path = self._place.path
             try:
-                seen = look(path)
+                with self._long_reads.running():
+                    seen = look(path)
             except sqlite3.Error:
                 if path == self._place.path:
                     raise

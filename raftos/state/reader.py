@@ -95,7 +95,7 @@ class Reader:
                 command for since, due in self._due if since <= level for command in due(self._db, now_ms)
             ]
         except sqlite3.Error as error:
-            raise NotReady(f"this member cannot read its state: {error}") from error
+            raise self._unreadable(error) from error
 
     def events(
         self, after_revision: int, most_bytes: int, wants: Callable[[dict[str, Any]], bool] | None = None
@@ -115,7 +115,7 @@ class Reader:
             page = events.page(self._db, after_revision, most_bytes)
             return events.with_contents(page, content, most_bytes) if wants else page
         except sqlite3.Error as error:
-            raise NotReady(f"this member cannot read its events: {error}; try another member") from error
+            raise self._unreadable(error) from error
 
     def at_once(self, read: Callable[[sqlite3.Connection], Seen]) -> tuple[int, Seen]:
         """Read several things from one state; the result has its revision. Raises NotReady.
@@ -135,7 +135,7 @@ class Reader:
                 if begins:
                     self._db.execute("ROLLBACK")
         except sqlite3.Error as error:
-            raise NotReady(f"this member cannot read its state: {error}") from error
+            raise self._unreadable(error) from error
 
     def _follow(self) -> None:
         """Go over to the file that holds the state now, if it is another one."""
@@ -162,6 +162,11 @@ class Reader:
         tag = type(query).__struct_config__.tag
         if self._ticks > MOST_TICKS:
             return InvalidInput(f"{tag} searches too many rows; narrow the query")
+        return self._unreadable(error)
+
+    def _unreadable(self, error: sqlite3.Error) -> NotReady:
+        if storage.is_damage(error):
+            self._place.note_damage(self._path, error)
         return NotReady(f"this member cannot read its state: {error}; try another member")
 
     def _tick(self) -> bool:
@@ -200,7 +205,7 @@ class LocalReader(Reader):
             raise NotReady(f"{error}; try another member") from error
 
     def _follow(self) -> None:
-        self._db = self._opened()
+        self._db, self._path = self._opened(), self._place.path
 
     def close(self) -> None:
         """Do nothing: the machine owns the connection."""

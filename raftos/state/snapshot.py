@@ -1,8 +1,8 @@
 """Copies the state for a snapshot, and restores it from one.
 
-A copy is made on a thread, by SQLite's backup in one step and inside one read transaction: all pages are
-of one moment, the machine goes on beside it, and SQLite lets go of Python meanwhile. Where the copy stands
-is read from the copy itself. It is made for reading and then removed, so nothing of it is synced.
+A copy is made on a thread by `VACUUM INTO`, which reads in one transaction and releases the interpreter's
+lock. It holds only live rows, so nothing that was deleted. The source is checked first, because the copy of a
+damaged tree can be well-formed and lack rows. The copy is not synced.
 
 Until it is done, the write-ahead log cannot begin again, and grows by what is applied meanwhile.
 
@@ -24,7 +24,9 @@ from raftos.errors import StartupError
 from raftos.levels import unknown, unreadable
 from raftos.state import db_files
 from raftos.state.clock import wall_of
-from raftos.state.storage import connect_reader
+from raftos.state.integrity import find_damage
+from raftos.state.space import page_usage, require_room
+from raftos.state.storage import connect_reader, is_damage
 from raftos.state.tally import enabled_level
 
 _STAMP = "SELECT applied_index, {}, revision, state_hash, format, cluster_id FROM machine"
@@ -63,19 +65,26 @@ def _connect_closed(path: Path) -> sqlite3.Connection:
     return sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)
 
 
-def copy_state(source: Path, target: Path) -> Copied:
-    """Copy a state that is in use; a file `target` is replaced.
+class DamagedState(sqlite3.DatabaseError):
+    """A state failed its integrity check."""
 
-    Raises sqlite3.Error and OSError, and then leaves none.
+    sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+
+
+def copy_state(source: Path, target: Path) -> Copied:
+    """Check and copy a state that is in use; a file `target` is replaced.
+
+    Raises sqlite3.Error and OSError, and then leaves no copy.
     """
     db_files.remove(target)
     try:
-        with closing(connect_reader(source)) as state, closing(sqlite3.connect(target)) as copy:
-            copy.execute("PRAGMA journal_mode = OFF")
-            copy.execute("PRAGMA synchronous = OFF")
-            state.execute("BEGIN")
-            state.execute("SELECT 1 FROM machine").fetchone()
-            state.backup(copy, pages=-1)
+        with closing(connect_reader(source)) as state:
+            size_bytes, unused_bytes = page_usage(state)
+            require_room(target.parent, size_bytes - unused_bytes)
+            _require_intact(state)
+            state.execute("PRAGMA query_only = OFF")  # The source stays read-only.
+            state.execute("PRAGMA synchronous = OFF")
+            state.execute("VACUUM INTO ?", (str(target.resolve()),))
         return copied(target)
     except BaseException:  # Whatever it is, half a copy takes no space.
         db_files.remove(target)
@@ -95,14 +104,23 @@ def restore_file(pieces: Iterable[bytes], folder: Path, *, index: int, state_has
         _write(path, pieces)
         sync_folder(folder)
         sync_folder(folder.parent)
+        with closing(_connect_closed(path)) as db:
+            _require_intact(db)  # Versions before 0.4.0 wrote snapshots of damaged states.
         _compare(copied(path), index, state_hash)
     except (sqlite3.Error, OSError) as error:
         db_files.remove(path)
+        if is_damage(error):
+            raise StartupError(f"the state in the snapshot of index {index} is damaged: {error}") from error
         raise StartupError(f"cannot restore a state into {folder}: {error}; free some space") from error
     except BaseException:  # What the pieces raise, a wrong stamp, or a bug: nothing of it may be left.
         db_files.remove(path)
         raise
     return path
+
+
+def _require_intact(db: sqlite3.Connection) -> None:
+    if damage := find_damage(db):
+        raise DamagedState(damage)
 
 
 def _compare(found: Copied, index: int, state_hash: bytes) -> None:

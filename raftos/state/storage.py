@@ -20,8 +20,10 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import sqlite3
 import sys
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -38,6 +40,8 @@ WAL_KEEP_BYTES = 128 * 1024 * 1024
 LOCK_TIMEOUT_S = 2.0
 CHECKPOINT_ROUNDS = 8
 SHORT_REST_FRAMES = 500
+READER_WAITS, READER_WAIT_S = 100, 0.005
+"""How long a checkpoint that blocks the writer waits for readers of older transactions."""
 LIST_OF_TABLES = "sqlite_schema"
 """The table in which SQLite keeps what tables there are."""
 
@@ -58,7 +62,6 @@ _WRITER_PRAGMAS = (
     "journal_mode = WAL",
     "synchronous = NORMAL",
     "wal_autocheckpoint = 0",
-    f"journal_size_limit = {WAL_KEEP_BYTES}",
     f"cache_size = -{CACHE_KIB}",
     # Debian's build overwrites deleted content with zeros unless told otherwise.
     "secure_delete = OFF",
@@ -112,7 +115,7 @@ def _forget_cached_log(path: Path) -> None:
             os.close(descriptor)
 
 
-def is_damage(error: sqlite3.Error) -> bool:
+def is_damage(error: BaseException) -> bool:
     """Whether an error says that a database is not whole, rather than that it cannot be used now."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
@@ -120,9 +123,18 @@ def is_damage(error: sqlite3.Error) -> bool:
 def connect(path: Path) -> sqlite3.Connection:
     """A writing connection. Transactions are begun and ended by hand."""
     db = sqlite3.connect(path, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False)
-    for pragma in _WRITER_PRAGMAS:
-        db.execute(f"PRAGMA {pragma}")
+    try:
+        for pragma in (*_WRITER_PRAGMAS, f"journal_size_limit = {wal_limit_bytes(path)}"):
+            db.execute(f"PRAGMA {pragma}")
+    except BaseException:
+        db.close()
+        raise
     return db
+
+
+def wal_limit_bytes(path: Path) -> int:
+    """The size above which the write-ahead log is emptied and truncated; less on a small disk."""
+    return min(WAL_KEEP_BYTES, shutil.disk_usage(path.parent).total // 32 or WAL_KEEP_BYTES)
 
 
 def connect_reader(path: Path) -> sqlite3.Connection:
@@ -146,9 +158,20 @@ def startup_sentences(path: Path) -> Iterator[None]:
     except (sqlite3.Error, OSError) as error:
         if isinstance(error, sqlite3.Error) and is_damage(error) and db_files.generation(path):
             raise _incomplete(path, str(error)) from error
+        if is_damage(error):
+            raise _damaged(path, error) from error
         raise StartupError(
             f"cannot open the state in {path}: {error}; check the disk and its permissions"
         ) from error
+    except (ValueError, TypeError, LookupError) as error:  # A row or schema that no version writes.
+        raise _damaged(path, error) from error
+
+
+def _damaged(path: Path, error: Exception) -> StartupError:
+    return StartupError(
+        f"the state in {path} is damaged: {error}; move the directory `state` aside, and the next start "
+        "rebuilds it from the newest snapshot and the journal"
+    )
 
 
 def open_state(
@@ -237,7 +260,7 @@ def tables(path: Path) -> list[str]:
             rows = db.execute(
                 "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name"
             )
-            return [name for (name,) in rows]
+            return [LIST_OF_TABLES, *(name for (name,) in rows)]  # The first includes the free list.
     except sqlite3.DatabaseError as error:
         if not is_damage(error):
             raise
@@ -247,13 +270,13 @@ def tables(path: Path) -> list[str]:
 def damage(path: Path, table: str) -> str | None:
     """What is wrong with the pages of one table, which are read from the disk anew; or None.
 
-    Finds broken pages and trees, and values that cannot be, not a value that merely changed: for that the
-    states of members are compared. Raises sqlite3.Error where it cannot look.
+    Finds broken pages, trees and indexes. A value that merely changed is found by comparing digests
+    (`digest.py`). Raises sqlite3.Error if the file cannot be read now.
     """
     quoted = table.replace("'", "''")
     try:
         with closing(connect_reader(path)) as db:
-            found = [row[0] for row in db.execute(f"PRAGMA quick_check('{quoted}')") if row[0] != "ok"]
+            found = [row[0] for row in db.execute(f"PRAGMA integrity_check('{quoted}')") if row[0] != "ok"]
     except sqlite3.DatabaseError as error:
         if not is_damage(error):
             raise
@@ -290,24 +313,64 @@ def checkpoint(
     While somebody reads for long, the rest cannot be moved, and the writer would wait in vain until a lock
     times out: then `in_full` has to be false, and the log grows. `before_locking` asks the writer to end
     its transaction.
+
+    SQLite before 3.51.3 can lose committed pages if the writer restarts the log just as a checkpoint begins
+    (the WAL-reset bug). So a second connection holds a transaction during each checkpoint. If the log has
+    frames to move, its read lock prevents a restart; otherwise it prevents the checkpoint from moving any.
     """
-    # It has to exist: a checkpoint must not create the file that a replacement has just removed.
+    limit_bytes = wal_limit_bytes(path)
+    with closing(_connect_existing(path)) as db, closing(_connect_existing(path)) as guard:
+        (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
+        frames = _move_guarded(db, guard)
+        is_oversized = db_files.beside(path, "-wal").stat().st_size > limit_bytes
+        if not in_full or (frames * page_bytes < limit_bytes and not is_oversized):
+            return
+        before_locking()
+        for _ in range(CHECKPOINT_ROUNDS):
+            before, frames = frames, _move_guarded(db, guard)
+            if frames - before < SHORT_REST_FRAMES:
+                break
+        try:
+            if _move_rest(db, guard):
+                # The next commit restarts the log and truncates it. An idle member would make none.
+                guard.execute(f"PRAGMA journal_size_limit = {limit_bytes}")
+                guard.execute("PRAGMA user_version = 0")
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+                raise
+
+
+def _connect_existing(path: Path) -> sqlite3.Connection:
+    """A checkpoint must not create the file that a replacement has just removed."""
     uri = f"{path.resolve().as_uri()}?mode=rw"
     db = sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_S, isolation_level=None)
     try:
         db.execute("PRAGMA synchronous = NORMAL")
-        (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
-        frames = _move(db, "PASSIVE")
-        if not in_full or frames * page_bytes < WAL_KEEP_BYTES:
-            return
-        before_locking()
-        for _ in range(CHECKPOINT_ROUNDS):
-            before, frames = frames, _move(db, "PASSIVE")
-            if frames - before < SHORT_REST_FRAMES:
-                break
-        _move(db, "FULL")
-    finally:
+        db.execute("PRAGMA wal_autocheckpoint = 0")
+    except BaseException:
         db.close()
+        raise
+    return db
+
+
+def _move_guarded(db: sqlite3.Connection, guard: sqlite3.Connection) -> int:
+    """One checkpoint beside the writer; returns the number of frames in the log."""
+    with guard:
+        guard.execute("BEGIN")
+        guard.execute("SELECT 1 FROM machine").fetchone()
+        return _move(db)[0]
+
+
+def _move_rest(db: sqlite3.Connection, guard: sqlite3.Connection) -> bool:
+    """Checkpoint while the writer is locked out; returns whether the whole log was moved."""
+    with guard:
+        guard.execute("BEGIN IMMEDIATE")
+        for _ in range(READER_WAITS):
+            frames, moved = _move(db)
+            if frames == moved:
+                return True
+            threading.Event().wait(READER_WAIT_S)
+    return False
 
 
 def close_unmoved(db: sqlite3.Connection) -> None:
@@ -320,7 +383,7 @@ def close_unmoved(db: sqlite3.Connection) -> None:
         db.close()
 
 
-def _move(db: sqlite3.Connection, mode: str) -> int:
-    """How many frames the WAL had when this checkpoint began."""
-    _, frames, _ = db.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
-    return int(frames)
+def _move(db: sqlite3.Connection) -> tuple[int, int]:
+    """How many frames the log had when the checkpoint began, and how many of them are moved now."""
+    _, frames, moved = db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+    return int(frames), int(moved)

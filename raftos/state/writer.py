@@ -16,7 +16,7 @@ import msgspec
 from raftos.state.apply_batch import ApplyBatch, Position, Vocabulary
 from raftos.state.dedup import DedupTable
 from raftos.state.row_buffer import RowBuffer
-from raftos.state.storage import CannotApply, is_own_trouble
+from raftos.state.storage import CannotApply, is_damage, is_own_trouble
 from raftos.state.tally import Tallies, Tally
 
 MAX_UNSAVED_BYTES = 4 << 20
@@ -184,7 +184,7 @@ class StateWriter:
             self._end_transaction()
         if is_own_trouble(error):
             self._on_error(error)
+            outlook = "its state is damaged" if is_damage(error) else "it retries until its disk is writable"
             raise CannotApply(
-                f"cannot apply log entry {self.saved.applied_index + 1}: {error}; this member retries until "
-                "its disk is writable"
+                f"this member cannot apply log entry {self.saved.applied_index + 1}: {error}; {outlook}"
             ) from error

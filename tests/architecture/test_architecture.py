@@ -53,7 +53,7 @@ MAY_IMPORT = {
     },
     "package": {"aliases", "client", "errors"},
     "health": {"config", "state.domains"},
-    "agent": {"health", "launcher.layout", "client", "rpc", "state", "levels", "config", "errors"},
+    "agent": {"health", "launcher.layout", "client", "rpc", "state", "durable", "levels", "config", "errors"},
     "client": {
         "bundled.catalog", "launcher.layout",
         "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
@@ -96,7 +96,7 @@ MAY_IMPORT = {
         "member.alarms", "member.reports", "consensus", "state", "rpc", "config", "errors"
     },
     "member.alarms": {"member.reports", "rpc", "state", "config", "errors"},
-    "member.reports": {"consensus.base", "rpc", "levels"},
+    "member.reports": {"consensus.base", "rpc", "state.space", "levels"},
     "member.proposer": {"member.batcher", "consensus.base", "state", "errors"},
     "member.batcher": {"errors"},
     "member.quarantine": {"durable", "errors"},
@@ -149,6 +149,7 @@ DOMAIN_FILES = (
     "multipart_types",
     "grants",
     "policy_types",
+    "purge_types",
     "vocabulary",
     "principals",
     "records",
@@ -158,6 +159,7 @@ DOMAIN_FILES = (
     "contents",
     "history",
     "retention",
+    "purge",
     "metering",
     "lifecycle",
     "owners",
@@ -387,6 +389,7 @@ def test_clients_load_vocabularies_only() -> None:
         "chunk_types",
         "bundle_types",
         "multipart_types",
+        "purge_types",
     }
     assert "sqlite3" not in loaded
 

@@ -12,9 +12,12 @@ from raftos.member.alarms import NAMES, RULES, AlarmInputs, Heard, raised
 from raftos.member.reports import Judgement, Machines, Reading, Verdict
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Tiers
+from raftos.state.domains.files import CHUNK_BYTES
+from raftos.state.space import DiskSpace
 from raftos.state.tally import STATE_BYTES
 from tests.unit.test_reports import A, report
 
+GIB = 2**30
 CONFIG = Config(
     cluster="test",
     cluster_id="c",
@@ -95,7 +98,24 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"voters": ("m1", "m2"), "readings": without("m2", "m3")}, [("NO_QUORUM", None)]),
     ({"voters": (*VOTERS, "m4", "m5")}, [("NO_SPARE", None)]),
     ({"voters": (*VOTERS, "m4"), "readings": READINGS}, [("NO_SPARE", None)]),
-    ({"readings": says(store=StoreReport(capacity_bytes=9, free_bytes=1))}, []),
+    ({"readings": says(store=StoreReport(capacity_bytes=GIB, free_bytes=CHUNK_BYTES))}, []),
+    (
+        {"readings": says(store=StoreReport(capacity_bytes=GIB, free_bytes=CHUNK_BYTES - 1))},
+        [("STORE_FULL", "n3")],
+    ),
+    ({"readings": says(disk=DiskSpace(10 * GIB, 3 * GIB, GIB, 0, 0))}, []),
+    ({"readings": says(disk=DiskSpace(10 * GIB, 2 * GIB, GIB, 0, 0))}, [("DISK_LOW", "n3")]),
+    ({"readings": says(disk=DiskSpace(10 * GIB, GIB - 1, GIB, 0, 0))}, [("DISK_FULL", "n3")]),
+    (
+        {
+            "readings": says(
+                disk=DiskSpace(10 * GIB, 3 * GIB, GIB, 0, 0),
+                store=StoreReport(capacity_bytes=10 * GIB, free_bytes=GIB),
+            )
+        },
+        [("DISK_LOW", "n3")],
+    ),
+    ({"readings": says(scan_problem="cannot replay its journal; check the disk")}, [("TROUBLE", "n3")]),
     ({"readings": says(store=StoreReport(capacity_bytes=9))}, [("STORE_FULL", "n3")]),
     ({"readings": says(store=StoreReport(tiers=Tiers(1, 2, 3)))}, []),
     (
@@ -128,7 +148,7 @@ def test_every_known_alarm_is_in_the_table() -> None:
     """And what the rules can raise is known, so that metrics show it also while it is not raised."""
     tried = {alarm for _, expected in TABLE for alarm, _ in expected}
     assert tried == set(NAMES)
-    assert len(RULES) == 11
+    assert len(RULES) == 12
 
 
 def test_suspects_are_both_named() -> None:

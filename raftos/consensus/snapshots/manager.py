@@ -15,7 +15,7 @@ follows comes back on the event loop. So the simulation runs it as it is.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, Self
@@ -34,9 +34,12 @@ from raftos.levels import unreadable
 from raftos.state.db_files import COPY_NAME
 from raftos.state.machine import Machine
 from raftos.state.snapshot import Copied, restore_file
+from raftos.state.space import require_room
 
 RETRY_S = 5.0
 """After a snapshot could not be made or installed (disk full), this long until the next try."""
+RECLAIM_SHARE = 64
+"""On a nearly full disk, the log is compacted whenever it has grown by 1/64 of the disk."""
 _MEND = "run a version that can, or stop this member and remove that file"
 
 log = structlog.get_logger("raftos.consensus")
@@ -167,12 +170,13 @@ class SnapshotManager:
         self._distrust: str | None = None
         self._not_installed: tuple[int, str] | None = None
         """The index of a snapshot that could not be installed, and why."""
-        self._made_at = self._not_before = world.now()
+        self._made_at = self._not_before = self._reclaim_at = world.now()
         if snapshots.newest is not None:
             self._notify_replica(snapshots.newest)
 
     def _notify_replica(self, stored: Stored) -> None:
         header = stored.header
+        self._machine.space.snapshot_ratio = stored.size_bytes / max(1, header.raw_bytes)
         self._replica.snapshot_made(self._world.now(), header.index, header.term, stored.size_bytes)
 
     # What happens outside.
@@ -199,6 +203,10 @@ class SnapshotManager:
             self._trim(self._untrimmed)
         if not self._making and now >= self._not_before and self._is_due(now):
             self._make()
+        elif self._machine.space.should_reclaim and not self._making and now >= self._reclaim_at:
+            self._reclaim_at = now + 1.0
+            if self._snapshots.newest is not None:
+                self._forget()
 
     def want(self, index: int, done: Callable[[Stored | RaftosError], None]) -> None:
         """Call `done` with a snapshot that contains the applied entry `index`, or with why there is none."""
@@ -208,8 +216,31 @@ class SnapshotManager:
             return  # What it has applied may be wrong, and would outlive it.
         newest = self._snapshots.newest
         if newest is not None and newest.header.index >= index:
-            done(newest)
+            self._world.work(lambda: self._verified(newest), lambda found: self._reuse(found, index, done))
+        else:
+            self._wait_for_new(index, done)
+
+    def _verified(self, stored: Stored) -> Stored:
+        """On the thread: read an existing snapshot through, and delete it if it is damaged."""
+        try:
+            self._snapshots.check(stored.name)
+        except CorruptSnapshot as error:
+            log.warning("a snapshot is damaged and will be replaced", name=stored.name, reason=error.message)
+            self._snapshots.discard(stored.name)
+            raise
+        return stored
+
+    def _reuse(
+        self, found: Stored | RaftosError, index: int, done: Callable[[Stored | RaftosError], None]
+    ) -> None:
+        if isinstance(found, Stored) and found in self._snapshots.all():
+            done(found)
             return
+        self._wait_for_new(index, done)
+        if isinstance(found, CorruptSnapshot):
+            self._lost()
+
+    def _wait_for_new(self, index: int, done: Callable[[Stored | RaftosError], None]) -> None:
         self._waiting.append(Waiting(index, done))
         if not self._making:
             self._make()
@@ -228,6 +259,9 @@ class SnapshotManager:
         late = 0 < self._policy.interval_s <= now - self._made_at
         size_bytes = newest.size_bytes if newest else 0
         enough_bytes = max(self._policy.log_bytes, self._policy.least_growth * size_bytes)
+        if (space := self._machine.space.latest) and self._machine.space.should_reclaim:
+            enough_bytes = min(enough_bytes, max(space.capacity_bytes // RECLAIM_SHARE, size_bytes // 4))
+            late = late or (newest is not None and 2 * space.live_bytes < newest.header.raw_bytes)
         return late or self._journal.bytes_since(index) >= enough_bytes
 
     def _configuration_at(self, index: int) -> bytes | None:
@@ -278,9 +312,18 @@ class SnapshotManager:
 
     def _write(self, header: Header) -> Stored:
         try:
-            return self._snapshots.write(header, pieces_of(self._copy))
+            return self._snapshots.write(header, self._pieces())
         finally:
+            self._machine.space.snapshot_bytes = 0
             self._remove_copy()
+
+    def _pieces(self) -> Iterator[bytes]:
+        """The copy of the state. Raises OSError before the snapshot takes the space of the journal."""
+        space = self._machine.space
+        for piece in pieces_of(self._copy):
+            require_room(self._copy.parent, len(piece))
+            space.snapshot_bytes += int(len(piece) * space.snapshot_ratio)
+            yield piece
 
     def _remove_copy(self) -> None:
         self._copy.unlink(missing_ok=True)
@@ -331,7 +374,7 @@ class SnapshotManager:
 
     def _forget_snapshots(self) -> int:
         """On the thread: old snapshots go; the index up to which the state is durable."""
-        self._snapshots.keep(self._policy.keep)
+        self._snapshots.keep(1 if self._machine.space.should_reclaim else self._policy.keep)
         return self._machine.sync()
 
     def _trim(self, durable_index: int | RaftosError) -> None:
@@ -341,7 +384,10 @@ class SnapshotManager:
             self._untrimmed = None
             return
         self._untrimmed = durable_index if self._journal.synced_index < before_first else None
-        tail_index = self._journal.index_before_bytes(self._policy.tail_bytes)
+        tail_bytes = self._policy.tail_bytes
+        if (space := self._machine.space.latest) and self._machine.space.should_reclaim:
+            tail_bytes = min(tail_bytes, space.capacity_bytes // RECLAIM_SHARE)
+        tail_index = self._journal.index_before_bytes(tail_bytes)
         index = min(newest.header.index, durable_index, tail_index, self._journal.synced_index)
         needed = self.snapshot_transfer.needed_index()
         if needed is not None:

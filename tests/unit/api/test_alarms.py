@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
-from raftos.agent.load_sampler import LoadSampler
 from raftos.member.alarms import NAMES
-from raftos.node import background
-from raftos.node.background import Background
+from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
 from raftos.state import storage
 from raftos.state.domains import kv
@@ -56,16 +52,13 @@ def test_a_member_that_is_not_trusted_says_so_everywhere(tmp_path: Path) -> None
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_scan_finds_damage_and_leaves_a_sound_state_alone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_scan_finds_damage_and_leaves_a_sound_state_alone(tmp_path: Path) -> None:
     """A page of the file is overwritten, as a bad disk does; the member stops serving by itself."""
-    monkeypatch.setattr(background, "SCAN_REST_S", 0.0)
 
     async def scenario(api: Api) -> None:
         for number in range(200):
             await api.member.submit(MEMBER, [(None, kv.Put(f"k{number}", bytes(500)))], 2.0**40)
-        scanning = Background(api.member, LoadSampler())
+        scanning = Scanner(api.member)
         await scanning.scan()
         assert api.member.not_ready() is None
         api.machine.checkpoint()

@@ -12,6 +12,7 @@ from raftos.agent.load_sampler import LoadSampler
 from raftos.errors import Conflict, Expired, NoQuorum
 from raftos.node import background
 from raftos.node.background import Background
+from raftos.node.scan import Scanner
 from tests.unit.api.harness import Api, run
 
 
@@ -53,9 +54,9 @@ def test_a_scan_under_way_does_not_hold_up_the_end(tmp_path: Path, monkeypatch: 
             enough.wait(10)
 
         monkeypatch.setattr(api.machine, "damage", slow)
-        monkeypatch.setattr(background, "SCAN_REST_S", 0.0)
-        working = Background(api.member, LoadSampler())
-        scan = asyncio.create_task(working.scan())
+        scanner = Scanner(api.member)
+        working = Background(api.member, LoadSampler(), scanner=scanner)
+        scan = asyncio.create_task(scanner.scan())
         assert await asyncio.to_thread(looking.wait, 5)
         scan.cancel()
         await working.stop()

@@ -114,11 +114,10 @@ def test_while_a_copy_is_made_a_checkpoint_holds_nobody_up(
     reading.execute("BEGIN")
     reading.execute("SELECT * FROM machine").fetchone()
     feeder.do(kv.Put("b", bytes(50_000)))
-    feeder.machine._is_copying = True
     began = time.monotonic()
-    feeder.machine.checkpoint()
-    assert time.monotonic() - began < storage.LOCK_TIMEOUT_S / 2
-    feeder.machine._is_copying = False
+    with feeder.machine._long_reads.running():
+        feeder.machine.checkpoint()
+    assert time.monotonic() - began < storage.READER_WAITS * storage.READER_WAIT_S
     reading.close()
     feeder.machine.checkpoint()
 

@@ -150,7 +150,7 @@ def test_damage_that_is_met_at_the_start_is_one_sentence(tmp_path: Path, table: 
     fed.close()
     path = tmp_path / storage.FILE_NAME
     overwrite(path, table)
-    with pytest.raises(StartupError, match=r"cannot open the state .* malformed; check the disk") as caught:
+    with pytest.raises(StartupError, match=r"the state in .* is damaged: .* malformed; move") as caught:
         Machine(tmp_path)
     assert not isinstance(caught.value, StateIncomplete)
     path.rename(tmp_path / "state-1.sqlite3")

@@ -1,0 +1,80 @@
+"""Rebuilds the state from a snapshot and the journal, as a second opinion for a member without peers."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import threading
+from contextlib import closing
+from pathlib import Path
+
+from raftos.consensus.raft.proposals import entry_payload
+from raftos.consensus.snapshots import Stored
+from raftos.consensus.snapshots.manager import extract
+from raftos.consensus.startup import Opened
+from raftos.state import db_files
+from raftos.state.machine import Machine
+from raftos.state.space import require_room
+from raftos.state.view import StateView, Viewed
+
+BATCH_ENTRIES, BATCH_BYTES = 256, 64 * 1024
+REST_SHARE = 9
+"""The replay competes for the interpreter's lock, so it rests nine times as long as it works."""
+CHECKPOINT_BATCHES = 64
+
+
+def scratch_folder(opened: Opened) -> Path:
+    return opened.machine.folder / "replay"
+
+
+async def replayed_digest(opened: Opened, cluster_id: str, index: int) -> bytes | None:
+    """The digest that the state should have at `index`; None if the log was compacted meanwhile.
+
+    Raises RaftosError, JournalFailed, CannotApply, OSError and sqlite3.Error if it cannot be rebuilt.
+    """
+    folder, first_index = scratch_folder(opened), opened.journal.first_index
+    # The oldest base is the least likely to have been made after the damage.
+    bases = [each for each in opened.snapshots.all() if first_index - 1 <= each.header.index <= index]
+    if first_index > 1 and not bases:
+        return None
+    try:
+        machine = await asyncio.to_thread(_open, opened, bases[-1] if first_index > 1 else None, cluster_id)
+        with closing(machine):
+            return (
+                await asyncio.to_thread(_digest, machine) if await _replay(opened, machine, index) else None
+            )
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def _open(opened: Opened, base: Stored | None, cluster_id: str) -> Machine:
+    folder = scratch_folder(opened)
+    shutil.rmtree(folder, ignore_errors=True)
+    if base is not None:
+        require_room(folder.parent, base.header.raw_bytes)
+        db_files.put_in_place(folder, extract(opened.snapshots, base, folder))
+    return Machine(folder, cluster_id=cluster_id)
+
+
+async def _replay(opened: Opened, machine: Machine, index: int) -> bool:
+    loop, journal, batches = asyncio.get_running_loop(), opened.journal, 0
+    while (start := machine.applied_index + 1) <= index:
+        if start < journal.first_index:
+            return False
+        started_s, batches = loop.time(), batches + 1
+        require_room(machine.folder, 0)
+        entries = journal.entries(start, min(index + 1, start + BATCH_ENTRIES), BATCH_BYTES)
+        machine.apply([(at, entry_payload(payload)) for payload, at, _ in entries])
+        await asyncio.sleep(REST_SHARE * (loop.time() - started_s))
+        if batches % CHECKPOINT_BATCHES == 0:
+            await asyncio.to_thread(machine.checkpoint)
+    return True
+
+
+def _digest(machine: Machine) -> bytes:
+    views: list[Viewed] = []
+    machine.request_view(machine.applied_index, views.append)
+    if not isinstance(view := views[0], StateView):
+        raise view
+    with closing(view):
+        return view.digest(threading.Event())

@@ -1,0 +1,114 @@
+"""`cluster.compact`: replaces a member's state by a copy without free pages.
+
+The member stops applying entries while it copies, but keeps storing and acknowledging them, so the quorum is
+unaffected. One rename makes the synced copy current (`state/db_files.py`): a kill leaves either file, whole.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from raftos.consensus.base import Role
+from raftos.errors import Moving, NoSpace, NotReady, RaftosError, Unavailable
+from raftos.member.member import Member
+from raftos.rpc.base import Identity
+from raftos.rpc.cluster import COMPACT, TRANSFER_S, Compact, CompactedMember
+from raftos.state import db_files
+from raftos.state.machine import CannotApply
+
+REQUEST = b"compact"
+WAIT_S = 2.0
+"""How long one request waits for the result."""
+RESULT_KEPT_S = 10.0
+SETTLE_S = 300.0
+"""How long the member may take to catch up and write a snapshot afterwards."""
+RECLAIM_S = 1.5
+"""The snapshot manager deletes spare snapshots and log segments within this time."""
+
+_log = structlog.get_logger(__name__)
+
+
+class CompactionService:
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._task: asyncio.Task[CompactedMember] | None = None
+        self._requested_s = 0.0
+        self.served = (COMPACT.by(self._forward),)
+        member.peer_handlers[REQUEST] = self._receive
+
+    async def _forward(self, request: Compact, _who: Identity, _deadline: float) -> CompactedMember:
+        target_id = self._member.id_of(request.target)
+        if target_id == self._member.config.member_id:
+            return await self._poll()
+        try:
+            response = await self._member.consensus.ask(target_id, REQUEST, 2 * WAIT_S)
+        except Unavailable as error:
+            raise type(error)(self._member.with_names(error.message)) from error
+        return msgspec.msgpack.decode(response, type=CompactedMember)
+
+    async def _receive(self, _peer_id: str, _content: bytes) -> bytes:
+        return msgspec.msgpack.encode(await self._poll())
+
+    async def _poll(self) -> CompactedMember:
+        """Start a compaction unless one is in progress, and wait a little for its result."""
+        task, is_abandoned = self._task, time.monotonic() - self._requested_s > RESULT_KEPT_S
+        if task is None or (task.done() and is_abandoned):
+            task = self._task = asyncio.create_task(self._compact(), name="compact")
+            task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        self._requested_s = time.monotonic()
+        await asyncio.wait([task], timeout=WAIT_S)
+        if not task.done():
+            raise Moving(f"{self._member.config.name} is still being compacted; repeat the request")
+        self._task = None
+        return task.result()
+
+    async def _compact(self) -> CompactedMember:
+        member, machine, consensus = self._member, self._member.machine, self._member.consensus
+        member.trust.require()
+        if consensus.status().role == Role.LEADER and len(consensus.status().voters) > 1:
+            await consensus.transfer(None, time.monotonic() + TRANSFER_S)
+        before = machine.measure_space()
+        machine.space.is_compacting = True
+        try:
+            await self._replace_state()
+            await member.read_at_once(lambda _: None)  # The reader holds the old file open until it is used.
+            after = machine.measure_space()
+            deadline = time.monotonic() + SETTLE_S
+            while consensus.status().trouble and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
+                await asyncio.sleep(0.05)
+            with await consensus.snapshot(deadline):
+                await asyncio.sleep(RECLAIM_S)
+        finally:
+            machine.space.is_compacting = False
+        return CompactedMember(member.config.name, before.live_bytes + before.unused_bytes, after.live_bytes)
+
+    async def _replace_state(self) -> None:
+        machine, name = self._member.machine, self._member.config.name
+        copy = machine.folder / db_files.COMPACTED_NAME
+        machine.pause_reason = "this member is compacting its state, and resumes automatically"
+        try:
+            machine.save()
+            await asyncio.to_thread(machine.copy_to, copy)
+            await asyncio.to_thread(_sync, copy)
+            machine.replace_by_copy(copy)
+        except (CannotApply, OSError, RaftosError) as error:
+            self._member.trust.require()
+            _log.error("compaction failed", reason=str(error))
+            kind = NoSpace if "free some space" in str(error) else NotReady
+            raise kind(f"{name} was not compacted: {error}") from error
+        finally:
+            machine.pause_reason = None
+            with suppress(OSError):  # Opening the state removes it.
+                db_files.remove(copy)
+
+
+def _sync(path: Path) -> None:
+    with path.open("rb") as file:
+        os.fsync(file.fileno())

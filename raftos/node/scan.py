@@ -1,0 +1,90 @@
+"""The periodic check of a member's state: first its structure, then its contents.
+
+The leader starts the comparison of contents (`member/content_check.py`). A member that has just started does
+so too, because its disk may have changed while it was stopped. A member without peers compares its rows with
+those that its snapshot and journal produce.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import sqlite3
+import time
+from contextlib import suppress
+
+import structlog
+
+from raftos.consensus.base import Role
+from raftos.consensus.journal import JournalFailed
+from raftos.consensus.replay import replayed_digest, scratch_folder
+from raftos.consensus.snapshots import CorruptSnapshot
+from raftos.consensus.startup import Opened
+from raftos.errors import RaftosError
+from raftos.member.low_priority import run_in_background
+from raftos.member.member import Member
+from raftos.state.machine import CannotApply
+
+FIRST_SCAN_S = 30.0
+RETRY_S = 60.0
+SNAPSHOT_S = 600.0
+
+_log = structlog.get_logger(__name__)
+
+
+class Scanner:
+    def __init__(self, member: Member, opened: Opened | None = None) -> None:
+        self._member = member
+        self._opened = opened
+        if opened is not None:
+            shutil.rmtree(scratch_folder(opened), ignore_errors=True)  # Left by a kill.
+
+    async def run(self) -> None:
+        """Scan until cancelled. A scan that could not be completed is repeated sooner."""
+        interval_s = self._member.config.scan_interval_ms / 1000
+        delay_s = min(interval_s, FIRST_SCAN_S)
+        while True:
+            await asyncio.sleep(delay_s)
+            try:
+                is_complete = await self.scan()
+            except Exception as error:  # noqa: BLE001 - damage can raise anything, and scans must go on
+                _log.error("the scan failed", reason=repr(error))
+                self._member.content_check.problem, is_complete = str(error), False
+            delay_s = interval_s if is_complete else min(interval_s, RETRY_S)
+
+    async def scan(self) -> bool:
+        """Check the state once; returns whether that was possible. Damage stops the member from serving."""
+        member, check = self._member, self._member.content_check
+        if member.lost:
+            return True
+        for table in await run_in_background(member.machine.tables):
+            if damage := await run_in_background(member.machine.damage, table):
+                member.distrust(damage)
+                return True
+        status = member.consensus.status()
+        is_alone = len(status.voters) == 1 and status.member_id in status.voters and not status.learners
+        if status.role != Role.LEADER and check.digests and not check.problem:
+            return True
+        if not status.has_quorum or not await check.start_round():
+            return False
+        await check.wait()
+        if check.problem or not check.digests:
+            return False
+        return await self._compare_with_replay(self._opened) if is_alone and self._opened else True
+
+    async def _compare_with_replay(self, opened: Opened) -> bool:
+        member, check = self._member, self._member.content_check
+        if (space := member.machine.space.latest) and space.is_low:  # The copy would take the reserve.
+            return False
+        index, digest = check.digests[-1]
+        try:
+            expected = await replayed_digest(opened, member.config.cluster_id, index)
+        except (RaftosError, JournalFailed, CannotApply, OSError, sqlite3.Error) as error:
+            check.problem = f"cannot replay its snapshot and journal: {error}"
+            if isinstance(error, CorruptSnapshot):
+                with suppress(RaftosError), await member.consensus.snapshot(time.monotonic() + SNAPSHOT_S):
+                    await asyncio.to_thread(opened.snapshots.keep, 1)
+            return False
+        if expected not in {None, digest}:
+            member.distrust(f"at entry {index} its rows differ from those that its snapshot and journal give")
+        return expected is not None

@@ -1,0 +1,58 @@
+"""Long reads of a state on a thread: a read transaction that stays at one log index while writes go on."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from raftos.state import storage
+from raftos.state.digest import digest_of
+from raftos.state.space import require_room
+
+
+class LongReads:
+    """Counts the long reads in progress. A checkpoint must not make the writer wait for them."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.count = 0
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        with self._lock:
+            self.count += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self.count -= 1
+
+
+class StateView:
+    """What was last saved to a state file. Its write-ahead log grows until `close`. Raises sqlite3.Error."""
+
+    def __init__(self, path: Path, long_reads: LongReads) -> None:
+        self._folder = path.parent
+        with ExitStack() as stack:
+            stack.enter_context(long_reads.running())
+            self._db = stack.enter_context(closing(storage.connect_reader(path)))
+            self._db.execute("BEGIN")
+            self._db.execute("SELECT 1 FROM machine").fetchone()
+            self.close = stack.pop_all().close
+
+    def digest(self, cancelled: threading.Event) -> bytes:
+        """Hash the rows. Raises sqlite3.Error, and OSError if cancelled or before the log fills the disk."""
+
+        def check() -> None:
+            if cancelled.is_set():
+                raise InterruptedError("the content check was cancelled")
+            require_room(self._folder, 0)
+
+        return digest_of(self._db, check)
+
+
+Viewed = StateView | sqlite3.Error | storage.CannotApply
+"""A view, or why none could be opened."""
