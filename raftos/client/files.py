@@ -36,7 +36,7 @@ from raftos.client.transfer.upload import (
     file_source,
     upload,
 )
-from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound, RaftosError, error_for
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, error_for
 from raftos.rpc.chunks import (
     CHECK,
     MAX_LOST,
@@ -440,10 +440,7 @@ class AsyncFiles:
         after: str | None = ""
         verified = damaged = 0
         while after is not None:
-            try:
-                step = await self._core.ask(VERIFY, VerifyFiles(after))
-            except NotFound as error:
-                raise NotEnabled("a deep check needs a member of version 0.4; connect to one") from error
+            step = await self._core.ask(VERIFY, VerifyFiles(after))
             verified, damaged, after = verified + step.replicas, damaged + step.damaged, step.next
             affected |= dict.fromkeys(step.affected[: MAX_LOST - len(affected)])
         found = await self.fsck()

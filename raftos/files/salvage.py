@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import structlog
@@ -18,8 +20,8 @@ from raftos.rpc.base import MEMBER
 from raftos.rpc.chunks import CheckFiles
 
 POLL_S = 1.0
-CHECK_REST = 20
-"""A check is followed by a pause this many times its duration."""
+CHECK_REST = 10
+"""A check is not repeated until this many times its duration has passed."""
 
 _log = structlog.get_logger(__name__)
 
@@ -31,7 +33,7 @@ class SalvageWorker:
         self._repair = repair
         self._fsck = fsck
         self._known: list[Path] = []
-        self._next_check_s = 0.0
+        self._due_s: dict[str, float] = {}
 
     async def run(self) -> None:
         while True:
@@ -47,17 +49,25 @@ class SalvageWorker:
             self._repair.look_through(self._repair.held)
         while await self._store.run(self._small.maintain, self._store.disk.free_bytes()):
             pass
-        began_s = time.monotonic()
-        if began_s < self._next_check_s:
-            return
-        try:
-            if self._repair.misses_small_chunks:
-                self._repair.misses_small_chunks = False
+        if self._repair.misses_small_chunks and self._is_due("integrity"):
+            self._repair.misses_small_chunks = False
+            with self._resting_after("integrity"):
                 await self._store.run(self._small.check, lambda: self._store.is_closed)
-            if self._known and await self._is_nothing_lost():
-                await self._store.run(self._small.discard_damaged, self._known)
+        if self._known and self._is_due("fsck"):
+            with self._resting_after("fsck"):
+                if await self._is_nothing_lost():
+                    await self._store.run(self._small.discard_damaged, self._known)
+
+    def _is_due(self, check: str) -> bool:
+        return time.monotonic() >= self._due_s.get(check, 0.0)
+
+    @contextmanager
+    def _resting_after(self, check: str) -> Iterator[None]:
+        began_s = time.monotonic()
+        try:
+            yield
         finally:
-            self._next_check_s = began_s + CHECK_REST * (time.monotonic() - began_s)
+            self._due_s[check] = began_s + CHECK_REST * (time.monotonic() - began_s)
 
     async def _is_nothing_lost(self) -> bool:
         """A damaged file cannot list what it held, so every chunk that a file needs must have a copy."""

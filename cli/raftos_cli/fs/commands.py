@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos.errors import InvalidInput, NotFound, RaftosError
+from raftos.errors import NotEnabled, RaftosError
 from raftos_cli.common.base import (
     Duration,
     Group,
@@ -315,7 +315,7 @@ def du(run: Invocation, path: str) -> None:
             retained_bytes = client.files.retained_bytes(remote(path))
         except RaftosError as error:  # An older member, or a tree too large for the timeout.
             retained_bytes = None
-            if not isinstance(error, NotFound | InvalidInput):
+            if not isinstance(error, NotEnabled):
                 run.output.warn(f"the retained size is unknown: {error.message}")
     text = f"{readable_size(usage.size_bytes)} in {counted(usage.files, 'file')}"
     if retained_bytes:
