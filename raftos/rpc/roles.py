@@ -51,6 +51,7 @@ _ADDED: dict[Role, str] = {
     "operator": """
         services.register services.deregister
         files.set files.drop files.purge leader.transfer cluster.promote cluster.remove quota.set snapshot
+        cluster.compact
         audit.list agents.drain agents.undrain agents.forget processes exec exec.write exec.read exec.stop
     """,
     "admin": """
