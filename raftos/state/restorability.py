@@ -48,7 +48,7 @@ def _find_misfit(db: sqlite3.Connection, expected: Stamp) -> str | None:
         return f"its format {found} does not match its feature level {level}"
     columns = _columns(db)
     for table, names in _expected_columns(level).items():
-        if columns.get(table, names) != names:
+        if not names <= columns.get(table, names):
             return f"the table {table!r} has the wrong columns"
     if "triggers" in columns:
         records.load_all(db)  # The first entry of a restored cluster rewrites them.

@@ -32,6 +32,7 @@ class Hosts:
     def __init__(self, folder, count):
         self.folder, self.processes = folder, {}
         self.addresses = [f"127.0.0.1:{free_pair()}" for _ in range(count)]
+        self.seeds = self.addresses[:3]
         folder.mkdir(exist_ok=True)
         (folder / "secret").touch(0o600)
         (folder / "secret").write_text((secret := secrets.token_bytes(32)).hex())
@@ -58,7 +59,7 @@ class Hosts:
     def start(self, number, *options, seeds=True):
         address = self.addresses[number]
         if seeds:
-            options += ("--seeds", ",".join(self.addresses[:3]), "--secret-file", self.folder / "secret")
+            options += ("--seeds", ",".join(self.seeds), "--secret-file", self.folder / "secret")
             options += ("--listen", address, "--advertise", address, "--name", f"n{number}")
         with ExitStack() as stack:
             self.processes[number] = subprocess.Popen(

@@ -69,6 +69,7 @@ def test_losing_three_of_five_keeps_every_file_that_has_a_replica(tmp_path, seed
         assert follow(f"{RECOVER} --yes main", 3).returncode == 0
         if seeds:
             assert follow(REJOIN_SEED, 4).returncode == 0
+            hosts.seeds.append(hosts.addresses[3])
         hosts.start(3, seeds=seeds)
         if not seeds:
             hosts.wait_for_voters(1, through=3)
@@ -88,7 +89,8 @@ def test_losing_three_of_five_keeps_every_file_that_has_a_replica(tmp_path, seed
                 return not unread
 
             wait_until("every surviving file is readable", all_are_read, 90)
-        assert follow(FSCK, 3).returncode in {0, 1}
+        report = follow(FSCK, 3).stdout
+        assert {path for path in files if path in report} >= files.keys() - surviving
 
 
 def is_spread(client, hosts):
