@@ -84,16 +84,16 @@ def test_keys_then_files(small, tmp_path):
             lambda: client.status().nodes[0].load["disk_free_bytes"] > before + 30_000_000,
         )
 
-        files = fill(client, lambda n: client.fs.put(f"/f/{n}", content(n, FILE_BYTES)))
+        files = fill(client, lambda n: client.files.put(f"/f/{n}", content(n, FILE_BYTES)))
         assert files > 80
         assert "STORE_FULL" in alarms(client)
         restart_and_back_up(small, tmp_path / "files")
-        assert all(client.fs.cat(f"/f/{n}") == content(n, FILE_BYTES) for n in range(files))
+        assert all(client.files.cat(f"/f/{n}") == content(n, FILE_BYTES) for n in range(files))
 
         succeeds(small, "fs", "rm", "-r", "/f")
         succeeds(small, "fs", "purge", "/f", "--yes")
         wait_until("the alarms clear", lambda: not alarms(client), 60)
-        client.fs.put("/after", content(0, FILE_BYTES))
+        client.files.put("/after", content(0, FILE_BYTES))
         assert all(client.kv.get(f"k/{n}").value == content(n, VALUE_BYTES) for n in range(50))
 
 
