@@ -52,6 +52,10 @@ class Raftos:
         self.cli("dev", "start", "--nodes", "3", "--detach", *more)
         self.cli("kv", "put", "first", "1")
 
+    def set_variable(self, name: str, value: str) -> None:
+        """Set an environment variable for later commands and the members that they start."""
+        self._environment[name] = value
+
     def log_in(self, role: str) -> None:
         """Go on with a token of this role, loads as well."""
         self._environment["RAFTOS_TOKEN"] = self.cli("token", "create", "--role", role).strip()

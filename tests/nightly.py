@@ -61,6 +61,14 @@ PARTS = {
         ("tests/cluster/test_backup.py", "tests/cluster/test_stdlib_job.py"),
         packages=("curl",),
     ),
+    "restore": Part(
+        "restores, and recovery from a lost quorum",
+        (
+            "tests/cluster/test_restore.py",
+            "tests/cluster/test_disaster_recovery.py",
+            "tests/damage/test_backups.py",
+        ),
+    ),
     "jobs": Part(
         "`raftos run` and flows, also on isolated nodes and while a node is killed",
         ("tests/cluster/test_jobs.py", "tests/cluster/test_flows.py"),
@@ -87,6 +95,19 @@ PARTS = {
             "tests/cluster/test_lost_data.py",
             "tests/cluster/test_no_quorum.py",
             "tests/cluster/test_pause.py",
+        ),
+    ),
+    "damage": Part(
+        "500 kinds of damage to a member's state, journal and snapshots",
+        ("tests/damage",),
+    ),
+    "space": Part(
+        "500 kinds of damage to chunks; small disks, purging and compaction",
+        (
+            "tests/damage/test_chunks.py",
+            "tests/cluster/test_compaction.py",
+            "tests/cluster/test_file_space.py",
+            "tests/cluster/test_small_disks.py",
         ),
     ),
     "services": Part("services through updates, outages and load", ("tests/cluster/test_services.py",)),
