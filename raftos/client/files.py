@@ -439,14 +439,17 @@ class AsyncFiles:
         affected: dict[DamagedReplica, None] = {}
         after: str | None = ""
         verified = damaged = 0
+        skipped: list[str] = []
         while after is not None:
             step = await self._core.ask(VERIFY, VerifyFiles(after))
             verified, damaged, after = verified + step.replicas, damaged + step.damaged, step.next
             affected |= dict.fromkeys(step.affected[: MAX_LOST - len(affected)])
+            skipped = sorted({*skipped, *step.skipped})
         found = await self.fsck()
         return msgspec.structs.replace(
             found,
-            clean=found.clean and not damaged,
+            clean=found.clean and not damaged and not skipped,
+            down=tuple(sorted({*found.down, *skipped})),
             damaged=max(found.damaged, damaged),
             verified=verified,
             damaged_replicas=tuple(affected),

@@ -38,6 +38,7 @@ class Verifier:
         group, revision, name = _parse_cursor(wanted.after)
         known: members.Members = await self._groups.ask(members.List(), fresh=True)
         live = {each.id: each.name for each in known.items if each.state == "alive"}
+        placed: set[str] = set()
         left = sorted(each for each in await self._groups.in_use() if each >= group)
         damaged: dict[bytes, list[str]] = {}
         replicas = 0
@@ -45,7 +46,9 @@ class Verifier:
             if left[0] != group:
                 group, revision, name = left[0], 0, b""
             page = (await self._groups.ask(files.Chunks(group, revision, name, PAGE))).items
-            holders = [each for each in (await self._groups.of(group)).holders if each in live]
+            assigned = (await self._groups.of(group)).holders
+            placed.update(assigned)
+            holders = [each for each in assigned if each in live]
             results = await asyncio.gather(*(self._read(each, live[each], page) for each in holders))
             # A member that has just handed the group over may delete its chunks at any moment.
             staying = (await self._groups.of(group)).holders
@@ -66,7 +69,9 @@ class Verifier:
             for member in sorted({member for chunk in version.chunks for member in damaged[chunk]})
         ]
         count = sum(len(damaged[chunk]) for chunk in {chunk for each in versions for chunk in each.chunks})
-        return verbs.Verified(replicas, count, affected, f"{group}:{revision}:{name.hex()}" if left else None)
+        skipped = [each.name for each in known.items if each.id in placed and each.id not in live]
+        following = f"{group}:{revision}:{name.hex()}" if left else None
+        return verbs.Verified(replicas, count, affected, skipped, following)
 
     async def _read(
         self, member: str, member_name: str, page: Sequence[files.StoredChunk]

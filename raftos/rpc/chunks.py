@@ -160,6 +160,7 @@ class Verified(msgspec.Struct, frozen=True):
     replicas: int
     damaged: int
     affected: list[DamagedReplica]
+    skipped: Annotated[list[str], described("Members with replicas that are down.")]
     next: str | None = None
 
 
@@ -169,7 +170,8 @@ class Checked(msgspec.Struct, frozen=True):
     `clean`: nothing is missing or damaged, and there are as many copies as wanted, or as live members.
     `lost` lists up to 10,000 of the `lost_versions`, by path. `down` names the members that were not checked,
     or whose cold tier is offline. Only a deep check reads contents: it sets `verified` to the number of chunk
-    replicas read, and lists up to 10,000 `damaged_replicas`.
+    replicas read, and lists up to 10,000 `damaged_replicas`. It is not clean if a replica was on a member
+    that is `down`.
     """
 
     clean: bool

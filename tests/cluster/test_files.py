@@ -194,3 +194,15 @@ def test_chunks_on_a_member_that_is_no_holder_are_read_and_repaired(cluster: Clu
         cluster.start()
         assert {path: client.files.cat(path) for path in contents} == contents
         wait_clean(cluster, cluster.members[0])
+
+
+@pytest.mark.nightly
+def test_deep_check_is_not_clean_while_a_replica_is_down(cluster: Cluster) -> None:
+    first, _, last = cluster.members
+    put(cluster, first, "/f", b"content")
+    wait_clean(cluster, first)
+    cluster.kill(last)
+    wait_until("it is down", lambda: report(cluster, first).get("down"))
+    with cluster.client(first, timeout_s=30) as client:
+        found = client.files.fsck(deep=True)
+    assert (found.clean, found.verified, found.down) == (False, 2, (last.name,))

@@ -137,11 +137,12 @@ def run_round(cluster, fs, seeds):
     cluster.stop(victim)
     damage_member(folder_of(cluster, victim), cases)
     cluster.start(victim)
-    found = fs.fsck(deep=True)
+    # The leader can count a member as down for a moment after its restart.
+    wait_until("every replica was read", lambda: not fs.fsck(deep=True).down)
     if len(cluster.members) == 1:
         lost = unreadable(fs, contents)
         assert lost == {each.path for each in fs.fsck().lost}
-        assert not found.clean
+        assert not fs.fsck().clean
         assert any(folder_of(cluster, victim).glob("small/damaged-*"))
         assert "DAMAGED" in str(cluster.status(victim)["alarms"])
         put_all(fs, {path: contents[path] for path in lost})

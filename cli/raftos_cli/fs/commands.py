@@ -397,6 +397,8 @@ def _print_check(found: Checked) -> None:
 def _advice(found: Checked) -> str:
     from raftos.rpc.chunks import RESTORE_HINT
 
+    if found.verified is not None and found.down and not found.lost:
+        return f"start {', '.join(found.down)} with all disks mounted, and run this again"
     if not found.lost:
         return "some chunks are not repaired yet; repair runs in the background, so run this again later"
     start = f"start {', '.join(found.down)} with all disks mounted, or " if found.down else ""
