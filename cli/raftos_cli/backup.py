@@ -128,7 +128,7 @@ def _row(item: Backup) -> list[object]:
 @passphrase_option
 @pass_invocation
 def verify(run: Invocation, target: str, backup_id: str | None, passphrase: str | None) -> None:
-    """Read the backups in TARGET and check every byte, and the integrity of each state.
+    """Check every byte and every state of the backups in TARGET.
 
     Damaged packs and the affected files are named, and the exit code is 1.
     """

@@ -81,7 +81,7 @@ def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
 @file_argument
 @pass_invocation
 def inspect(run: Invocation, file: Path) -> None:
-    """Show a snapshot's metadata and verify its checksums and its state.
+    """Show a snapshot's metadata and verify its integrity.
 
     For a damaged file, shows the header and exits 1.
     """

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
         raftos start --join http://127.0.0.1:4001 --agent
         raftos start --rejoin              rejoin after data damage
         raftos start --seeds db1,db2,db3 --secret-file /etc/raftos/secret
-        raftos start --seeds db1,db2,db3 --secret-file secret --restore-from /mnt/backup
+        raftos start --seeds a,b,c --secret-file F --restore-from /mnt/backup
     """,
 )
 @seeds_options

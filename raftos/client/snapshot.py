@@ -62,12 +62,12 @@ class AsyncSnapshot:
         progress), DamagedBackup, NoQuorum, NotReady, LimitReached, Unreachable, OSError, and any error from
         `check`.
         """
-        source = SnapshotSource(self._core, stale=stale)
         if not isinstance(file, str | Path):
             if check is not None:
                 raise InvalidInput("`check` needs a path, not a file object; check the file yourself")
-            return await source.download(file, progress)
+            return await SnapshotSource(self._core, stale=stale).download(file, progress)
         target = place_of(Path(file))
+        source = SnapshotSource(self._core, stale=stale, outcome=f"{file} is unchanged")
         with begun(target) as opened:
             while True:
                 saved = await source.download(opened, progress)
@@ -88,8 +88,9 @@ class AsyncSnapshot:
 class SnapshotSource:
     """Downloads snapshots, from another member once one has failed or sent a damaged state."""
 
-    def __init__(self, core: Core, *, stale: bool) -> None:
+    def __init__(self, core: Core, *, stale: bool, outcome: str = "nothing was saved") -> None:
         self._core = core
+        self._outcome = outcome
         self._stale = stale
         self._last_url = ""
         self._damaged: dict[str, str] = {}
@@ -115,7 +116,7 @@ class SnapshotSource:
         if last is not None and not self._damaged:
             raise last
         found = "; ".join(f"{url}: {damage}" for url, damage in self._damaged.items())
-        raise DamagedBackup(f"no reachable member sent an intact state ({found}); nothing was saved")
+        raise DamagedBackup(f"no reachable member sent an intact state ({found}); {self._outcome}")
 
     def reject(self, damage: DamagedBackup) -> None:
         """The last download is damaged."""

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftos.client import Client
-from raftos.consensus.memory import MemoryCluster
+from raftos.consensus.memory import MemoryCluster, MemorySnapshot
 from raftos.errors import Conflict
 from tests.unit.cli.conftest import Raftos
 
@@ -110,21 +110,18 @@ def test_a_snapshot_is_saved(raftos: Raftos, tmp_path: Path) -> None:
 def test_a_damaged_snapshot_does_not_replace_the_old_one(
     raftos: Raftos, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Whatever the verification finds, or why it cannot be made: yesterday's backup stays."""
+    """Every member sends a damaged one: yesterday's backup stays."""
     file = tmp_path / "backup"
     file.write_text("yesterday's")
-    done = raftos("snapshot", "save", str(file))  # Agreement in memory makes no real ones.
+    with monkeypatch.context() as patch:
+        read = MemorySnapshot.read
+        patch.setattr(MemorySnapshot, "read", lambda *given: read(*given)[:-8] + bytes(8))
+        done = raftos("snapshot", "save", str(file))
     assert done.exit_code == 1
-    assert f"{file} is unchanged" in done.stderr
-    said = {"ok": False, "trouble": "chunk 3 is not what was written"}
-    monkeypatch.setattr("raftos_cli.common.offline.run_offline", lambda *_: said)
-    done = raftos("snapshot", "save", str(file))
-    assert done.exit_code == 1
-    assert "chunk 3 is not what was written" in done.stderr
+    assert "no reachable member sent an intact state" in done.stderr
     assert f"{file} is unchanged" in done.stderr
     assert [each.name for each in tmp_path.glob("backup*")] == ["backup"]
     assert file.read_text() == "yesterday's"
-    said["ok"] = True
     assert "checked" in raftos("snapshot", "save", str(file)).stderr
     assert file.read_text(errors="replace") != "yesterday's"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import random
 import stat
 from pathlib import Path
 
@@ -47,7 +48,7 @@ async def test_a_snapshot_replaces_its_file_in_one_step(tmp_path: Path) -> None:
     file.write_text("the one before")
     seen: list[tuple[int, int]] = []
     async with AsyncClient() as client:
-        await client.kv.put("a", "x" * 300_000)
+        await client.kv.put("a", random.Random(1).randbytes(300_000))
         saved = await client.snapshot.save(file, progress=lambda *progress: seen.append(progress))
     assert file.stat().st_size == saved.size_bytes > 300_000
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
