@@ -101,10 +101,10 @@ PARTS = {
         "500 kinds of damage to a member's state, journal and snapshots",
         ("tests/damage",),
     ),
+    "chunks": Part("500 kinds of damage to small and large chunks", ("tests/damage/test_chunks.py",)),
     "space": Part(
-        "500 kinds of damage to chunks; small disks, purging and compaction",
+        "small disks, purging and compaction",
         (
-            "tests/damage/test_chunks.py",
             "tests/cluster/test_compaction.py",
             "tests/cluster/test_file_space.py",
             "tests/cluster/test_small_disks.py",
