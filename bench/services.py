@@ -27,7 +27,7 @@ from bench.figures import HEAD, Row, line, median, parse_when_idle
 from bench.policies import Operation, throughput
 from bench.raftos_cluster import Raftos
 from raftos import AsyncClient
-from raftos.agent.agent import pick_ports
+from raftos.agent.ports import pick_ports
 
 WEB = [sys.executable, "-S", str(Path(__file__).parents[1] / "docs/examples/web_service.py")]
 LISTENER = """

@@ -192,10 +192,10 @@ def _forget(client: Client, name: str, error: NotFound) -> dict[str, Any]:
 @click.argument("name", type=Text(), required=False, shell_complete=nodes)
 @pass_invocation
 def compact(run: Invocation, name: str | None) -> None:
-    """Return the space of deleted data on the member NAME, or on each member in turn.
+    """Return the space of deleted data to the disk.
 
-    A member serves no writes while its state is copied, and needs free space for that copy. In a cluster of
-    one, writes wait meanwhile.
+    Compacts the member NAME, or each member in turn. A member serves no writes while its state is copied, and
+    needs free space for that copy. In a cluster of one, writes wait meanwhile.
     """
     import msgspec
 

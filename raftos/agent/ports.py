@@ -7,13 +7,16 @@ the same network namespace, and disappears with the daemon.
 from __future__ import annotations
 
 import errno
+import secrets
 import socket
 from collections.abc import Callable, Container, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 MAX_RESERVED = 256
 """Bounds the descriptors. The oldest reservation goes first: its program has most likely started."""
 TRIES = 100
+PORTS = range(10_000, 20_000)
+"""Below those that systems take for outgoing connections, and apart from those of local clusters."""
 
 
 class PortReservations:
@@ -50,3 +53,21 @@ class PortReservations:
             on_failure.pop_all()
         self._marks[port] = mark
         return True
+
+
+def pick_ports(names: Iterable[str]) -> dict[str, int]:
+    """A port for each name that is free now, on all addresses of this machine."""
+    picked: dict[str, int] = {}
+    for name in names:
+        while (port := secrets.choice(PORTS)) in picked.values() or not _is_free(port):
+            pass
+        picked[name] = port
+    return picked
+
+
+def _is_free(port: int) -> bool:
+    with socket.socket() as attempt, suppress(OSError):
+        attempt.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        attempt.bind(("", port))
+        return True
+    return False

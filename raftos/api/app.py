@@ -189,7 +189,7 @@ class App:
             if request.head:
                 self.repeated.learn(request, changes)
             if MEMBERS in request.headers and request.who.role:
-                answer.headers += f"Raftos-Members: {' '.join(self._member.endpoints())}\r\n"
+                answer.headers += f"Raftos-Members: {' '.join(self._member.roster.endpoints())}\r\n"
         except RaftosError as error:
             answer = self._noted(request, error) or self._refusal(error)
             if isinstance(error, MethodNotAllowed):
@@ -252,7 +252,7 @@ class App:
         return handler
 
     def _refusal(self, error: RaftosError) -> Response:
-        answer = error_answer(error, leader=self._member.leader_name() if error.retryable else None)
+        answer = error_answer(error, leader=self._member.roster.leader_name() if error.retryable else None)
         if error.http_status == 401:
             answer.headers = 'WWW-Authenticate: Bearer realm="raftos"\r\n'
         return answer

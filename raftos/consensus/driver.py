@@ -23,14 +23,15 @@ import msgspec
 import structlog
 
 from raftos.config import Config
+from raftos.consensus.addresses import PeerAddresses
 from raftos.consensus.base import Expelled, Handler, Role, Status
-from raftos.consensus.calls import Calls, Handover, LeaderCall, chunks, decode_call, encode_call, joined
-from raftos.consensus.configuration import Change, Configuration, encode
+from raftos.consensus.calls import Calls, Handover, chunks, joined
+from raftos.consensus.configuration import Change, encode
 from raftos.consensus.disk import Disk, Removals
 from raftos.consensus.health import Reason, Troubles
 from raftos.consensus.journal import DiskFull, Write
-from raftos.consensus.links.transport import Transport, check_peer
-from raftos.consensus.peer_rpc import PeerRpc
+from raftos.consensus.leader_calls import CallRouter
+from raftos.consensus.links.transport import Transport
 from raftos.consensus.raft import messages
 from raftos.consensus.raft.core import Output, Timings
 from raftos.consensus.raft.messages import Answered, Asked, Malformed, Message, SnapshotPiece, SnapshotWanted
@@ -44,7 +45,6 @@ from raftos.consensus.startup import Opened, first_configuration
 from raftos.errors import (
     NotReady,
     RaftosError,
-    StartupError,
     Unreachable,
 )
 from raftos.levels import FIRST_LEVEL
@@ -57,10 +57,6 @@ _TURN_S = 0.02
 """After so long others have their turn: a member may have a gigabyte to apply, and still has to be heard."""
 _RETRY_S = 0.25
 """How often a full disk is tried again."""
-_FAREWELL_S = 1.0
-"""How long a removed member stays linked, so that it hears of it."""
-_MEMBER, _DRIVER = 0, 1
-"""Channels of `ask`: the member's handler, and the driver's own (what only the leader does)."""
 
 log = structlog.get_logger("raftos.consensus")
 
@@ -85,8 +81,7 @@ class Driver:
         `secrets` are the cluster's, the one in use first; with `links`, all links are within TLS.
         """
         self._config = config
-        known = (addresses or {}).items()
-        self._addresses = {peer: address for peer, address in known if _can_be_dialled(peer, address)}
+        self._addresses = PeerAddresses(config, addresses or {})
         self._secrets, self._links, self._refused = secrets, links, refused
         self._min_peer_level = min_peer_level
         self._version = version
@@ -106,9 +101,8 @@ class Driver:
         self._timer: asyncio.TimerHandle | None = None
         self._handler: Handler | None = None
         self._calls = Calls()
-        self._peer_rpc: PeerRpc
+        self._router: CallRouter
         self._worker: Worker
-        self._followed: Configuration | None = None
         self._role_listeners: list[Callable[[Role, int], None]] = []
         self._applied_listeners: list[Callable[[int], None]] = []
         self._last_role: tuple[Role, int] = (Role.FOLLOWER, 0)
@@ -138,7 +132,7 @@ class Driver:
             cluster_id=config.cluster_id,
             secrets=self._secrets,
             listen_address=config.peer_address,
-            peers=self._peers(),
+            peers=self._addresses.initial(self._replica.core),
             listener=self,
             advertise_address=config.advertised_peer_address,
             min_peer_level=self._min_peer_level,
@@ -147,7 +141,7 @@ class Driver:
             refused=self._refused,
             configured={voter.id: voter.peer_address for voter in config.voters},
         )
-        self._peer_rpc = PeerRpc(self._transport.send, self._answer)
+        self._router = CallRouter(self._replica, self._calls, self._transport, self._kick, self._handle)
         self._disk = Disk(self._loop.call_soon_threadsafe)
         self._removals = Removals(self._disk, self._journal.writer.remove, self._not_removed)
         self._worker = Worker(self._fail)
@@ -169,23 +163,13 @@ class Driver:
         self._started = self._machine.write_behind = True
         self._tick()
 
-    def _peers(self) -> dict[str, str]:
-        """Where each other member is thought to be: as configured, as it joined, as it registered itself."""
-        peers = {voter.id: voter.peer_address for voter in self._config.voters}
-        peers.update(_dialled(self._replica.core.configuration))
-        peers.update(self._addresses)
-        wanted = self._replica.core.followers or peers.keys()
-        return {
-            peer: peers[peer] for peer in sorted(peers) if peer in wanted and peer != self._config.member_id
-        }
-
     async def stop(self) -> None:
         self._stopped = True
         self._calls.abandon()
         self._machine.try_save()
         if self._timer is not None:
             self._timer.cancel()
-        self._peer_rpc.stop()
+        self._router.rpc.stop()
         await self._transport.stop()
         await self._worker.stop()
         await self._loop.run_in_executor(None, self._disk.stop)
@@ -216,11 +200,11 @@ class Driver:
         return index
 
     async def transfer(self, target_id: str | None, deadline: float) -> str:
-        new_leader: str = await self._for_leader(Handover(target_id), deadline)
+        new_leader: str = await self._router.call_leader(Handover(target_id), deadline)
         return new_leader
 
     async def change(self, change: Change, deadline: float) -> int:
-        index: int = await self._for_leader(change, deadline)
+        index: int = await self._router.call_leader(change, deadline)
         return index
 
     async def snapshot(self, deadline: float) -> HeldSnapshot:
@@ -243,10 +227,15 @@ class Driver:
         return HeldSnapshot(self._snapshots, stored)
 
     async def ask(self, member_id: str, body: bytes, timeout_s: float) -> bytes:
-        return await self._ask(member_id, _MEMBER, body, timeout_s)
+        return await self._router.ask(member_id, body, timeout_s)
 
     def on_ask(self, handler: Handler) -> None:
         self._handler = handler
+
+    async def _handle(self, peer: str, body: bytes) -> bytes:
+        if self._handler is None:
+            raise Unreachable("this member is still starting")
+        return await self._handler(peer, body)
 
     def on_role(self, listener: Callable[[Role, int], None]) -> None:
         self._role_listeners.append(listener)
@@ -290,7 +279,7 @@ class Driver:
 
     def moved(self, peer: str, address: str) -> None:
         """A peer tells its address, which the transport dials by itself from now on."""
-        self._addresses[peer] = address
+        self._addresses.note(peer, address)
 
     def received(self, peer: str, generation: int, frames: list[bytes]) -> None:
         """Messages of one link. Raises Malformed for what is none: the link closes."""
@@ -299,9 +288,9 @@ class Driver:
             for frame in frames:
                 message = messages.decode(frame)
                 if isinstance(message, Asked):
-                    self._peer_rpc.asked(peer, generation, message)
+                    self._router.rpc.asked(peer, generation, message)
                 elif isinstance(message, Answered):
-                    self._peer_rpc.answered(message)
+                    self._router.rpc.answered(message)
                 elif isinstance(message, SnapshotWanted | SnapshotPiece):
                     self._snapshot_manager.received(peer, generation, message)
                 elif self._replica.received(now, peer, generation, message):
@@ -357,7 +346,7 @@ class Driver:
                     self._kick()
                     break
             self._write_and_promise()
-            if self._replica.core.configuration is not self._followed:
+            if self._replica.core.configuration is not self._addresses.followed:
                 self._follow_configuration()
         except Exception as failure:  # noqa: BLE001 - whatever it is, a half-done step must not be followed by another
             self._fail(failure)
@@ -402,18 +391,10 @@ class Driver:
             self._calls.abandon()
 
     def _follow_configuration(self) -> None:
-        """Dial whom the configuration names, and let go of those that it does not name any more."""
-        before, self._followed = self._followed, self._replica.core.configuration
-        log.info("configuration", voters=self._followed.voters, learners=self._followed.learners)
-        for peer, address in _dialled(self._followed).items():
-            if before is None or before.peer(peer) is None:
-                self._transport.set_peer(peer, self._addresses.get(peer, address))
-        for peer_id in self._followed.removed:
-            # Not at once: it is to be told first.
-            self._loop.call_later(_FAREWELL_S, self._part_with, peer_id)
+        self._addresses.follow(self._replica.core.configuration, self._transport, self._drop_removed)
 
-    def _part_with(self, peer_id: str) -> None:
-        """Let go of a removed member, unless its removal, not agreed on as yet, was undone meanwhile."""
+    def _drop_removed(self, peer_id: str) -> None:
+        """Disconnect a removed member, unless its removal was not committed and has been overwritten."""
         if peer_id in self._replica.core.configuration.removed and not self._stopped:
             self._transport.drop_peer(peer_id)
 
@@ -538,59 +519,6 @@ class Driver:
             self._replica.troubled(time.monotonic(), self._troubles.gravest)
             self._kick()
 
-    # Calls of other members.
-
-    async def _answer(self, peer: str, channel: int, body: bytes) -> bytes:
-        if channel == _DRIVER:
-            if not self._replica.core.is_leader:
-                raise Unreachable("this member is not the leader; try again")
-            call, timeout_s = decode_call(body)
-            return msgspec.msgpack.encode(await self._lead(call, time.monotonic() + timeout_s))
-        if self._handler is None:
-            raise Unreachable("this member is still starting")
-        return await self._handler(peer, body)
-
-    async def _for_leader(self, call: LeaderCall, deadline: float) -> Any:
-        """Have the leader do it, whoever that is. Raises what it refuses with, Unreachable, NoQuorum."""
-        leader = self._replica.core.leader
-        if leader is None or leader == self._config.member_id:
-            return await self._lead(call, deadline)
-        timeout_s = max(0.0, deadline - time.monotonic())
-        answer = await self._ask(leader, _DRIVER, encode_call(call, timeout_s), timeout_s + 0.2)
-        return msgspec.msgpack.decode(answer)
-
-    async def _lead(self, call: LeaderCall, deadline: float) -> Any:
-        waiting, now = self._calls.new(), time.monotonic()
-        if isinstance(call, Handover):
-            self._replica.transfer(now, waiting, call.target_id, deadline)
-        else:
-            self._replica.change(now, waiting, call, deadline)
-        self._kick()
-        return await waiting
-
-    async def _ask(self, peer: str, channel: int, body: bytes, timeout_s: float) -> bytes:
-        generation = self._replica.core.links.get(peer)
-        return await self._peer_rpc.ask(peer, generation, channel, body, timeout_s)
-
 
 def _wall_ms() -> int:
     return time.time_ns() // 1_000_000
-
-
-def _dialled(configuration: Configuration) -> dict[str, str]:
-    """The addresses of those in a configuration that can be dialled."""
-    return {
-        peer.id: peer.address
-        for peer in configuration.peers
-        if peer.address and _can_be_dialled(peer.id, peer.address)
-    }
-
-
-def _can_be_dialled(peer: str, address: str) -> bool:
-    """Whatever was agreed on once must not keep this member from starting, nor from linking with others."""
-    try:
-        check_peer(peer, address)
-    except StartupError as error:
-        log.warning("a member cannot be dialled; remove it, or have it register again", reason=error.message)
-        return False
-    return True

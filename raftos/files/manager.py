@@ -109,7 +109,7 @@ class Files:
         self.groups.on_event = self._hear
         self.groups.on_leap = self._leap
         self.store.on_damage = self._mend
-        self._member.settle = PreCommitRepair(
+        self._member.writes.settle = PreCommitRepair(
             self._member, self.store, self.quorum_writer, self.downloads, self.peers
         ).settle
         self.downloads.on_loss = self._lose

@@ -124,7 +124,7 @@ class AccessService:
         if isinstance(outcome, RaftosError):
             raise outcome
         given = await self._logged_in(token, deadline)
-        self._member.done(msgspec.structs.replace(who, name=given.name), LOGIN.name, wanted, None)
+        self._member.writes.done(msgspec.structs.replace(who, name=given.name), LOGIN.name, wanted, None)
         return given
 
     async def jwt(self, wanted: GetJwt, who: Identity, _deadline: float) -> Jwt:
@@ -160,7 +160,7 @@ class AccessService:
         That credential is for this machine, and used up by it: it lets no other one in. Raises Denied, and
         Conflict where another machine would lose its id, and so its tasks, to this one.
         """
-        if wanted.id in self._member.all_records():
+        if wanted.id in self._member.roster.all_records():
             raise Denied("this id belongs to a member, which needs no credential to run tasks")
         self._refuse_living(wanted)
         if who.token:

@@ -36,7 +36,7 @@ class Audit:
         self._told: Counter[str] = Counter()
         self._waiting: list[Noted] = []
         self._wake = asyncio.Event()
-        member.on_done = self.note
+        member.writes.on_done = self.note
 
     def note(self, who: str, address: str, action: str, subject: str, error: RaftosError | None) -> None:
         """Write down soon that something was done, or why it was not."""

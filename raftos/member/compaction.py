@@ -44,13 +44,13 @@ class CompactionService:
         member.peer_handlers[REQUEST] = self._receive
 
     async def _forward(self, request: Compact, _who: Identity, _deadline: float) -> CompactedMember:
-        target_id = self._member.id_of(request.target)
+        target_id = self._member.roster.id_of(request.target)
         if target_id == self._member.config.member_id:
             return await self._poll()
         try:
             response = await self._member.consensus.ask(target_id, REQUEST, 2 * WAIT_S)
         except Unavailable as error:
-            raise type(error)(self._member.with_names(error.message)) from error
+            raise type(error)(self._member.roster.with_names(error.message)) from error
         return msgspec.msgpack.decode(response, type=CompactedMember)
 
     async def _receive(self, _peer_id: str, _content: bytes) -> bytes:

@@ -37,7 +37,7 @@ class DefinitionService:
     async def compare(self, request: rpc.CompareDefinition, who: Identity, deadline: float) -> rpc.Difference:
         member, command = self._member, request.command
         await member.consensus.read_barrier(deadline)
-        await member.check_write(who, command, deadline)
+        await member.writes.check_write(who, command, deadline)
         if isinstance(command, PutService):
             return member.read_now(partial(_compare_service, command, who))
         return member.read_now(partial(_compare_trigger, command, who))

@@ -131,7 +131,7 @@ class MembershipService:
                 await empty(self._member, found.id, found.name, deadline)
             await self._hand_over(found, deadline)
             await self._change(configuration.Remove(found.id), deadline)
-        is_known = found.id in self._member.all_records()
+        is_known = found.id in self._member.roster.all_records()
         if is_known:
             await self._forget(found.id, deadline)
         return _told(found, "none", changed=found.role != "none" or is_known)
@@ -175,7 +175,7 @@ class MembershipService:
                     raise
                 await asyncio.sleep(RETRY_S)
             except Conflict as error:
-                raise Conflict(self._member.with_names(error.message)) from error
+                raise Conflict(self._member.roster.with_names(error.message)) from error
             else:
                 return
 
@@ -188,7 +188,7 @@ class MembershipService:
             )
         while consensus.status().leader_id == found.id:
             try:
-                await self._member.transfer(None, deadline)
+                await self._member.roster.transfer(None, deadline)
             except (Unavailable, Busy) as error:
                 rest_s = REST_S if isinstance(error, Busy) else RETRY_S
                 if deadline - time.monotonic() < rest_s:
@@ -212,7 +212,7 @@ class MembershipService:
         left = len(voters) - 1
         spare = left - len(silent) - (left // 2 + 1)
         if found.id in voters and found.id in answering and silent and spare == 0:
-            names = " and ".join(sorted(map(self._member.name_of, silent)))
+            names = " and ".join(sorted(map(self._member.roster.name_of, silent)))
             raise Conflict(
                 f"without {found.name} no other member could fail, as {names} cannot be reached; bring it "
                 "back or remove it first, or add --force"
@@ -235,7 +235,7 @@ class MembershipService:
         raise NotFound(f"no member is called {target!r}; `raftos node ls` lists them")
 
     def _view(self) -> Membership:
-        status, records = self._member.consensus.status(), self._member.all_records()
+        status, records = self._member.consensus.status(), self._member.roster.all_records()
         listed = dict.fromkeys((*status.voters, *status.learners, *records))
         items = [self._known(member_id, status, records) for member_id in listed]
         config = self._member.config

@@ -52,7 +52,7 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     agent = Agent(settings, core, data / "agent", lambda: load_of(probe))
     machines = NodeRouter(config.name, agent, core, access)
     errands = CallHandler(machines.served, access)
-    agent.on_errands = errands.take
+    agent.heartbeats.on_errands = errands.take
     probe.count_tasks = lambda: agent.running
     work = [
         asyncio.create_task(agent.run(), name="agent"),

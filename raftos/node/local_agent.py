@@ -20,11 +20,12 @@ import msgspec
 
 from raftos.agent import capacity
 from raftos.agent.accounts import UID_RANGE, Accounts, can_switch_to
-from raftos.agent.agent import Agent, Settings
+from raftos.agent.agent import Agent
 from raftos.agent.containers import ContainerEngine
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import NodeRouter, RunErrand
+from raftos.agent.settings import Settings
 from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
 from raftos.client.core import Core

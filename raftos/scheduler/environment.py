@@ -28,7 +28,7 @@ def with_environment(member: Member, task: int, work: Work) -> Work | None:
             return None
     if work.spec.access is not None and work.origin is not None:
         variables["RAFTOS_TOKEN"] = member.credentials.task_token(task, work.token, work.origin.principal)
-        variables["RAFTOS_ENDPOINTS"] = ",".join(member.endpoints())
+        variables["RAFTOS_ENDPOINTS"] = ",".join(member.roster.endpoints())
     if work.together > 1:
         variables |= member.read_now(lambda db: _head_variables(db, work))
     return msgspec.structs.replace(work, environment=variables) if variables else work

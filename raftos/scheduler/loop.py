@@ -236,7 +236,7 @@ class SchedulerTerm:
 
     def _forgotten(self) -> list[Command]:
         """Forget machines that were members and are none any more, once they are silent and have no tasks."""
-        members = self._member.records()
+        members = self._member.roster.records()
         return [
             agents.Forget(name)
             for name, node in self._cache.nodes.items()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.agent.agent import pick_ports
+from raftos.agent.ports import pick_ports
 from tests.cluster.daemons import wait_until
 from tools.markdown import ROOT, blocks
 

@@ -207,7 +207,7 @@ def test_a_member_cut_off_still_answers_for_itself(tmp_path: Path) -> None:
         assert status.leader is None
         assert [node.state for node in status.nodes] == ["alive", "unreachable", "unreachable"]
         with pytest.raises(NoQuorum):
-            api.member.leader()
+            api.member.roster.leader()
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
@@ -228,12 +228,12 @@ def test_stale_reads_grow_older_while_the_member_is_cut_off(tmp_path: Path) -> N
     """Age counts from the last moment this member knew itself up to date."""
 
     async def scenario(api: Api) -> None:
-        assert api.member.age_ms() == 0
+        assert api.member.reads.age_ms() == 0
         api.cluster.cut("id-n1")
         await asyncio.sleep(0.05)
-        assert 40 <= api.member.age_ms() < 5_000
+        assert 40 <= api.member.reads.age_ms() < 5_000
         api.cluster.heal("id-n1")
-        assert api.member.age_ms() == 0
+        assert api.member.reads.age_ms() == 0
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
@@ -286,7 +286,7 @@ async def refusals(member: Member) -> list[str]:
         *await member.submit(MEMBER, [(None, kv.Put("b", b""))], soon()),
         *await member.query(MEMBER, [kv.Get("a")], "linearizable", soon()),
         *await member.query(MEMBER, [kv.Get("a")], "stale", soon()),
-        *await asyncio.gather(member.past_events(0, 1_000), return_exceptions=True),
+        *await asyncio.gather(member.reads.past_events(0, 1_000), return_exceptions=True),
     ]
     assert [type(each) for each in said] == [NotReady] * 4
     return [str(each) for each in said]

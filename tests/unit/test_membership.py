@@ -329,7 +329,7 @@ def test_without_a_majority_nothing_changes(tmp_path: Path) -> None:
 
 def unreadable(api: Api, monkeypatch: pytest.MonkeyPatch, kinds: tuple[type, ...]) -> None:
     """The disk of the member that is asked gives these answers no more."""
-    for reader in (api.member._loop_reader, api.member._thread_reader):
+    for reader in (api.member.reads._loop_reader, api.member.reads._thread_reader):
         honest = reader.query
 
         def query(asked: Any, honest: Any = honest) -> Any:
@@ -350,7 +350,7 @@ def test_a_member_that_cannot_read_its_state_says_so(tmp_path: Path, monkeypatch
         asked = (
             service.show(SHOW, ME, soon()), service.join(N4, ME, soon()),
             service.promote(Promote("n2"), ME, soon()), service.remove(Remove("n3"), ME, soon()),
-            api.member.transfer("n2", soon()), api.member.register(),
+            api.member.roster.transfer("n2", soon()), api.member.register(),
         )  # fmt: skip
         for each in asked:
             with pytest.raises(NotReady, match="try another member"):

@@ -24,8 +24,9 @@ from raftos.api.http.requests import checked_timeout_ms, content_type, timeout_m
 from raftos.api.http.responses import JSON, MSGPACK, Response, encode_json, encode_msgpack, error_body
 from raftos.api.routes.domains import value_of
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, TooLarge
-from raftos.member.member import Consistency, Member
+from raftos.member.member import Member
 from raftos.member.proposer import Write
+from raftos.member.reads import Consistency
 from raftos.rpc.base import Identity
 from raftos.state.command import Query
 from raftos.state.domains.table import OFFERED, QUERIES
@@ -81,8 +82,8 @@ class BatchRoute:
         until = time.monotonic() + wait_ms / 1000
         outcomes = await self._run(request.who, items, until)
         if kind == MSGPACK:
-            return Response(200, _render_msgpack(items, outcomes, self._member.leader_name), MSGPACK)
-        return Response(200, _render_json(items, outcomes, self._member.leader_name))
+            return Response(200, _render_msgpack(items, outcomes, self._member.roster.leader_name), MSGPACK)
+        return Response(200, _render_json(items, outcomes, self._member.roster.leader_name))
 
     async def _run(self, who: Identity, items: Sequence[Item | RaftosError], until: float) -> list[Outcome]:
         outcomes: list[Outcome] = list(items)

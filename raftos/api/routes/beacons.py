@@ -29,4 +29,4 @@ class BeaconService:
         return Listed([self._named(beacon) for beacon in self._member.beacons.listed(wanted.topic)])
 
     def _named(self, beacon: Beacon) -> Beacon:
-        return msgspec.structs.replace(beacon, member=self._member.name_of(beacon.member))
+        return msgspec.structs.replace(beacon, member=self._member.roster.name_of(beacon.member))

@@ -35,10 +35,10 @@ class ClusterService:
         return await self._member.status()
 
     async def _leader(self, _: ShowLeader, _who: Identity, _deadline: float) -> Leader:
-        return self._member.leader()
+        return self._member.roster.leader()
 
     async def _transfer(self, wanted: Transfer, _who: Identity, deadline: float) -> Transferred:
-        return Transferred(await self._member.transfer(wanted.target, deadline))
+        return Transferred(await self._member.roster.transfer(wanted.target, deadline))
 
     async def _seed(self, _: ShowSeed, _who: Identity, _deadline: float) -> Seed:
         config = self._member.config

@@ -61,5 +61,5 @@ async def _answer(member: Member, file: Path, request: Request) -> Response:
 
 def _endpoints(member: Member) -> list[str]:
     """The other members, as far as an address can stand in a header."""
-    known = {record.endpoint for record in member.records().values()} - {member.endpoint}
+    known = {record.endpoint for record in member.roster.records().values()} - {member.endpoint}
     return sorted(each for each in known if each.isascii() and not set(each) & set(" ;,\r\n'"))

@@ -15,8 +15,9 @@ from raftos.api.http.connection import Request
 from raftos.api.http.requests import content_type, deadline
 from raftos.api.http.responses import JSON, Response, encode_json
 from raftos.errors import InvalidInput, RaftosError
-from raftos.member.member import Consistency, Member
+from raftos.member.member import Member
 from raftos.member.proposer import Outcome, Write
+from raftos.member.reads import Consistency
 from raftos.state.command import Command, Query, tag_of
 from raftos.state.domains.services import FindInstances
 from raftos.state.domains.table import OFFERED, QUERIES
@@ -105,7 +106,7 @@ def _query_handler(member: Member, kind: type[Query]) -> Handler:
         [value] = await member.query(request.who, [query], consistency, until)
         if isinstance(value, RaftosError):
             raise value
-        age = f"Raftos-Age-Ms: {member.age_ms()}\r\n" if consistency == "stale" else ""
+        age = f"Raftos-Age-Ms: {member.reads.age_ms()}\r\n" if consistency == "stale" else ""
         return Response(200, encode_json(codec.readable(codec.plain(value))), headers=age)
 
     return answer

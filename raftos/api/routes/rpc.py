@@ -48,9 +48,9 @@ def _handler(member: Member, served: Served, dress: Dress | None) -> Handler:
         try:
             given = await serve(wanted, request.who, until)
         except RaftosError as error:
-            member.done(request.who, verb.name, wanted, error)
+            member.writes.done(request.who, verb.name, wanted, error)
             raise
-        member.done(request.who, verb.name, wanted, None)
+        member.writes.done(request.who, verb.name, wanted, None)
         given, headers = dress(request, wanted, given) if dress else (given, "")
         if isinstance(given, Response):  # It sends its body piece by piece.
             return given

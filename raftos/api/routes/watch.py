@@ -185,7 +185,7 @@ class Streams:
                 error = await watcher.ended
             except RaftosError as reason:
                 error = reason
-            watcher.send(sse.ending(error, self._member.leader_name()))
+            watcher.send(sse.ending(error, self._member.roster.leader_name()))
         finally:
             self._leave(watcher)
 
@@ -196,13 +196,17 @@ class Streams:
         more = True
         while more:
             if watcher.position < member.machine.revision:
-                more = self._send_page(watcher, await member.past_events(watcher.position, PAGE_BYTES, wants))
+                more = self._send_page(
+                    watcher, await member.reads.past_events(watcher.position, PAGE_BYTES, wants)
+                )
                 await watcher.outlet.drained()
             if watcher.ended.done():
                 return
             if not more or watcher.position == member.machine.revision:
                 # From here to `_go_live` nothing may wait.
-                more = self._send_page(watcher, member.latest_events(watcher.position, latest_bytes, wants))
+                more = self._send_page(
+                    watcher, member.reads.latest_events(watcher.position, latest_bytes, wants)
+                )
         self._go_live(watcher)
 
     def _send_page(self, watcher: Watcher, page: Page) -> bool:
@@ -384,7 +388,7 @@ class Streams:
 
     def _bookmark(self) -> bytes:
         member = self._member
-        return sse.bookmark(member.machine.revision, member.config.name, member.age_ms())
+        return sse.bookmark(member.machine.revision, member.config.name, member.reads.age_ms())
 
 
 def read_wish(request: Request) -> WatchOptions:

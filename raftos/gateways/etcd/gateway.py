@@ -304,7 +304,7 @@ class Gateway:
         return wire.filled({"alarms": found})
 
     def _member_id(self, name: str) -> str:
-        ids = {record.name: member_id for member_id, record in self._member.records().items()}
+        ids = {record.name: member_id for member_id, record in self._member.roster.records().items()}
         return str(_number(ids.get(name, name)))
 
     async def _members(self, _: wire.Nothing, _who: Identity, _deadline: float) -> Json:
@@ -331,7 +331,7 @@ class Gateway:
         except Unauthorized as error:
             self.refusals.note("credential", who.address, error.message)
             raise InvalidInput("etcdserver: authentication failed, invalid user ID or password") from None
-        self._member.done(who, LOGIN.name, login, None)
+        self._member.writes.done(who, LOGIN.name, login, None)
         return {"header": self._header(self._member.machine.tallies[etcd.REVISION] + 1), "token": str(token)}
 
 

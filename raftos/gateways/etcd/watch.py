@@ -156,4 +156,4 @@ class Watching:
         return False
 
     def _is_lost(self) -> bool:
-        return self._member.age_ms() > LOST_S * 1000
+        return self._member.reads.age_ms() > LOST_S * 1000

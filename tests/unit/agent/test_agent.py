@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from raftos.agent.agent import Agent, Settings
+from raftos.agent.agent import Agent
+from raftos.agent.settings import Settings
 from raftos.agent.supervisor.run import boot_s
 from raftos.levels import LEVEL
 from raftos.rpc.agents import About, Load

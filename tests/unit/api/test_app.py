@@ -362,7 +362,7 @@ def test_a_bug_in_a_query_is_a_fault_too(tmp_path: Path, monkeypatch: pytest.Mon
         def broken(_query: object) -> object:
             raise RuntimeError("inside")
 
-        monkeypatch.setattr(api.member._loop_reader, "query", broken)
+        monkeypatch.setattr(api.member.reads._loop_reader, "query", broken)
         fault = await asyncio.wait_for(api.get("/v1/kv/get?key=a"), 5)
         assert (fault.status, fault.code) == (500, "fault")
         assert "inside" not in fault.sentence
@@ -404,7 +404,7 @@ def test_what_members_alone_propose_is_no_route(tmp_path: Path) -> None:
         for first, second in (in_msgpack, in_json):
             assert first["error"]["code"] == "invalid"
             assert "ok" in second
-        assert "id-n1" in api.member.records()
+        assert "id-n1" in api.member.roster.records()
 
     run(tmp_path, scenario)
 

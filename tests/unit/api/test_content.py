@@ -166,7 +166,7 @@ def test_a_bad_upload_leaves_nothing(
         assert (await api.get("/v1/files/list")).json["items"] == []
         async with asyncio.timeout(10):
             while not api.files.store.disk.is_empty():
-                for command in await api.member.due(api.member.consensus.cluster_time_ms()):
+                for command in await api.member.reads.due(api.member.consensus.cluster_time_ms()):
                     await api.member.submit_own(command, 1e9)
                 await asyncio.sleep(0.01)
 

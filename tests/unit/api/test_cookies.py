@@ -107,7 +107,7 @@ def test_a_code_lets_one_browser_in(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         noted: list[tuple[Any, ...]] = []
-        api.member.on_done = lambda *said: noted.append(said)
+        api.member.writes.on_done = lambda *said: noted.append(said)
         code = (await api.post("/v1/login/code", {})).json["code"]
         late = (await api.post("/v1/login/code", {})).json["code"]
         own = await page(api, wanted={"code": code, "cookie": True})

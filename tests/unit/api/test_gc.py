@@ -29,7 +29,7 @@ def test_collecting_never_takes_a_chunk_from_a_file(tmp_path: Path) -> None:
         async def collect() -> None:
             nonlocal collected
             while True:
-                for command in await api.member.due(api.member.consensus.cluster_time_ms()):
+                for command in await api.member.reads.due(api.member.consensus.cluster_time_ms()):
                     await api.member.submit_own(command, 1e9)
                 collected += len(await api.files.gc.collect(names))
                 await asyncio.sleep(0)

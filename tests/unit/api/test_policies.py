@@ -122,7 +122,7 @@ def test_lists_are_filtered_before_the_limit(tmp_path):
         assert await page("files/list", "size_bytes", "next") == ([0], None)
         assert await page("files/walk?limit=2", "name", "more") == (["top/b", "top/d"], False)
         assert await page("chat/search?text=word&limit=2", "room", "more") == (["d", "b"], False)
-        for indexing in await api.member.due(api.consensus.cluster_time_ms()):
+        for indexing in await api.member.reads.due(api.consensus.cluster_time_ms()):
             await api.member.submit_own(indexing, time.monotonic() + 30)
         assert await page("chat/search?text=word&limit=2", "room", "more") == (["d", "b"], False)
 

@@ -348,7 +348,7 @@ def test_the_audit_says_where_each_command_came_from(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         heard: list[str] = []
-        api.member.on_done = lambda _who, address, *_: heard.append(address)
+        api.member.writes.on_done = lambda _who, address, *_: heard.append(address)
         body = b'{"name": "kv.keys", "most": 5}'
         head = (
             f"POST /v1/quota/set HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\nContent-Type: application/json\r\n"

@@ -360,7 +360,7 @@ def test_a_member_whose_removal_was_undone_is_dialled_as_before(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A leader follows a removal that it has appended; the next one may have the log without it."""
-    monkeypatch.setattr("raftos.consensus.driver._FAREWELL_S", 0.1)
+    monkeypatch.setattr("raftos.consensus.addresses.FAREWELL_S", 0.1)
 
     async def scenario() -> None:
         async with leading(tmp_path) as (consensus, _):
@@ -450,8 +450,8 @@ def test_what_is_no_message_closes_the_link_and_stops_nobody(
 ) -> None:
     async def scenario() -> None:
         async with leading(tmp_path) as (driver, _):
-            monkeypatch.setattr(driver._peer_rpc, "_send", lambda *_: True)
-            asked = asyncio.ensure_future(driver._peer_rpc.ask("m2", 1, 0, b"", 5))
+            monkeypatch.setattr(driver._router.rpc, "_send", lambda *_: True)
+            asked = asyncio.ensure_future(driver._router.rpc.ask("m2", 1, 0, b"", 5))
             await asyncio.sleep(0)
             with pytest.raises(messages.Malformed):
                 driver.received("m2", 1, [frame])

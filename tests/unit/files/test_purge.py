@@ -24,7 +24,7 @@ def test_member_that_spares_chunks_deletes_only_purged_ones(tmp_path):
         await fs.rm("/d", recursive=True)
         assert await fs.retained_bytes("/d") == 300_005
         await fs.purge("/d")
-        while due := await api.member.due(api.member.consensus.cluster_time_ms()):
+        while due := await api.member.reads.due(api.member.consensus.cluster_time_ms()):
             await api.member.submit_own(due[0], 1e9)
         names = [name_of(each) for each in (unknown, *contents)]
         await until(lambda: api.files.store.disk.has(names) == {names[0]})

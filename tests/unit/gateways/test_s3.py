@@ -67,7 +67,7 @@ class Served:
 
         async def expire() -> None:
             member = self.api.member
-            while commands := await member.due(member.consensus.cluster_time_ms()):
+            while commands := await member.reads.due(member.consensus.cluster_time_ms()):
                 for command in commands:
                     await member.submit_own(command, time.monotonic() + 10)
 

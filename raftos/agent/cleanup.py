@@ -1,0 +1,43 @@
+"""Removes the working directories of finished tasks."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from raftos.agent.certificates import TLS_SUFFIX
+from raftos.agent.supervisor.commands import is_own_folder
+
+_log = structlog.get_logger(__name__)
+
+
+def remove_finished(work: Path, runs: Iterable[str]) -> None:
+    for run in runs:
+        if os.access(left := f"{work}/{run}", os.F_OK):
+            _remove_tree(left)
+
+
+def remove_leftovers(work: Path, is_running: Callable[[str], bool]) -> None:
+    """Remove the directories of all tasks that no longer run.
+
+    The parent directory may be world-writable, so `work` could be another user's link to anything.
+    """
+    with suppress(FileNotFoundError):
+        if not is_own_folder(str(work)):
+            _log.error("cannot run tasks: another user owns the task directory", folder=str(work))
+            return
+        for folder in work.iterdir():
+            if not is_running(folder.name.removesuffix(TLS_SUFFIX)):
+                _remove_tree(str(folder))
+
+
+def _remove_tree(folder: str) -> None:
+    try:
+        shutil.rmtree(folder, ignore_errors=True)
+    except RecursionError:
+        _log.warning("a task's directory is nested too deeply; remove it with `rm -r`", folder=folder)

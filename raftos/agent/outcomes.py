@@ -1,0 +1,52 @@
+"""Turns the end of a command into the outcome that is reported to the cluster."""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftos.agent.attempts import attempt_of
+from raftos.agent.supervisor_client import End, Ended
+from raftos.rpc import agents
+from raftos.state.domains.tasks import MAX_REASON_BYTES, RESULT_DROPPED, Usage
+
+TIME_LIMIT_CODE = 124
+KILLED_CODE = 137
+
+
+def ended_of(event: Ended, own_reason: str = "") -> agents.Ended:
+    """The end of a command, as the cluster is told it."""
+    end, attempt = event.end, attempt_of(event.run)
+    code, reason = _outcome(end)
+    return agents.Ended(
+        attempt.task,
+        attempt.attempt,
+        exit_code=code,
+        reason=(own_reason or reason).encode()[:MAX_REASON_BYTES].decode(errors="ignore"),
+        started=not end.is_broken,
+        result="" if end.result is None else msgspec.json.encode(end.result).decode(),
+        usage=Usage(
+            wall_ms=round(end.ran_s * 1000),
+            cpu_ms=round(end.cpu_s * 1000),
+            memory_mib_s=end.byte_seconds >> 20,
+            peak_memory=end.peak_bytes,
+            output_bytes=end.output_bytes,
+        ),
+    )
+
+
+def _outcome(end: End) -> tuple[int | None, str]:
+    match end.reason:
+        case "lease":
+            return None, "the node lost contact with the cluster"
+        case "unenforced":
+            return None, "its node could not enforce its limits"
+        case "time_limit":
+            return TIME_LIMIT_CODE, "it reached its time limit"
+        case _ if end.exit_code == 0 and end.result_error:
+            return 0, f"{RESULT_DROPPED}: {end.result_error}"
+        case "memory_limit":
+            return end.exit_code or KILLED_CODE, "it used more memory than it requested"
+        case "exited" if end.exit_code == 0:
+            return 0, ""
+        case _:
+            return end.exit_code, end.message

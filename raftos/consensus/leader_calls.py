@@ -1,0 +1,68 @@
+"""Routes RPCs between members: to the member's own handler, or to the leader for a transfer or a change."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from raftos.consensus.base import Handler
+from raftos.consensus.calls import Calls, Handover, LeaderCall, decode_call, encode_call
+from raftos.consensus.links.transport import Transport
+from raftos.consensus.peer_rpc import PeerRpc
+from raftos.consensus.raft.replica import Replica
+from raftos.errors import (
+    Unreachable,
+)
+
+_MEMBER, _DRIVER = 0, 1
+"""RPC channels: the member's handler, and the calls that only the leader serves."""
+
+
+class CallRouter:
+    """`kick` schedules a step of the replica."""
+
+    def __init__(
+        self, replica: Replica, calls: Calls, transport: Transport, kick: Callable[[], None], handle: Handler
+    ) -> None:
+        self._replica = replica
+        self._calls = calls
+        self._kick = kick
+        self.rpc = PeerRpc(transport.send, self._answer)
+        self._handle = handle
+
+    async def ask(self, peer: str, body: bytes, timeout_s: float) -> bytes:
+        """Send a request to a peer's handler. Raises Unreachable, or the peer's error."""
+        return await self._ask(peer, _MEMBER, body, timeout_s)
+
+    async def _answer(self, peer: str, channel: int, body: bytes) -> bytes:
+        if channel == _DRIVER:
+            if not self._replica.core.is_leader:
+                raise Unreachable("this member is not the leader; try again")
+            call, timeout_s = decode_call(body)
+            return msgspec.msgpack.encode(await self._lead(call, time.monotonic() + timeout_s))
+        return await self._handle(peer, body)
+
+    async def call_leader(self, call: LeaderCall, deadline: float) -> Any:
+        """Have the leader do it, whoever that is. Raises what it refuses with, Unreachable, NoQuorum."""
+        leader = self._replica.core.leader
+        if leader is None or leader == self._replica.core.member_id:
+            return await self._lead(call, deadline)
+        timeout_s = max(0.0, deadline - time.monotonic())
+        answer = await self._ask(leader, _DRIVER, encode_call(call, timeout_s), timeout_s + 0.2)
+        return msgspec.msgpack.decode(answer)
+
+    async def _lead(self, call: LeaderCall, deadline: float) -> Any:
+        waiting, now = self._calls.new(), time.monotonic()
+        if isinstance(call, Handover):
+            self._replica.transfer(now, waiting, call.target_id, deadline)
+        else:
+            self._replica.change(now, waiting, call, deadline)
+        self._kick()
+        return await waiting
+
+    async def _ask(self, peer: str, channel: int, body: bytes, timeout_s: float) -> bytes:
+        generation = self._replica.core.links.get(peer)
+        return await self.rpc.ask(peer, generation, channel, body, timeout_s)

@@ -1,0 +1,88 @@
+"""The names, ids and endpoints of the members, as this member knows them, and who leads."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftos.config import Config
+from raftos.consensus.base import Consensus
+from raftos.errors import (
+    Conflict,
+    NoQuorum,
+    NotFound,
+    RaftosError,
+)
+from raftos.member.reads import StateReads
+from raftos.rpc.cluster import Leader
+from raftos.state.domains import members
+
+
+class Roster:
+    def __init__(self, config: Config, consensus: Consensus, reads: StateReads) -> None:
+        self._config = config
+        self._consensus = consensus
+        self._reads = reads
+
+    def records(self) -> dict[str, Any]:
+        """What the cluster has agreed about its members, by id; nothing where that cannot be read.
+
+        From this member's own state, to be shown and for names; what is decided by it takes `all_records`.
+        """
+        try:
+            return self.all_records()
+        except RaftosError:
+            return {}
+
+    def all_records(self) -> dict[str, Any]:
+        """The same, and all of it. Raises NotReady."""
+        if isinstance(listed := self._reads.query_now(members.List()), RaftosError):
+            raise listed
+        return {record.id: record for record in listed.items}
+
+    def endpoints(self) -> list[str]:
+        """Where clients find those that belong to the cluster, as far as this member knows."""
+        status, records = self._consensus.status(), self.records()
+        known = (records.get(each) or self._config.voter(each) for each in (*status.voters, *status.learners))
+        return sorted({each.endpoint for each in known if each and each.endpoint})
+
+    def name_of(self, member_id: str) -> str:
+        known = self._reads.query_now(members.Get(id=member_id))
+        voter = self._config.voter(member_id) if isinstance(known, RaftosError) else known
+        return voter.name if voter else member_id
+
+    def leader_name(self) -> str | None:
+        """The leader's name as far as this member knows, without waiting."""
+        leader_id = self._consensus.status().leader_id
+        return self.name_of(leader_id) if leader_id else None
+
+    def leader(self) -> Leader:
+        """The leader this member follows. Raises NoQuorum when it knows none."""
+        status = self._consensus.status()
+        if status.leader_id is None:
+            raise NoQuorum("no leader is known: a majority of the members cannot be reached")
+        record = self.records().get(status.leader_id) or self._config.voter(status.leader_id)
+        endpoint = record.endpoint if record else ""
+        return Leader(self.name_of(status.leader_id), status.leader_id, endpoint, status.term)
+
+    async def transfer(self, target: str | None, deadline: float) -> str:
+        """Hand leadership to a member (name or id), or to the best follower; the new leader's name.
+
+        Raises NotFound, Conflict, InvalidInput, Unavailable.
+        """
+        target_id = self.id_of(target) if target else None
+        try:
+            return self.name_of(await self._consensus.transfer(target_id, deadline))
+        except Conflict as error:
+            raise type(error)(self.with_names(error.message)) from error
+
+    def with_names(self, message: str) -> str:
+        """What consensus says, which knows members by their ids alone, as people know them."""
+        for known in (*self.records().values(), *self._config.voters):
+            message = message.replace(known.id, known.name)
+        return message
+
+    def id_of(self, name_or_id: str) -> str:
+        for known in (*self.all_records().values(), *self._config.voters):
+            if name_or_id in {known.id, known.name}:
+                return str(known.id)
+        raise NotFound(f"no member is called {name_or_id!r}; `raftos node ls` lists them")

@@ -1,0 +1,196 @@
+"""Authorizes, validates and proposes writes, and reports the audited ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+
+import msgspec
+
+from raftos.consensus.base import Consensus
+from raftos.errors import (
+    Denied,
+    InvalidInput,
+    RaftosError,
+    Unauthorized,
+)
+from raftos.levels import FIRST_LEVEL, LEVEL, POLICIES_SINCE
+from raftos.member import (
+    disk_guard,
+    ownership,
+)
+from raftos.member.admission import Admission, in_order
+from raftos.member.authorizer import Authorizer
+from raftos.member.feature_gate import not_enabled
+from raftos.member.policy.rules import Rule
+from raftos.member.policy.secrets import check_spec
+from raftos.member.proposer import Outcome, Proposer, Settle, Write, unsettled
+from raftos.member.reads import StateReads
+from raftos.member.roster import Roster
+from raftos.member.secret_cipher import SecretCipher
+from raftos.member.signatures import check_signatures
+from raftos.member.trigger_sources import check_source
+from raftos.member.trust import StateTrust
+from raftos.rpc import roles
+from raftos.rpc.base import MEMBER, Identity
+from raftos.state.command import REQUEST_ID_BYTES, Command, tag_of
+from raftos.state.domains import access, agents, chat, ledger, tasks, triggers
+from raftos.state.features import required_level
+from raftos.state.machine import Machine
+
+Done = Callable[[str, str, str, str, RaftosError | None], None]
+"""`done(who, address, action, subject, error)`."""
+
+_SUBJECTS = ("user", "target", "node", "name", "id")
+"""Fields that say what a command or a verb is about, the best first."""
+
+_PREPARED = (agents.Forget, tasks.Cancel, tasks.Retry, ledger.PostTransfers, ledger.PlaceHold)
+
+
+class WritePath:
+    def __init__(
+        self,
+        consensus: Consensus,
+        machine: Machine,
+        *,
+        authorizer: Authorizer,
+        trust: StateTrust,
+        guard: disk_guard.DiskGuard,
+        reads: StateReads,
+        roster: Roster,
+        cipher: SecretCipher,
+    ) -> None:
+        self._consensus = consensus
+        self._machine = machine
+        self._authorizer = authorizer
+        self._trust = trust
+        self._disk_guard = guard
+        self._reads = reads
+        self._roster = roster
+        self._spec_rule = Rule(lookup=partial(check_spec, cipher))
+        self._proposer = Proposer(consensus)
+        self.on_done: Done = lambda *_: None
+        """Called for each request that the audit log records."""
+        self.settle: Settle | None = None
+        """Ensures that an upload's chunks have enough replicas before its file is committed."""
+
+    async def submit(self, who: Identity, writes: Sequence[Write], deadline: float) -> list[Outcome]:
+        """Agree on commands; one outcome for each, in order: its encoded `Ok`, or the error it met.
+
+        A command comes with its request id, or with None to have one made (`proposer.py`).
+        """
+        batch = await self._admit_all(who, writes, deadline)
+        refused, others = batch.refused, batch.others
+        if others:
+            refused |= await self._authorizer.look_up(who, self._secret_lookups(who, others), deadline)
+            refused |= await ownership.refusals(who, others, self._consensus, self._reads.read_now, deadline)
+        if batch.lookups:  # These errors replace those of the ownership check, which name other users.
+            refused |= await self._authorizer.look_up(who, batch.lookups, deadline)
+        if self._disk_guard.is_rejecting and who is not MEMBER:
+            refused = await self._disk_guard.rejections(batch.admitted, deadline) | refused
+            batch.refused = refused
+        if batch.uploads and self.settle:
+            refused |= await unsettled(self.settle, batch.uploads, writes, deadline)
+        accepted = batch.accepted()
+        outcomes = in_order(refused, await self._proposer.propose(accepted, deadline) if accepted else [])
+        for place in sorted({*others, *refused}):
+            (_, command), outcome = writes[place], outcomes[place]
+            self.done(
+                who, tag_of(type(command)), command, outcome if isinstance(outcome, RaftosError) else None
+            )
+        return outcomes
+
+    async def _admit_all(self, who: Identity, writes: Sequence[Write], deadline: float) -> Admission:
+        batch = Admission()
+        for place, write in enumerate(writes):
+            request_id, command = write
+            try:
+                if request_id is not None and len(request_id) != REQUEST_ID_BYTES:
+                    raise InvalidInput(f"`request_id` has to be a version 7 UUID of {REQUEST_ID_BYTES} bytes")
+                if (rule := batch.simple.get(type(command))) is not None:
+                    if rule.check:
+                        rule.check(who, command)
+                    command.validate()
+                    batch.admitted[place] = write
+                    continue
+                rule = self._authorizer.allow(who, tag_of(type(command)), command, internal=command.internal)
+                wanted = self._admit(who, command)
+                if rule.lookup:
+                    batch.lookups[place] = rule, command
+                if isinstance(command, _PREPARED):
+                    batch.simple.clear()  # The credential may expire during the wait.
+                    await self._prepare(command, deadline)
+                batch.admit(place, (request_id, wanted), rule, self._machine.level)
+            except RaftosError as error:
+                batch.refused[place] = error
+        return batch
+
+    async def check_write(self, who: Identity, command: Command, deadline: float) -> None:
+        """Check a command's permission, fields and secrets without proposing it. Raises RaftosError."""
+        self._authorizer.allow(who, tag_of(type(command)), command)
+        lookups = self._secret_lookups(who, {0: (None, self._admit(who, command))})
+        if refused := await self._authorizer.look_up(who, lookups, deadline):
+            raise refused[0]
+
+    async def _prepare(self, command: Command, deadline: float) -> None:
+        """What one of the `_PREPARED` commands needs before it is proposed. Raises RaftosError."""
+        if isinstance(command, ledger.PostTransfers):
+            await check_signatures(command.transfers)
+        elif isinstance(command, ledger.PlaceHold):
+            await check_signatures([command.transfer], command.timeout_ms)
+        elif isinstance(command, agents.Forget):
+            await self._revoke_agent(command.name, deadline)
+        elif isinstance(command, tasks.Cancel | tasks.Retry):
+            ownership.check_id_range(command)
+
+    def _secret_lookups(self, who: Identity, writes: Mapping[int, Write]) -> dict[int, tuple[Rule, Command]]:
+        """The check of each command whose `spec` names secrets. A planner's tasks wait for theirs instead."""
+        return {
+            place: (self._spec_rule, command)
+            for place, (_, command) in writes.items()
+            if (spec := getattr(command, "spec", None)) and spec.secrets and who is not MEMBER
+        }
+
+    def done(
+        self, who: Identity, name: str, wanted: Command | msgspec.Struct, error: RaftosError | None
+    ) -> None:
+        """Have the audit hear of what somebody did, if it is of that kind. Refusals are summed up there."""
+        if who is MEMBER or name not in roles.AUDITED or isinstance(error, Unauthorized | Denied):
+            return
+        if getattr(wanted, "relayed", False) and who.is_holder:  # The member that was asked has noted it.
+            return
+        found = (getattr(wanted, field, None) for field in _SUBJECTS)
+        subject = next((str(value) for value in found if value), "")
+        if isinstance(wanted, access.AttachPolicy | access.DetachPolicy):
+            subject = f"{wanted.name} {wanted.principal}"
+        self.on_done(who.name or subject, who.address, name, subject, error)
+
+    async def _revoke_agent(self, name: str, deadline: float) -> None:
+        """Let a machine in no more that is about to be forgotten.
+
+        In this order, as nobody would know whose token is left if it were only forgotten.
+        """
+        await self._consensus.read_barrier(deadline)
+        found = self._reads.query_now(agents.Get(name))
+        if isinstance(found, agents.Agent) and found.state == "down":
+            await self.submit_own(access.RevokeAgent(found.id), deadline)
+
+    async def submit_own(self, command: Command, deadline: float) -> None:
+        """Agree on a command of this member's own. Raises what it is refused with, Unavailable."""
+        [outcome] = await self.submit(MEMBER, [(None, command)], deadline)
+        if isinstance(outcome, RaftosError):
+            raise outcome
+
+    def _admit(self, who: Identity, command: Command) -> Command:
+        """A command as it is proposed. Raises InvalidInput, NotEnabled, NotReady."""
+        self._trust.require()
+        level = self._machine.level
+        if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):
+            raise not_enabled(tag_of(type(command)), needed, level, self._roster.records().values())
+        command = command if who is MEMBER else ownership.with_origin(roles.signed(command, who), who, level)
+        if isinstance(command, (chat.Post, chat.Edit)) and level >= POLICIES_SINCE:
+            command = msgspec.structs.replace(command, login=who.name)
+        command.validate()
+        if isinstance(command, triggers.PutTrigger):
+            check_source(command.source)
+        return command
