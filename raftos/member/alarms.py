@@ -134,6 +134,10 @@ def _own_trouble(picture: AlarmInputs) -> Iterable[Alarm]:
             yield Alarm(DISK_FULL if full else TROUBLE, f"{report.trouble}{help_is}", name)
         if report.scan_problem and report.lost is None:
             yield Alarm(TROUBLE, f"its state could not be checked: {report.scan_problem}", name)
+        if report.restore_problem:
+            yield Alarm(
+                TROUBLE, f"the restore is not finished, and is retried: {report.restore_problem}", name
+            )
 
 
 def _disks(picture: AlarmInputs) -> Iterable[Alarm]:

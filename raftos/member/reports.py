@@ -73,6 +73,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     scan_problem: str | None = None
     """Why the last scan could not be completed."""
     disk: DiskSpace | None = None
+    restore_problem: str | None = None
+    """Why `start --restore-from` has not restored the file contents yet."""
 
 
 encode_report = msgspec.msgpack.Encoder().encode
