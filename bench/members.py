@@ -23,8 +23,8 @@ import msgspec
 
 from bench.timeline import Strain
 from raftos import Client, config
+from raftos.common.durable import write_json
 from raftos.consensus.snapshots import Header, read_header
-from raftos.durable import write_json
 from raftos_cli.dev.cluster import DevCluster, Member
 from raftos_cli.dev.startup import Leader, Status, ask, bring_up, is_ready
 

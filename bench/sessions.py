@@ -16,7 +16,7 @@ import psutil
 from bench.contents import client_of
 from bench.figures import parse_when_idle
 from bench.raftos_cluster import Raftos
-from raftos.client.session_streams import AsyncSessionStream
+from raftos.client.sessions.streams import AsyncSessionStream
 
 
 async def exchange(terminal: AsyncSessionStream, keys: bytes, pattern: bytes) -> re.Match[bytes]:

@@ -15,7 +15,7 @@ from bench.contents import made, processor_s
 from bench.figures import median, parse_when_idle
 from bench.raftos_cluster import Raftos
 from raftos import Client
-from raftos.client.transfer import chunker
+from raftos.client.files import chunker
 from raftos.levels import LEVEL
 
 ROUNDS, ROUND_BYTES = 6, 128 * 2**20

@@ -53,25 +53,25 @@ PARTS = {
     REST: Part(
         "clusters of real daemons, and every nightly test that no other part names",
         # Its environment alone has s3fs, which wants a botocore of its own.
-        modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/test_s3.py", "-k", "fsspec"),),
+        modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/files/test_s3.py", "-k", "fsspec"),),
         packages=("fuse3", "rclone", "restic", "s3cmd"),
     ),
     "backup": Part(
         "backup and restore, and a job on Python's standard library from start to end",
-        ("tests/cluster/test_backup.py", "tests/cluster/test_stdlib_job.py"),
+        ("tests/cluster/backup/test_backup.py", "tests/cluster/compute/test_stdlib_job.py"),
         packages=("curl",),
     ),
     "restore": Part(
         "restores, and recovery from a lost quorum",
         (
-            "tests/cluster/test_restore.py",
-            "tests/cluster/test_disaster_recovery.py",
+            "tests/cluster/backup/test_restore.py",
+            "tests/cluster/backup/test_disaster_recovery.py",
             "tests/damage/test_backups.py",
         ),
     ),
     "jobs": Part(
         "`raftos run` and flows, also on isolated nodes and while a node is killed",
-        ("tests/cluster/test_jobs.py", "tests/cluster/test_flows.py"),
+        ("tests/cluster/compute/test_jobs.py", "tests/cluster/compute/test_flows.py"),
         packages=("python3",),
     ),
     "bundled": Part(
@@ -81,7 +81,7 @@ PARTS = {
     ),
     "portable": Part(
         "the client under Wine, its types for macOS and Windows, and `fs sync` compared with rsync",
-        ("tests/portable", "tests/cluster/test_rsync.py"),
+        ("tests/portable", "tests/cluster/files/test_rsync.py"),
         packages=("binutils", "rsync", "wine", "wine64"),
         workers=0,
     ),
@@ -89,12 +89,12 @@ PARTS = {
     "kills": Part(
         "members that are killed, paused or too few, one after another or all at once",
         (
-            "tests/cluster/test_failover.py",
-            "tests/cluster/test_handover.py",
-            "tests/cluster/test_kill.py",
-            "tests/cluster/test_lost_data.py",
-            "tests/cluster/test_no_quorum.py",
-            "tests/cluster/test_pause.py",
+            "tests/cluster/consensus/test_failover.py",
+            "tests/cluster/consensus/test_handover.py",
+            "tests/cluster/consensus/test_kill.py",
+            "tests/cluster/consensus/test_lost_data.py",
+            "tests/cluster/consensus/test_no_quorum.py",
+            "tests/cluster/consensus/test_pause.py",
         ),
     ),
     "damage": Part(
@@ -105,21 +105,23 @@ PARTS = {
     "space": Part(
         "small disks, purging and compaction",
         (
-            "tests/cluster/test_compaction.py",
-            "tests/cluster/test_file_space.py",
-            "tests/cluster/test_small_disks.py",
+            "tests/cluster/disks/test_compaction.py",
+            "tests/cluster/files/test_file_space.py",
+            "tests/cluster/disks/test_small_disks.py",
         ),
     ),
-    "services": Part("services through updates, outages and load", ("tests/cluster/test_services.py",)),
+    "services": Part(
+        "services through updates, outages and load", ("tests/cluster/services/test_services.py",)
+    ),
     "triggers": Part(
-        "triggers through leader kills, and `raftos apply`", ("tests/cluster/test_triggers.py",)
+        "triggers through leader kills, and `raftos apply`", ("tests/cluster/compute/test_triggers.py",)
     ),
     "sessions": Part(
         "sessions with their limits and apps, and containers",
         (
-            "tests/cluster/test_sessions.py",
-            "tests/cluster/test_session_apps.py",
-            "tests/cluster/test_containers.py",
+            "tests/cluster/compute/test_sessions.py",
+            "tests/cluster/compute/test_session_apps.py",
+            "tests/cluster/compute/test_containers.py",
         ),
         packages=(
             "busybox-static",
@@ -138,10 +140,12 @@ PARTS = {
     ),
     "discovery": Part(
         "services with dig, HAProxy, Prometheus and Redis, and mutual TLS",
-        ("tests/cluster/test_discovery.py", "tests/cluster/test_mutual_tls.py"),
+        ("tests/cluster/services/test_discovery.py", "tests/cluster/services/test_mutual_tls.py"),
         packages=("bind9-dnsutils", "curl", "haproxy", "openssl", "prometheus", "python3", "redis-server"),
     ),
-    "freezes": Part("task leases through 30 freezes of the leader", ("tests/cluster/test_freezes.py",)),
+    "freezes": Part(
+        "task leases through 30 freezes of the leader", ("tests/cluster/compute/test_freezes.py",)
+    ),
     "endurance": Part(
         "resource leaks under a long mixed load: `tox -e endurance` at half scale",
         modules=(("tests.endurance", "--scale", "0.5"),),
@@ -149,16 +153,16 @@ PARTS = {
     "faults": Part(
         "processes, disks and clocks that fail under load, in short and in long sequences",
         (
-            "tests/cluster/test_bad_disks.py",
-            "tests/cluster/test_changes.py",
-            "tests/cluster/test_clocks.py",
-            "tests/cluster/test_faults.py",
+            "tests/cluster/disks/test_bad_disks.py",
+            "tests/cluster/consensus/test_changes.py",
+            "tests/cluster/consensus/test_clocks.py",
+            "tests/cluster/consensus/test_faults.py",
         ),
         packages=("gcc", "libc6-dev"),
     ),
     "networks": Part(
         "partitions between members, lines that are slow, narrow or cut, and software that wants etcd",
-        ("tests/cluster/test_lines.py", "tests/network", "tests/etcd"),
+        ("tests/cluster/consensus/test_lines.py", "tests/network", "tests/etcd"),
         packages=("iproute2", "nftables", "etcd-server"),
     ),
     "pods": Part(
@@ -197,7 +201,7 @@ PARTS = {
     ),
     "terminal": Part(
         "shells, the terminal chat, the browser, and what the documentation shows of a terminal",
-        ("tests/cluster/test_chattui.py", "tests/docs", "tests/unit/cli", "tests/web"),
+        ("tests/cluster/data/test_chattui.py", "tests/docs", "tests/unit/cli", "tests/web"),
         packages=("chromium", "fonts-dejavu-core", "fish", "zsh"),
     ),
     "deploy": Part(

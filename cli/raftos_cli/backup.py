@@ -12,8 +12,8 @@ import click
 
 from raftos.backup.passphrase import PASSPHRASE, read_passphrase
 from raftos.backup.results import REVOCATIONS, Backup, DamagedBackup, RestoredContents, no_progress
+from raftos.common.portable import require_linux
 from raftos.errors import Conflict, RaftosError
-from raftos.portable import require_linux
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, one_line, print_table

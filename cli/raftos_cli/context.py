@@ -6,7 +6,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from raftos.textinput import MAX_SECRET_BYTES, read_text
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.base import Group, Invocation, Text, context_names, pass_invocation
 from raftos_cli.common.output import Column, print_table
 

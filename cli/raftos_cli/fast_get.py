@@ -14,7 +14,7 @@ import sys
 from base64 import b64decode
 from collections.abc import Sequence
 
-from raftos.home import home
+from raftos.common.home import home
 
 TIMEOUT_S = 1.0
 PLAIN = "http://"

@@ -21,8 +21,8 @@ from typing import Any, NoReturn
 
 import click
 
+from raftos.common.portable import IS_LINUX, require_linux
 from raftos.errors import ErrorBody, InvalidInput, RaftosError
-from raftos.portable import IS_LINUX, require_linux
 from raftos_cli.common.base import Group, Invocation
 from raftos_cli.common.hints import hint_for, hint_for_usage
 from raftos_cli.common.output import AS_JSON, report_error

@@ -16,8 +16,8 @@ from typing import BinaryIO
 
 import click
 
-from raftos.config_env import read_overrides
-from raftos.durable import write_file
+from raftos.common.durable import write_file
+from raftos.config.env import read_overrides
 from raftos.errors import Conflict, NotFound
 from raftos.security import keys
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation

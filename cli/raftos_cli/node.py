@@ -18,7 +18,7 @@ from raftos_cli.status import ask_status, skew
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos.state.domains.tasks.vocabulary import Task
+    from raftos.state.domains.tasks.types import Task
 
 DRAIN_PAUSE_S = 0.5
 REMOVE_S = 30.0

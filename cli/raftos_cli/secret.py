@@ -6,8 +6,8 @@ import sys
 
 import click
 
+from raftos.common.textinput import MAX_SECRET_BYTES, read_bytes, read_text
 from raftos.errors import InvalidInput
-from raftos.textinput import MAX_SECRET_BYTES, read_bytes, read_text
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, print_table

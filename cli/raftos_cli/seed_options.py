@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from raftos.config import API_PORT, Restore, Start, split_address, with_port
-from raftos.config_env import ADDRESSES, read_overrides, variable_of
+from raftos.config.env import ADDRESSES, read_overrides, variable_of
 from raftos.errors import InvalidInput, StartupError
 from raftos_cli.common.base import Text
 

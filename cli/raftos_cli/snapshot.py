@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from raftos.backup.results import REVOCATIONS
+from raftos.common.portable import require_linux
 from raftos.errors import RaftosError
-from raftos.portable import require_linux
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import cell

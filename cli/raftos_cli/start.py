@@ -21,11 +21,11 @@ import click
 import msgspec
 
 from raftos.backup.rejoin import REQUEST_FILE
+from raftos.common.durable import write_file
+from raftos.common.home import home
 from raftos.config import API_PORT, AgentConfig, Config, is_host, save, split_address, with_port
-from raftos.config_env import read_overrides
-from raftos.durable import write_file
+from raftos.config.env import read_overrides
 from raftos.errors import InvalidInput
-from raftos.home import home
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.connect import renew, take_seat

@@ -44,8 +44,8 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
     """Print the keys of the client's own login, as lines that a shell takes."""
     from shlex import quote
 
-    from raftos.durable import write_file
-    from raftos.home import home
+    from raftos.common.durable import write_file
+    from raftos.common.home import home
     from raftos.security.keys import pin_of
 
     made = client.access.s3_keys()

@@ -37,7 +37,7 @@ from raftos.agent.session.monitor import SessionMonitor
 from raftos.agent.settings import Settings
 from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
-from raftos.client.service.identity import DIRECTORY_VARIABLE
+from raftos.client.services.identity import DIRECTORY_VARIABLE
 from raftos.rpc.agents import Assigned, Load
 from raftos.rpc.services import SIGN_INSTANCE
 from raftos.state.domains.tasks import CORE, LARGE_OUTPUT_BYTES

@@ -24,8 +24,8 @@ from raftos.agent.supervisor.commands import make_scratch
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor.spawn import user
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient
-from raftos.client.service import identity
-from raftos.client.service.identity import TlsIdentity
+from raftos.client.services import identity
+from raftos.client.services.identity import TlsIdentity
 from raftos.errors import NotFound, RaftosError, Unavailable
 from raftos.rpc.services import SignInstance, WorkloadCertificate
 from raftos.state.domains.tasks.instance import TlsOptions

@@ -21,8 +21,8 @@ from raftos.agent.certificates import InstanceCertificates
 from raftos.agent.exec import SESSION, Session
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import SupervisorClient, connect
-from raftos.client.service.identity import DIRECTORY_VARIABLE
-from raftos.health import HealthMonitor, probe
+from raftos.client.services.identity import DIRECTORY_VARIABLE
+from raftos.common.health import HealthMonitor, probe
 from raftos.rpc.agents import InstanceReport
 from raftos.rpc.machines import Read
 from raftos.state.domains.services import dns_name

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from raftos.durable import write_json
+from raftos.common.durable import write_json
 
 _log = structlog.get_logger(__name__)
 

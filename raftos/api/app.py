@@ -35,14 +35,14 @@ from raftos.api.routes.snapshots import SnapshotService
 from raftos.api.routes.watch import Streams
 from raftos.errors import Denied, Fault, LimitReached, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
-from raftos.member.access import AccessService
-from raftos.member.compaction import CompactionService
-from raftos.member.contracts import ContractService
-from raftos.member.definitions import DefinitionService
+from raftos.member.auth.access import AccessService
+from raftos.member.handlers.compaction import CompactionService
+from raftos.member.handlers.contracts import ContractService
+from raftos.member.handlers.definitions import DefinitionService
+from raftos.member.handlers.membership import MembershipService
+from raftos.member.handlers.secrets import SecretService
+from raftos.member.handlers.workload_signer import WorkloadSigner
 from raftos.member.member import Member
-from raftos.member.membership import MembershipService
-from raftos.member.secrets import SecretService
-from raftos.member.workload_signer import WorkloadSigner
 from raftos.rpc.access import ENTER, ENTRANCES, LOGIN, LOGOUT
 from raftos.rpc.agents import RETURN, SYNC
 from raftos.rpc.base import Identity, Served

@@ -5,8 +5,8 @@
    own, and a page that rebinds its name has no certificate for it.
 2. **Origin**, when a browser sends one, is this listener's own.
 
-Then the credential in **Authorization** says who asks (`member/credentials.py`), of pages together with a
-cookie (`cookies.py`). Whether they may is decided by `Member.allow`.
+Then the credential in **Authorization** says who asks (`member/auth/credentials.py`), of pages together with
+a cookie (`cookies.py`). Whether they may is decided by `Member.allow`.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from raftos.api.http.responses import Response, error_answer, json_answer
 from raftos.api.routes.access import AuthorityRoute
 from raftos.api.routes.health import livez
 from raftos.errors import NotReady, RaftosError, Unauthorized
-from raftos.member.credentials import Credentials
+from raftos.member.auth.credentials import Credentials
 from raftos.rpc.base import HOLDER
 from raftos.rpc.cluster import SEED, Seed
 from raftos.security.throttle import AuthThrottle

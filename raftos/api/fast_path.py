@@ -35,7 +35,7 @@ from raftos.api.http.responses import Response, time_headers
 from raftos.api.routes.domains import answer_of, path_of, read_write
 from raftos.errors import Fault, InvalidInput, RaftosError
 from raftos.member.member import Member
-from raftos.member.proposer import Write
+from raftos.member.requests.proposer import Write
 from raftos.rpc.base import Identity
 from raftos.state.command import Command
 from raftos.state.domains.table import OFFERED

@@ -1,5 +1,5 @@
 """Backup storage: targets, the repository format, verification and pruning.
 
-Nothing here talks to a cluster, and all of it blocks. `raftos/client/backup.py` moves data between a cluster
+Nothing here talks to a cluster, and all of it blocks. `raftos/client/backup` moves data between a cluster
 and a repository.
 """

@@ -15,7 +15,7 @@ from raftos.backup.catalog import Catalog, catalog_of
 from raftos.backup.index import ChunkIndex, open_index
 from raftos.backup.repository import Manifest, Repository
 from raftos.backup.results import DamagedBackup, Extracted, Progress
-from raftos.durable import make_folder, sync_folder
+from raftos.common.durable import make_folder, sync_folder
 from raftos.errors import Conflict, InvalidInput
 from raftos.state.domains.files.attribute_types import Attributes
 from raftos.state.domains.files.spec import check_path

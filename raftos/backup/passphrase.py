@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.errors import InvalidInput
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 PASSPHRASE = "RAFTOS_BACKUP_PASSPHRASE"  # noqa: S105 - the name of a variable
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from raftos.common.durable import sync_folder, write_json
 from raftos.config import Config, load
-from raftos.durable import sync_folder, write_json
 from raftos.encryption import fscrypt
 from raftos.errors import UNDECODABLE, StartupError
 

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from raftos.backup.results import DamagedBackup
+from raftos.common.portable import IS_LINUX
 from raftos.consensus.snapshots.errors import CorruptSnapshot, NewerSnapshot
 from raftos.consensus.snapshots.format import Decoder, Header, Summary
 from raftos.errors import InvalidInput, RaftosError
 from raftos.levels import unreadable
-from raftos.portable import IS_LINUX
 from raftos.state.restorability import find_fault
 
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Protocol
 
 from raftos.backup.results import TargetError
-from raftos.durable import DRAFT, make_folder, sync_folder, write_file
+from raftos.common.durable import DRAFT, make_folder, sync_folder, write_file
+from raftos.common.portable import lock_file
 from raftos.errors import Conflict, NotFound
-from raftos.portable import lock_file
 
 CONFIG, PACKS, BACKUPS, LOCK = "raftos-backup.json", "packs", "backups", "lock"
 

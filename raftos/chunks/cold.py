@@ -17,8 +17,8 @@ from raftos.chunks.buffers import Buffers
 from raftos.chunks.content import CHUNK_BYTES, Content, Damaged, Full, Missing
 from raftos.chunks.large import PACKED, Large, names_in
 from raftos.chunks.space import space_of
-from raftos.cold_record import RECORD_FILE, ColdRecord, load_record
-from raftos.durable import sync_folder, write_json
+from raftos.common.cold_record import RECORD_FILE, ColdRecord, load_record
+from raftos.common.durable import sync_folder, write_json
 from raftos.errors import StartupError
 
 Protect = Callable[[Path], None]

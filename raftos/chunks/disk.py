@@ -25,7 +25,7 @@ from raftos.chunks.content import Content, Full, Missing, Mistaken, name_of
 from raftos.chunks.large import PACKED, Large, names_in, read_aside
 from raftos.chunks.small import Small
 from raftos.chunks.space import space_of
-from raftos.durable import make_folder
+from raftos.common.durable import make_folder
 
 SMALL_BYTES = 64 * 1024
 """Chunks under this length share a file."""

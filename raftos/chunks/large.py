@@ -34,7 +34,7 @@ from typing import NamedTuple
 
 from raftos.chunks.buffers import PAGE_BYTES, Buffers
 from raftos.chunks.content import NAME_BYTES, Content, Damaged, Missing, packed, verified
-from raftos.durable import sync_folder
+from raftos.common.durable import sync_folder
 
 PACKED = ".lz4"
 PIECE_BYTES = 1024 * 1024

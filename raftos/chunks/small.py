@@ -26,7 +26,7 @@ import structlog
 from raftos.chunks.content import Content, Damaged, Missing
 from raftos.chunks.salvage import DamagedFile
 from raftos.chunks.small_file import Row, SmallFile, create, row_of
-from raftos.durable import make_folder, sync_folder
+from raftos.common.durable import make_folder, sync_folder
 
 FILES_PER_DISK = 32
 MIN_FILE_BYTES = 4 * 1024**2

@@ -16,7 +16,7 @@ from typing import Any
 
 from raftos.chunks.content import NAME_BYTES, Content, Damaged, packed, verified
 from raftos.chunks.salvage import DATABASE, PAGE_BYTES
-from raftos.durable import DRAFT, make_folder, sync_folder
+from raftos.common.durable import DRAFT, make_folder, sync_folder
 
 FREED_PAGES = 256
 """Pages returned to the filesystem in one transaction, which bounds the write-ahead log."""

@@ -34,12 +34,12 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftos.client import secret_auth
-from raftos.durable import write_json
+from raftos.common.durable import write_json
+from raftos.common.home import home
+from raftos.common.portable import lock_file, unlock_file
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.errors import InvalidInput
-from raftos.home import home
-from raftos.portable import lock_file, unlock_file
 from raftos.security import keys
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 MAX_CONTEXTS_BYTES = 64 << 20
 _TOKEN = re.compile("[A-Za-z0-9._-]+")

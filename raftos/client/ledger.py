@@ -18,9 +18,9 @@ from typing import Any
 
 import msgspec
 
+from raftos.client import atomic_file
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
-from raftos.client.transfer import atomic_file
 from raftos.errors import Conflict, InvalidInput
 from raftos.ledger.wallet import Wallet as Wallet
 from raftos.rpc import contracts

@@ -11,8 +11,8 @@ import msgspec
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.common.portable import IS_WINDOWS
 from raftos.errors import InvalidInput
-from raftos.portable import IS_WINDOWS
 from raftos.rpc.machines import (
     EXECUTE,
     MAX_WAIT_MS,

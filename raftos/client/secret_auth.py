@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import os
 
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import API_PORT, EVERYWHERE, split_address, with_port
 from raftos.errors import InvalidInput
 from raftos.security.keys import PLAIN, administrator, pin_of
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 SECRET_FILE = "RAFTOS_SECRET_FILE"  # noqa: S105 - the name of a variable
 

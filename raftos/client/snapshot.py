@@ -10,12 +10,12 @@ from typing import BinaryIO
 import msgspec
 
 from raftos.backup.results import DamagedBackup
+from raftos.client.atomic_file import begun, part_of, place_of, put_in_place, sync, sync_folder
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import Pool, Request
 from raftos.client.http.streaming import Stream
-from raftos.client.transfer.atomic_file import begun, part_of, place_of, put_in_place, sync, sync_folder
 from raftos.errors import InvalidInput, RaftosError, Unavailable
 
 PREPARE_S = 60.0

@@ -19,7 +19,7 @@ from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
 from raftos.client.machines import absolute_cwd
 from raftos.client.secrets import secret_variables
-from raftos.cron import Schedule
+from raftos.common.cron import Schedule
 from raftos.errors import InvalidInput
 from raftos.rpc.definitions import Difference
 from raftos.state.domains import triggers

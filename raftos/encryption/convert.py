@@ -13,10 +13,10 @@ from pathlib import Path
 
 import msgspec
 
-from raftos.cold_record import load_record
+from raftos.common.cold_record import load_record
+from raftos.common.durable import make_folder, sync_folder, write_json
 from raftos.config import Config, load, load_agent, task_directories
-from raftos.config_env import apply_overrides
-from raftos.durable import make_folder, sync_folder, write_json
+from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt, tree
 from raftos.encryption.key_source import KeySource
 from raftos.encryption.keyring import wrap

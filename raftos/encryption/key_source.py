@@ -15,9 +15,9 @@ from pathlib import Path
 
 import msgspec
 
+from raftos.common.textinput import MAX_SECRET_BYTES, decode, read_text
 from raftos.config import AgentConfig, Config
 from raftos.errors import InvalidInput, StartupError
-from raftos.textinput import MAX_SECRET_BYTES, decode, read_text
 
 COMMAND_TIMEOUT_S = 30.0
 

@@ -9,10 +9,10 @@ from typing import Literal
 
 import msgspec
 
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.encryption.fscrypt import KEY_BYTES
 from raftos.encryption.key_source import KeySource
 from raftos.errors import InvalidInput, StartupError
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 _NONCE_BYTES = 12
 _LABEL = b"raftos data keys"

@@ -16,14 +16,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from raftos.common.durable import DRAFT, make_folder, sync_folder, write_file, write_json
+from raftos.common.home import home
 from raftos.config import AgentConfig, Config, load, load_agent, task_directories
-from raftos.config_env import apply_overrides
-from raftos.durable import DRAFT, make_folder, sync_folder, write_file, write_json
+from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt
 from raftos.encryption.key_source import KeySource, configured_source
 from raftos.encryption.keyring import Keyring, load_keyring, wrap
 from raftos.errors import Conflict, StartupError
-from raftos.home import home
 
 PRIVATE = ".private"
 

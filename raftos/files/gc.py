@@ -26,7 +26,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from raftos.durable import write_json
+from raftos.common.durable import write_json
 from raftos.errors import UNDECODABLE, RaftosError
 from raftos.files.groups import Groups
 from raftos.files.peers import Peers

@@ -23,7 +23,7 @@ import structlog
 from raftos.chunks.cold import ColdTier, Protect
 from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.client.contexts import Target
-from raftos.durable import make_folder, write_file
+from raftos.common.durable import make_folder, write_file
 from raftos.errors import RaftosError
 from raftos.files.download import Downloads
 from raftos.files.fsck import Fsck

@@ -24,7 +24,7 @@ from raftos.files.peers import ASK_S, Chunk, Peers
 from raftos.files.pools import abandon
 from raftos.files.store import Store
 from raftos.member.member import Member
-from raftos.member.proposer import Write
+from raftos.member.requests.proposer import Write
 from raftos.state.command import Command
 from raftos.state.domains import files
 from raftos.state.domains.files.queries import claimed_chunks, has_second_segment, moved_chunks

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 
 from raftos.chunks.content import CHUNK_BYTES
-from raftos.member.reports import Report
+from raftos.member.health.reports import Report
 
 FRESH_S = 1.0
 REJECTED_S = 3.0

@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from typing import Protocol
 
-from raftos.body_reader import Inflow
 from raftos.chunks.content import CHUNK_BYTES
+from raftos.common.body_reader import Inflow
 from raftos.errors import NotReady
 from raftos.files.pools import Loan, abandon
 from raftos.files.store import Spool, Store

@@ -8,7 +8,7 @@ for an upload that does not come to its end is given back at once; if this membe
 The memory of a chunk is free again once it is stored, so the client is read no faster than the disks take it.
 
 Short files that come at the same time are claimed, stored and committed together
-(`client/transfer/bundler.py`).
+(`client/files/bundler.py`).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
-from raftos.client.transfer.bundler import Bundler, Chunk, Short
+from raftos.client.files.bundler import Bundler, Chunk, Short
 from raftos.errors import InvalidInput, NoQuorum, NotReady, OutcomeUnknown, Unavailable
 from raftos.files.groups import Groups, choose
 from raftos.files.pools import BUSY, WAIT_S, Loan, abandon

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from raftos.common.textinput import read_lines
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError
 from raftos.ledger.wallet import is_signed
 from raftos.state.domains.ledger import (
@@ -24,7 +25,6 @@ from raftos.state.domains.ledger import (
     LedgerHead,
     block_hash,
 )
-from raftos.textinput import read_lines
 
 MAX_LINE_BYTES = 1 << 20
 

@@ -15,10 +15,10 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from raftos.durable import sync_folder
+from raftos.common.durable import sync_folder
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.errors import Conflict, InvalidInput
 from raftos.state.domains.ledger import LedgerEntry, Signature, Transfer, signed_bytes
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 
 class Wallet:

@@ -20,27 +20,22 @@ from raftos.errors import (
     Unavailable,
 )
 from raftos.levels import FIRST_LEVEL, LEVEL
-from raftos.member import (
-    agent_calls,
-    agent_relay,
-    beacons,
-    content_check,
-    disk_guard,
-    load_history,
-)
-from raftos.member.admission import in_order
-from raftos.member.authorizer import Authorizer
-from raftos.member.credentials import Credentials
-from raftos.member.feature_gate import BOOTSTRAPPING, not_enabled
-from raftos.member.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
+from raftos.member.agents import agent_calls, agent_relay
+from raftos.member.auth.authorizer import Authorizer
+from raftos.member.auth.credentials import Credentials
+from raftos.member.handlers import beacons
+from raftos.member.handlers.secret_cipher import SecretCipher
+from raftos.member.health import content_check, disk_guard, load_history
+from raftos.member.health.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
+from raftos.member.health.quarantine import Quarantine
+from raftos.member.health.reports import Report, encode_report
+from raftos.member.health.trust import StateTrust
 from raftos.member.policy.rate import RateLimiter
-from raftos.member.quarantine import Quarantine
-from raftos.member.queries import Admitted, Guarded
 from raftos.member.reads import Consistency, StateReads
-from raftos.member.reports import Report, encode_report
+from raftos.member.requests.admission import in_order
+from raftos.member.requests.feature_gate import BOOTSTRAPPING, not_enabled
+from raftos.member.requests.queries import Admitted, Guarded
 from raftos.member.roster import Roster
-from raftos.member.secret_cipher import SecretCipher
-from raftos.member.trust import StateTrust
 from raftos.member.writes import WritePath
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport

@@ -17,10 +17,10 @@ from raftos.consensus.base import Consensus
 from raftos.errors import (
     RaftosError,
 )
-from raftos.member.batcher import CallBatcher
-from raftos.member.freshness import Freshness
-from raftos.member.queries import Admitted, answer_all
-from raftos.member.trust import StateTrust
+from raftos.member.health.trust import StateTrust
+from raftos.member.requests.batcher import CallBatcher
+from raftos.member.requests.freshness import Freshness
+from raftos.member.requests.queries import Admitted, answer_all
 from raftos.state import events
 from raftos.state.command import Command, Query
 from raftos.state.machine import Machine, Reader

@@ -15,22 +15,20 @@ from raftos.errors import (
     Unauthorized,
 )
 from raftos.levels import FIRST_LEVEL, LEVEL, POLICIES_SINCE
-from raftos.member import (
-    disk_guard,
-    ownership,
-)
-from raftos.member.admission import Admission, in_order
-from raftos.member.authorizer import Authorizer
-from raftos.member.feature_gate import not_enabled
+from raftos.member.auth import ownership
+from raftos.member.auth.authorizer import Authorizer
+from raftos.member.auth.signatures import check_signatures
+from raftos.member.handlers.secret_cipher import SecretCipher
+from raftos.member.handlers.trigger_sources import check_source
+from raftos.member.health import disk_guard
+from raftos.member.health.trust import StateTrust
 from raftos.member.policy.rules import Rule
 from raftos.member.policy.secrets import check_spec
-from raftos.member.proposer import Outcome, Proposer, Settle, Write, unsettled
 from raftos.member.reads import StateReads
+from raftos.member.requests.admission import Admission, in_order
+from raftos.member.requests.feature_gate import not_enabled
+from raftos.member.requests.proposer import Outcome, Proposer, Settle, Write, unsettled
 from raftos.member.roster import Roster
-from raftos.member.secret_cipher import SecretCipher
-from raftos.member.signatures import check_signatures
-from raftos.member.trigger_sources import check_source
-from raftos.member.trust import StateTrust
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER, Identity
 from raftos.state.command import REQUEST_ID_BYTES, Command, tag_of

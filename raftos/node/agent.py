@@ -24,9 +24,9 @@ from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.agent.router import NodeRouter
 from raftos.client.contexts import Target
 from raftos.client.core import Core
+from raftos.common.durable import make_folder
 from raftos.config import AgentConfig, save
-from raftos.config_env import apply_overrides
-from raftos.durable import make_folder
+from raftos.config.env import apply_overrides
 from raftos.errors import RaftosError, StartupError
 from raftos.node.local_agent import SYNC_S, load_of, settings_of
 from raftos.rpc.cluster import STATUS, ShowStatus

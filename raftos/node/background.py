@@ -37,10 +37,10 @@ from raftos.control.loop import ControlLoop
 from raftos.control.view import LastHeard, Places, View, gather
 from raftos.errors import Conflict, Expired, RaftosError, Unavailable
 from raftos.levels import PRINCIPALS_SINCE
-from raftos.member import beacons
-from raftos.member.audit import Audit
+from raftos.member.auth.audit import Audit
+from raftos.member.handlers import beacons
+from raftos.member.handlers.secrets import SecretService
 from raftos.member.member import Member
-from raftos.member.secrets import SecretService
 from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS

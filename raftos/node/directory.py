@@ -19,12 +19,12 @@ from typing import Self
 
 import msgspec
 
+from raftos.common.durable import make_folder, write_file
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import Config
 from raftos.consensus.base import Expelled
-from raftos.durable import make_folder, write_file
 from raftos.errors import UNDECODABLE, InvalidInput, StartupError
 from raftos.levels import BASE_FORMAT, FIRST_LEVEL, unreadable
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 
 SECRET_BYTES = 32
 MAX_SECRETS = 2

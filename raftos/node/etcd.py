@@ -23,7 +23,7 @@ from raftos.config import Config
 from raftos.consensus.base import Role
 from raftos.errors import RaftosError
 from raftos.gateways.etcd.gateway import Gateway
-from raftos.member.access import AccessService
+from raftos.member.auth.access import AccessService
 from raftos.member.member import Member
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import etcd

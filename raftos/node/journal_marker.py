@@ -12,8 +12,8 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from raftos.common.durable import write_file
 from raftos.config import Config
-from raftos.durable import write_file
 
 _log = structlog.get_logger(__name__)
 

@@ -41,7 +41,7 @@ from raftos.api.server import Port, Server
 from raftos.client import lan
 from raftos.client.contexts import Target
 from raftos.config import Config, Start, is_loopback, load, load_agent
-from raftos.config_env import apply_overrides
+from raftos.config.env import apply_overrides
 from raftos.consensus.base import Expelled, Role
 from raftos.consensus.driver import Driver
 from raftos.consensus.startup import open_data
@@ -50,10 +50,10 @@ from raftos.encryption.storage import NodeStorage, unlock_node
 from raftos.errors import Fault, RaftosError, StartupError
 from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
-from raftos.member.audit import Audit
-from raftos.member.credentials import Credentials
+from raftos.member.auth.audit import Audit
+from raftos.member.auth.credentials import Credentials
+from raftos.member.health.quarantine import Quarantine
 from raftos.member.member import Member
-from raftos.member.quarantine import Quarantine
 from raftos.node import etcd, offline
 from raftos.node.agent import serve_tasks
 from raftos.node.background import Background

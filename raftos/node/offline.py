@@ -33,13 +33,13 @@ import msgspec
 
 from raftos.backup.results import DamagedBackup
 from raftos.backup.state_copy import require_restorable, use_rollback_journal, verify_snapshot
+from raftos.common.durable import DRAFT, sync_folder
 from raftos.config import Config, load
 from raftos.consensus import snapshots
 from raftos.consensus.configuration import decode, encode
 from raftos.consensus.journal.storage import FileStorage
 from raftos.consensus.quorum_recovery import make_sole_voter
 from raftos.consensus.startup import first_configuration
-from raftos.durable import DRAFT, sync_folder
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, StartupError
 from raftos.levels import unreadable
 from raftos.state.adoption import adopt

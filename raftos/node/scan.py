@@ -1,8 +1,8 @@
 """The periodic check of a member's state: first its structure, then its contents.
 
-The leader starts the comparison of contents (`member/content_check.py`). A member that has just started does
-so too, because its disk may have changed while it was stopped. A member without peers compares its rows with
-those that its snapshot and journal produce.
+The leader starts the comparison of contents (`member/health/content_check.py`). A member that has just
+started does so too, because its disk may have changed while it was stopped. A member without peers compares
+its rows with those that its snapshot and journal produce.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from raftos.consensus.replay import replayed_digest, scratch_folder
 from raftos.consensus.snapshots import CorruptSnapshot
 from raftos.consensus.startup import Opened
 from raftos.errors import RaftosError
-from raftos.member.low_priority import run_in_background
+from raftos.member.health.low_priority import run_in_background
 from raftos.member.member import Member
 from raftos.state.machine import CannotApply
 

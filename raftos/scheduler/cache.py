@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from raftos.histogram import Histogram
+from raftos.common.histogram import Histogram
 from raftos.levels import TASKS_SINCE
 from raftos.scheduler.forecast import Forecaster
 from raftos.state.domains.agents import Agent

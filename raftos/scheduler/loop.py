@@ -29,9 +29,9 @@ from prometheus_client import Metric
 from raftos.consensus.base import Role
 from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
 from raftos.levels import LEVEL
-from raftos.member import agent_relay
+from raftos.member.agents import agent_relay
+from raftos.member.health.reports import Machines
 from raftos.member.member import Member
-from raftos.member.reports import Machines
 from raftos.rpc.agents import Errand, Load, Sync, Told
 from raftos.rpc.base import MEMBER
 from raftos.scheduler import metrics, placement, stealing

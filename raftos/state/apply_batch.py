@@ -85,7 +85,7 @@ class Position(msgspec.Struct, frozen=True):
     state_hash: bytes
 
 
-class Vocabulary:
+class CommandTable:
     """What the machine's domains understand."""
 
     def __init__(self, domains: Sequence[Domain]) -> None:
@@ -106,7 +106,7 @@ class ApplyBatch:
     def __init__(
         self,
         db: sqlite3.Connection,
-        vocabulary: Vocabulary,
+        commands: CommandTable,
         memory: DedupTable,
         tallies: Tallies,
         start: Position,
@@ -117,17 +117,17 @@ class ApplyBatch:
         rows: RowBuffer | None = None,
     ) -> None:
         self._db = db
-        self._vocabulary = vocabulary
-        self._apply = vocabulary.apply
+        self._commands = commands
+        self._apply = commands.apply
         self._precheck: Callable[[Command, int], Rejected | None] | None = None
         """The additional rejections of the release that wrote the current entry."""
-        self._grows = vocabulary.grows
-        self._decode = vocabulary.decode
+        self._grows = commands.grows
+        self._decode = commands.decode
         self._memory = memory
         self._tallies = tallies
         self._is_guarded = guarded
         self._rows = rows or RowBuffer()
-        self._buffered = vocabulary.buffered if rows else {}
+        self._buffered = commands.buffered if rows else {}
         noted.clear()
         contents: list[bytes | None] | None = [] if with_contents else None
         self._context = Context(db, noted, tallies, start.time_ms, start.revision + 1, contents)
@@ -167,9 +167,9 @@ class ApplyBatch:
         if not time_ms or context.counts.get(recovery.RESTORED):
             recovery.apply_recovery(self._db, context, time_ms, wall_ms)
         if payload[0] == first_release.ENTRY_MARK:
-            self._apply, self._precheck = self._vocabulary.first_release_apply, first_release.precheck
+            self._apply, self._precheck = self._commands.first_release_apply, first_release.precheck
         else:
-            self._apply = self._vocabulary.apply
+            self._apply = self._commands.apply
             self._precheck = level2.precheck if context.level < LOCK_KEYS_SINCE else None
         if time_ms > context.time_ms:
             clock.note(self._db, context.counts, time_ms, wall_ms)

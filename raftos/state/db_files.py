@@ -22,7 +22,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from raftos.durable import sync_folder
+from raftos.common.durable import sync_folder
 
 FIRST_NAME = "state.sqlite3"
 INCOMING_NAME = "incoming.sqlite3"

@@ -31,9 +31,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
-from raftos.durable import sync_folder
+from raftos.common.durable import sync_folder
 from raftos.state import clock, dedup, events, snapshot, storage, tally
-from raftos.state.apply_batch import STAMPS, Stamp, Vocabulary
+from raftos.state.apply_batch import STAMPS, CommandTable, Stamp
 from raftos.state.command import Command
 from raftos.state.db_files import Place, beside, current_file, put_in_place, remove
 from raftos.state.domain import Domain, upgrades_of
@@ -70,7 +70,7 @@ class Machine:
         self._cluster_id = cluster_id
         self._domains = domains
         self._max_requests = max_requests
-        self._vocabulary = Vocabulary(domains)
+        self._commands = CommandTable(domains)
         self._schema = "".join(
             (
                 tally.SCHEMA,
@@ -115,7 +115,7 @@ class Machine:
         with storage.startup_sentences(path):
             declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
             self._writer = StateWriter(
-                self._db, self._vocabulary, declared, self._max_requests, self._note_error
+                self._db, self._commands, declared, self._max_requests, self._note_error
             )
             self._stamps = deque([(self.applied_index, self.state_hash)], STAMPS)
 
@@ -200,7 +200,7 @@ class Machine:
 
     def grows(self, command: Command) -> bool:
         """Whether a command stores something, and so is rejected when space runs out."""
-        grows = self._vocabulary.grows.get(type(command))
+        grows = self._commands.grows.get(type(command))
         return grows is not None and grows(command)
 
     def has_result(self, request_id: bytes) -> bool:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sqlite3
 
-from raftos.cron import time_text
+from raftos.common.cron import time_text
 from raftos.levels import RECOVERY_SINCE
 from raftos.state.command import encode_entry
 from raftos.state.domain import Context

@@ -19,7 +19,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from raftos.durable import sync_folder
+from raftos.common.durable import sync_folder
 from raftos.errors import StartupError
 from raftos.levels import unknown, unreadable
 from raftos.state import db_files

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 import msgspec
 
-from raftos.state.apply_batch import ApplyBatch, Position, Vocabulary
+from raftos.state.apply_batch import ApplyBatch, CommandTable, Position
 from raftos.state.dedup import DedupTable
 from raftos.state.row_buffer import RowBuffer
 from raftos.state.storage import CannotApply, is_damage, is_own_trouble
@@ -36,13 +36,13 @@ class StateWriter:
     def __init__(
         self,
         db: sqlite3.Connection,
-        vocabulary: Vocabulary,
+        commands: CommandTable,
         declared: Mapping[str, Tally],
         max_requests: int,
         on_error: Callable[[BaseException], None],
     ) -> None:
         self._db = db
-        self._vocabulary = vocabulary
+        self._commands = commands
         self._on_error = on_error
         self._noted: list[int] = []
         db.create_function("noted", 1, self._noted.append)
@@ -144,7 +144,7 @@ class StateWriter:
             self._rows.clear()
         batch = ApplyBatch(
             self._db,
-            self._vocabulary,
+            self._commands,
             self.requests,
             self.tallies,
             start,

@@ -29,17 +29,17 @@ LONGEST_FILE_LINES = 600
 # What each part may import, in the order data flows, from the user to the disk. A dotted name is a part
 # within a folder: it answers for itself, and others may import it if they may import the folder.
 FOUNDATION = {
-    "cold_record",
-    "cron",
+    "common.cold_record",
+    "common.cron",
     "config",
-    "config_env",
-    "durable",
-    "body_reader",
+    "config.env",
+    "common.durable",
+    "common.body_reader",
     "levels",
     "errors",
-    "home",
-    "portable",
-    "textinput",
+    "common.home",
+    "common.portable",
+    "common.textinput",
 }
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
@@ -52,15 +52,18 @@ MAY_IMPORT = {
         "package", "backup", "encryption", "scheduler", "security", *FOUNDATION,
     },
     "package": {"aliases", "client", "errors"},
-    "health": {"config", "state.domains"},
-    "agent": {"health", "launcher.layout", "client", "rpc", "state", "durable", "levels", "config", "errors"},
+    "common.health": {"config", "state.domains"},
+    "agent": {
+        "common.health", "launcher.layout", "client", "rpc", "state", "common.durable", "levels", "config",
+        "errors",
+    },
     "client": {
         "bundled.catalog", "launcher.layout",
         "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },
     "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
-    "client.http": {"body_reader", "security.keys", "security.tls", "state.command", "errors"},
+    "client.http": {"common.body_reader", "security.keys", "security.tls", "state.command", "errors"},
     "gateways": {"api.http", "files", "member", "state", "rpc", "security", *FOUNDATION},
     "api": {
         "api.routes", "api.openapi", "api.http", "files",
@@ -69,45 +72,50 @@ MAY_IMPORT = {
     },
     "api.routes": {
         "security.throttle", "api.http", "files", "chunks", "member", "consensus", "state", "rpc",
-        "histogram", "levels", "config", "errors",
+        "common.histogram", "levels", "config", "errors",
     },
     "api.openapi": {"api.routes", "api.http", "member", "state", "rpc", "errors"},
-    "api.http": {"config", "body_reader", "rpc", "state", "errors"},
+    "api.http": {"config", "common.body_reader", "rpc", "state", "errors"},
     "files": {
-        "body_reader", "chunks", "client", "member", "state", "rpc", "security.keys", "durable", "errors",
+        "common.body_reader", "chunks", "client", "member", "state", "rpc", "security.keys", "common.durable",
+        "errors",
     },
-    "scheduler": {"histogram", "rpc", "state", "levels", "config", "errors"},
+    "scheduler": {"common.histogram", "rpc", "state", "levels", "config", "errors"},
     "scheduler.environment": {"scheduler", "member", "state", "errors"},
-    "scheduler.services.controller": {"scheduler", "health", "member", "rpc", "state", "errors"},
-    "scheduler.triggers": {"cron", "launcher.layout", "member", "rpc", "state", "errors"},
-    "member.trigger_sources": {"cron", "member", "state", "errors"},
+    "scheduler.services.controller": {"scheduler", "common.health", "member", "rpc", "state", "errors"},
+    "scheduler.triggers": {"common.cron", "launcher.layout", "member", "rpc", "state", "errors"},
+    "member.handlers.trigger_sources": {"common.cron", "member", "state", "errors"},
     "scheduler.secrets": {"scheduler", "member", "state", "errors"},
     "scheduler.loop": {"scheduler", "member", "consensus", "rpc", "state", "levels", "errors"},
     "control": {"launcher.layout", "rpc", "state", "levels", "config", "errors"},
-    "member.workload_signer": {"member", "security.certificates", "state", "rpc", "levels", "errors"},
-    "member.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
+    "member.handlers.workload_signer": {
+        "member", "security.certificates", "state", "rpc", "levels", "errors",
+    },
+    "member.handlers.membership": {"member", "consensus", "state", "rpc", "levels", "config", "errors"},
     "member": {
-        "member.monitor", "member.alarms", "member.reports", "member.trigger_sources",
-        "member.proposer", "member.batcher", "member.quarantine", "member.beacons",
+        "member.health.monitor", "member.health.alarms", "member.health.reports",
+        "member.handlers.trigger_sources",
+        "member.requests.proposer", "member.requests.batcher", "member.health.quarantine",
+        "member.handlers.beacons",
         "ledger", "security.keys", "security.passwords", "security.jwt",
         "consensus", "state", "rpc", "levels", "config", "errors",
     },
-    "member.monitor": {
-        "member.alarms", "member.reports", "consensus", "state", "rpc", "config", "errors"
+    "member.health.monitor": {
+        "member.health.alarms", "member.health.reports", "consensus", "state", "rpc", "config", "errors"
     },
-    "member.alarms": {"member.reports", "rpc", "state", "config", "errors"},
-    "member.reports": {"consensus.base", "rpc", "state.space", "levels"},
-    "member.proposer": {"member.batcher", "consensus.base", "state", "errors"},
-    "member.batcher": {"errors"},
-    "member.quarantine": {"durable", "errors"},
-    "member.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
+    "member.health.alarms": {"member.health.reports", "rpc", "state", "config", "errors"},
+    "member.health.reports": {"consensus.base", "rpc", "state.space", "levels"},
+    "member.requests.proposer": {"member.requests.batcher", "consensus.base", "state", "errors"},
+    "member.requests.batcher": {"errors"},
+    "member.health.quarantine": {"common.durable", "errors"},
+    "member.handlers.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
     "rpc": {*VOCABULARY, "levels", "errors"},
     "consensus": {"consensus.links", "consensus.raft", "state", "security.tls", *FOUNDATION},
     "consensus.links": {"consensus", "state", "security.tls", "security.acceptor", *FOUNDATION},
     "consensus.raft": {
         "consensus.base", "consensus.configuration", "consensus.journal", "state.command", "levels", "errors"
     },
-    "state": {"cron", "levels", "config", "durable", "errors"},
+    "state": {"common.cron", "levels", "config", "common.durable", "errors"},
     "security.certificates": {"config", "security.keys", "security.tls"},
     "security.acceptor": {"config", "security.tls"},
     "security.jwt": {"security.keys"},
@@ -118,22 +126,23 @@ MAY_IMPORT = {
     "security": set(),
     "ledger": {"state.domains", *FOUNDATION},
     "encryption": FOUNDATION,
-    "chunks": {"cold_record", "durable", "errors"},
-    "cold_record": {"errors"},
-    "config_env": {"config", "errors"},
-    "config": {"durable", "textinput", "errors"},
-    "portable": {"errors"},
-    "cron": {"errors"},
-    "textinput": {"errors"},
+    "chunks": {"common.cold_record", "common.durable", "errors"},
+    "common.cold_record": {"errors"},
+    "config.env": {"config", "errors"},
+    "config": {"common.durable", "common.textinput", "errors"},
+    "common.portable": {"errors"},
+    "common.cron": {"errors"},
+    "common.textinput": {"errors"},
     "bundled": {"launcher.api"},
     "launcher": set(),
+    "common": set(),
     "aliases": set(),
     "levels": set(),
-    "durable": set(),
+    "common.durable": set(),
     "errors": set(),
-    "histogram": set(),
-    "home": set(),
-    "body_reader": set(),
+    "common.histogram": set(),
+    "common.home": set(),
+    "common.body_reader": set(),
 }  # fmt: skip
 
 # The files of a domain, in this order. All have a vocabulary and a `domain`; `spec` and `lifecycle` are of
@@ -150,7 +159,7 @@ DOMAIN_FILES = (
     "grants",
     "policy_types",
     "purge_types",
-    "vocabulary",
+    "types",
     "principals",
     "records",
     "policies",
@@ -280,7 +289,7 @@ def is_allowed(importer: str, module: str) -> bool:
     part = part_of(module)
     if part is None or part == importer or part.partition(".")[0] in MAY_IMPORT[importer]:
         return True
-    inner = ".".join(module.split(".")[1:3])
+    inner = ".".join(module.split(".")[1 : 4 if module.startswith("raftos.member.") else 3])
     return part in MAY_IMPORT[importer] or any(
         inner == allowed or inner.startswith(f"{allowed}.") or allowed.startswith(f"{inner}.")
         for allowed in MAY_IMPORT[importer]
@@ -383,7 +392,7 @@ def test_clients_load_vocabularies_only() -> None:
         "settings",
         "grants",
         "policy_types",
-        "vocabulary",
+        "types",
         "spec",
         "attribute_types",
         "chunk_types",

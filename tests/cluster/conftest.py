@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.daemons import Cluster, running_cluster, wait_until
-from tests.cluster.disks import may_mount
-from tests.cluster.shim import cluster_after_outage
+from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
+from tests.cluster.harness.disks import may_mount
+from tests.cluster.harness.shim import cluster_after_outage
 
 CALM_S = 1.5
 """Longer than a round of the leader's planners."""

@@ -25,7 +25,7 @@ SOURCE = Path(raftos.__file__).parents[1]
 SDK = "access|aio|backup|beacons|chat|contexts|events|files|following|kv|leader|lock|machines|members|mirror"
 PUBLIC = re.compile(
     rf"raftos(\.errors|\.client(\.({SDK}|opened|quota|snapshot|status|sync|tasks))?|\.(services|rpc)\.\w+"
-    r"|\.state\.(command|domain|limits|machine|domains\.\w+(\.vocabulary)?))?"
+    r"|\.state\.(command|domain|limits|machine|domains\.\w+(\.(vocabulary|types))?))?"
 )
 INTERNAL = {"Arrivals", "limits_of"}
 """Helpers in public modules that no public call takes or returns."""

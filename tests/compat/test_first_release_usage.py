@@ -13,12 +13,12 @@ from raftos.client.events import Arrivals
 from raftos.client.following import Bookmark
 from raftos.errors import Conflict, InvalidInput, Unauthorized
 from raftos.levels import LEVEL
-from raftos.member.credentials import Credentials
+from raftos.member.auth.credentials import Credentials
 from raftos.state.command import Command
 from raftos.state.domain import Domain, limits_of
 from raftos.state.domains import kv
 from raftos.state.domains.table import DOMAINS
-from tests.cluster.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.compat.releases import CURRENT
 
 

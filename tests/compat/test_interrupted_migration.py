@@ -14,7 +14,7 @@ from raftos.errors import StartupError
 from raftos.levels import FORMAT, LEVEL
 from raftos.state import db_files, storage
 from raftos.state.machine import Machine
-from tests.cluster import disks
+from tests.cluster.harness import disks
 from tests.compat import stored_data
 from tests.compat.releases import CURRENT, FIRST, RECORDS, SECOND, build
 from tests.compat.test_records import assert_contents, started

@@ -13,7 +13,7 @@ from raftos.state.command import tag_of
 from raftos.state.domains.table import DOMAINS
 from raftos.state.machine import Machine
 from raftos.state.tally import enabled_level
-from tests.cluster.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.compat import logs, stored_data, surface
 from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, SECOND
 

@@ -13,7 +13,7 @@ from raftos import Client
 from raftos.client import contexts
 from raftos.errors import Conflict, Unauthorized
 from raftos.levels import LEVEL
-from tests.cluster.daemons import wait_until
+from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT, FIRST, RECORDED, SECOND, build
 from tests.compat.stored_data import Api
 from tools import console

@@ -10,7 +10,7 @@ import pytest
 from raftos import Client
 from raftos.errors import NotEnabled
 from raftos.levels import LEVEL
-from tests.cluster.daemons import wait_until
+from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT, SECOND, build
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]

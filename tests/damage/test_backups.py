@@ -21,7 +21,7 @@ from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.node import offline
 from raftos.state.command import encode_entry, encode_request, is_ok, new_request_id
 from raftos.state.domains import kv
-from tests.cluster.daemons import running_cluster
+from tests.cluster.harness.daemons import running_cluster
 from tests.damage.mutations import CASES, damage
 from tests.unit.node.test_main import configured
 

@@ -9,8 +9,8 @@ import pytest
 from raftos.chunks.content import Damaged, Missing, name_of, verified
 from raftos.chunks.small_file import SmallFile, create, row_of
 from raftos.errors import RaftosError, Unavailable
-from tests.cluster.contents import folder_of, wait_clean
-from tests.cluster.daemons import running_cluster, wait_until
+from tests.cluster.harness.contents import folder_of, wait_clean
+from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.damage.mutations import CASES, damage
 from tests.unit.chunks.test_disk import keep, made, make_released_layout, read
 from tests.unit.chunks.test_small import maintain, opened

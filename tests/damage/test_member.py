@@ -20,13 +20,13 @@ from raftos.consensus.memory import MemoryCluster
 from raftos.consensus.raft.proposals import entry_payload
 from raftos.consensus.startup import open_data
 from raftos.errors import StartupError
-from raftos.member import content_check
+from raftos.member.health import content_check
 from raftos.member.member import Member
 from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import chat, kv
 from raftos.state.machine import CannotApply
-from tests.cluster.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster, wait_until
 from tests.damage.mutations import CASES, damage
 
 KINDS = {

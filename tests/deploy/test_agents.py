@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftos.config import AgentConfig, load_agent
-from tests.cluster.daemons import Cluster, running_cluster
+from tests.cluster.harness.daemons import Cluster, running_cluster
 
 
 def started(cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch) -> AgentConfig:

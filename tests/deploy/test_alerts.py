@@ -15,10 +15,10 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from raftos.member import alarms
+from raftos.member.health import alarms
 from raftos_cli.common.ports import LOOPBACK, hold_port
-from tests.cluster.daemons import running_cluster, wait_until
-from tests.cluster.growing import Growing
+from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.growing import Growing
 from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import output, program
 from tests.unit.agent.test_gpu_sampler import install_nvidia_smi

@@ -17,7 +17,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.cluster.daemons import running_cluster
+from tests.cluster.harness.daemons import running_cluster
 from tests.endurance import files, resources, services, sessions, tasks
 
 LOADS = {

@@ -13,7 +13,7 @@ import tempfile
 from importlib.util import find_spec
 from pathlib import Path
 
-from tests.cluster.daemons import running_cluster
+from tests.cluster.harness.daemons import running_cluster
 
 TESTS = ("etcd3gw.tests.test_etcd3gw", "tooz.tests.test_coordination")
 

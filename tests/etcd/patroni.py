@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from raftos_cli.common.ports import hold_port
-from tests.cluster.daemons import Cluster, running_cluster
+from tests.cluster.harness.daemons import Cluster, running_cluster
 
 POSTGRES = "postgres"
 PASSWORD = "patroni's own"

@@ -15,7 +15,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from tests.cluster.daemons import wait_until
+from tests.cluster.harness.daemons import wait_until
 
 OWN = {"cluster_id", "member_id", "raft_term", "TTL"}
 REVISIONS = {"revision", "mod_revision", "create_revision", "compact_revision"}

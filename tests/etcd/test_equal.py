@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from raftos_cli.common.ports import hold_port
-from tests.cluster.daemons import Cluster, running_cluster
+from tests.cluster.harness.daemons import Cluster, running_cluster
 from tests.etcd.sides import Side, debians_etcd, text
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.cluster.daemons import running_cluster
+from tests.cluster.harness.daemons import running_cluster
 
 collect_ignore_glob = [] if os.environ.get("TEST_JOB_LIBRARIES") else ["test_*.py"]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from tests.cluster.daemons import running_cluster
+from tests.cluster.harness.daemons import running_cluster
 from tests.trees import read, write
 from tools.markdown import ROOT, blocks
 

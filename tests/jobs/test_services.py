@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from tests.cluster.daemons import running_cluster
-from tests.cluster.gateway import free_port, run_example
+from tests.cluster.harness.daemons import running_cluster
+from tests.cluster.harness.gateway import free_port, run_example
 from tools.markdown import ROOT
 
 pytestmark = pytest.mark.timeout(300)

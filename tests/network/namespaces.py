@@ -30,8 +30,8 @@ from pathlib import Path
 from typing import Self, TypeVar
 
 from raftos_cli.dev.cluster import Member
-from tests.cluster.daemons import Cluster
-from tests.cluster.lines import Address, Exchange, Line, listening
+from tests.cluster.harness.daemons import Cluster
+from tests.cluster.harness.lines import Address, Exchange, Line, listening
 
 CLONE_NEWNET = 0x4000_0000
 LOOPBACK = "127.0.0.1"

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from raftos.errors import Unavailable
-from tests.cluster.changes import Guest, outgrow_journals
-from tests.cluster.daemons import EXPELLED
-from tests.cluster.faults import inject_all
+from tests.cluster.harness.changes import Guest, outgrow_journals
+from tests.cluster.harness.daemons import EXPELLED
+from tests.cluster.harness.faults import inject_all
 from tests.network.namespaces import NetworkCluster, network_cluster
 from tests.network.test_partitions import PARTITIONS, NetworkArena
 

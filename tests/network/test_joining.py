@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.daemons import wait_until
+from tests.cluster.harness.daemons import wait_until
 from tests.network.namespaces import Switch, inside, made_in
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(180)]

@@ -18,8 +18,8 @@ from functools import partial
 import pytest
 
 from raftos_cli.dev.cluster import Member
-from tests.cluster.daemons import wait_until
-from tests.cluster.faults import MEANWHILE, PROCESS_FAULTS, Arena, Fault, inject_all, together
+from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.faults import MEANWHILE, PROCESS_FAULTS, Arena, Fault, inject_all, together
 from tests.network.namespaces import NetworkCluster, made_in
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(300)]

@@ -16,5 +16,5 @@ def test_client_type_checks(platform, tmp_path, monkeypatch):
         "--follow-imports=silent", "--no-warn-unreachable",
         "--exclude", "raftos_cli/(dev/|gateway/|common/member_dir)",
         "cli/raftos_cli", "raftos/client", "raftos/backup", "raftos/security",
-        "raftos/durable.py", "raftos/portable.py", "raftos/textinput.py",
+        "raftos/common/durable.py", "raftos/common/portable.py", "raftos/common/textinput.py",
     )  # fmt: skip

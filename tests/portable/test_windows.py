@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.daemons import running_cluster
+from tests.cluster.harness.daemons import running_cluster
 from tests.portable.wine import CLI, Wine
 from tests.trees import read, write
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from raftos.config import Config
-from raftos.member import alarms
-from raftos.member.alarms import NAMES, RULES, AlarmInputs, Heard, raised
-from raftos.member.reports import Judgement, Machines, Reading, Verdict
+from raftos.member.health import alarms
+from raftos.member.health.alarms import NAMES, RULES, AlarmInputs, Heard, raised
+from raftos.member.health.reports import Judgement, Machines, Reading, Verdict
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Tiers
 from raftos.state.domains.files import CHUNK_BYTES

@@ -10,8 +10,8 @@ import pytest
 
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import InvalidInput, LimitReached, TooLarge, Unreachable
-from raftos.member import beacons
-from raftos.member.beacons import Beacons
+from raftos.member.handlers import beacons
+from raftos.member.handlers.beacons import Beacons
 from raftos.rpc.beacons import Beacon
 from raftos.state.machine import Machine
 
@@ -251,7 +251,7 @@ def test_a_member_whose_clock_was_set_back_is_believed_at_the_second_try(
         world.m3.announce("t", "ada", "old", MINUTE_MS)
         await world.beat()
         world.m3.close()
-        monkeypatch.setattr("raftos.member.beacons.time.time_ns", lambda: 0)
+        monkeypatch.setattr("raftos.member.handlers.beacons.time.time_ns", lambda: 0)
         world.m3 = world.start("m3")
         world.m3.announce("t", "ada", "new", MINUTE_MS)
         await world.beat()

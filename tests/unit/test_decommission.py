@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftos.member.decommission import left
+from raftos.member.handlers.decommission import left
 from raftos.rpc.chunks import StoreReport
 from raftos.state.domains.files import GroupHolders
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.durable import DRAFT, write_file
+from raftos.common.durable import DRAFT, write_file
 from tests.unit.filling import hardly_any_room
 
 

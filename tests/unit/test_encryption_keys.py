@@ -1,10 +1,10 @@
-"""Key sources and the keyring; tests/cluster/test_encryption.py has what needs a filesystem."""
+"""Key sources and the keyring; tests/cluster/disks/test_encryption.py has what needs a filesystem."""
 
 import base64
 
 import pytest
 
-from raftos.config_env import read_overrides
+from raftos.config.env import read_overrides
 from raftos.encryption import key_source
 from raftos.encryption.key_source import KeySource
 from raftos.encryption.keyring import wrap

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from raftos.member.freshness import Freshness
+from raftos.member.requests.freshness import Freshness
 
 
 def test_lagging_member_is_as_fresh_as_the_last_commit_index_it_reached():

@@ -27,10 +27,10 @@ from raftos.errors import (
     Unauthorized,
 )
 from raftos.levels import LEVEL
-from raftos.member.batcher import CallBatcher
+from raftos.member.health.reports import Verdict, decode_report, encode_report, encode_verdict, judge
 from raftos.member.member import Member
-from raftos.member.proposer import Outcome
-from raftos.member.reports import Verdict, decode_report, encode_report, encode_verdict, judge
+from raftos.member.requests.batcher import CallBatcher
+from raftos.member.requests.proposer import Outcome
 from raftos.rpc.base import HOLDER, MEMBER, NOBODY
 from raftos.state.command import (
     Rejected,

@@ -24,8 +24,8 @@ from raftos.errors import (
     RaftosError,
     Unreachable,
 )
-from raftos.member import membership
-from raftos.member.membership import MembershipService
+from raftos.member.handlers import membership
+from raftos.member.handlers.membership import MembershipService
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import Changed, Join, Promote, Remove, ShowMembers
 from raftos.state.domains import members

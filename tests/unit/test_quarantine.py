@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.member.quarantine import FILE_NAME, Quarantine
+from raftos.member.health.quarantine import FILE_NAME, Quarantine
 
 
 def test_a_state_is_trusted_until_it_is_not_and_then_for_good(tmp_path: Path) -> None:

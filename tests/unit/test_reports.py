@@ -7,7 +7,7 @@ import pytest
 
 from raftos.consensus.base import Role
 from raftos.levels import LEVEL
-from raftos.member.reports import Report, Verdict, encode_report, judge
+from raftos.member.health.reports import Report, Verdict, encode_report, judge
 from raftos.rpc.cluster import StateHash
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16

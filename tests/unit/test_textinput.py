@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
+from raftos.common.textinput import read_bytes, read_lines, read_text
 from raftos.errors import InvalidInput, TooLarge
-from raftos.textinput import read_bytes, read_lines, read_text
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])

@@ -24,10 +24,8 @@ def counting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     domains = copy / "raftos" / "state" / "domains"
     vocabulary, domain, *_ = (block.text for block in blocks(ROOT / "CONTRIBUTING.md", "python"))
     (domains / "counters").mkdir()
-    (domains / "counters" / "__init__.py").write_text(
-        "from raftos.state.domains.counters.vocabulary import *\n"
-    )
-    (domains / "counters" / "vocabulary.py").write_text(vocabulary)
+    (domains / "counters" / "__init__.py").write_text("from raftos.state.domains.counters.types import *\n")
+    (domains / "counters" / "types.py").write_text(vocabulary)
     (domains / "counters" / "domain.py").write_text(domain)
     table = (domains / "table.py").read_text(encoding="utf-8")
     table = table.replace(

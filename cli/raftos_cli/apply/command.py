@@ -9,8 +9,8 @@ from typing import IO, TYPE_CHECKING, Any
 import click
 import msgspec
 
+from raftos.common.textinput import name_of, read_text
 from raftos.errors import InvalidInput, RaftosError
-from raftos.textinput import name_of, read_text
 from raftos_cli.apply.document import MAX_FILE_BYTES, Definition, located, parse
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.output import echo

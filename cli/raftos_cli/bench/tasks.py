@@ -27,8 +27,8 @@ import msgspec
 
 from raftos.client.contexts import Target, resolve
 from raftos.client.core import Core
+from raftos.common.portable import require_linux
 from raftos.errors import StartupError, Unavailable
-from raftos.portable import require_linux
 from raftos.rpc.agents import SYNC, About, Assigned, Ended
 from raftos.state.domains import tasks
 from raftos_cli.bench.fake_agents import SILENCE_S, Actor

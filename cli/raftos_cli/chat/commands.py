@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.textinput import read_text
+from raftos.common.textinput import read_text
 from raftos_cli.common.base import (
     Duration,
     Group,

@@ -10,8 +10,8 @@ import sys
 
 import click
 
+from raftos.common.textinput import MAX_SECRET_BYTES, read_lines
 from raftos.errors import InvalidInput, RaftosError
-from raftos.textinput import MAX_SECRET_BYTES, read_lines
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.sanitizer import sanitize
 

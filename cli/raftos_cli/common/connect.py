@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 import click
 from msgspec import structs
 
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import API_PORT, PEER_PORT, is_loopback, with_port
 from raftos.errors import Conflict, Unauthorized, Unreachable
 from raftos.security import keys
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.ports import LOOPBACK
 
 if TYPE_CHECKING:

@@ -39,13 +39,13 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 
 from raftos.backup import rejoin
+from raftos.common.durable import make_folder, write_file, write_json
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import AgentConfig, Config, Voter, is_loopback, load, load_agent, save, split_address
-from raftos.durable import make_folder, write_file, write_json
 from raftos.encryption import fscrypt
 from raftos.encryption.storage import NodeStorage
 from raftos.errors import Busy, Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, StartupError
 from raftos.security import keys
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.ports import LOOPBACK, hold_port
 
 if TYPE_CHECKING:
@@ -286,7 +286,7 @@ class Home:
     ) -> AgentConfig:
         """Make this the folder of an agent, or tell the one it is how to reach the cluster now; durably."""
         from raftos.agent.accounts import DEFAULT_UID_BASE, UID_RANGE, can_switch_to
-        from raftos.config_env import read_overrides
+        from raftos.config.env import read_overrides
 
         make_private_folder(self.folder)
         known = self.agent()

@@ -35,10 +35,10 @@ import msgspec
 import psutil
 
 from raftos.client import contexts
-from raftos.durable import DRAFT, write_file, write_json
+from raftos.common.durable import DRAFT, write_file, write_json
+from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
 from raftos.security.keys import administrator, pin_of
-from raftos.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.member_dir import Home, Seat, make_private_folder
 from raftos_cli.common.ports import hold_port
 

@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftos.client import contexts
-from raftos.durable import write_file
+from raftos.common.durable import write_file
+from raftos.common.home import home
+from raftos.common.portable import lock_file
 from raftos.errors import Conflict, InvalidInput, NotFound
-from raftos.home import home
-from raftos.portable import lock_file
 from raftos_cli.common.base import Invocation
 
 if TYPE_CHECKING:

@@ -306,7 +306,7 @@ def restore(run: Invocation, path: str, version: int | None, to: str | None) -> 
 @path_argument
 @pass_invocation
 def du(run: Invocation, path: str) -> None:
-    """Show the number and size of files under a path, and what is retained."""
+    """Show the space that a folder uses and retains."""
     import msgspec
 
     with run.client() as client:

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from raftos.common.home import home
 from raftos.errors import InvalidInput, RaftosError
-from raftos.home import home
 from raftos.rpc.access import S3Keys
 
 FUSE_DEVICE = Path("/dev/fuse")

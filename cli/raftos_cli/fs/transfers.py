@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from raftos.client import Client
-    from raftos.client.transfer.dir_sync import Synced
-    from raftos.client.transfer.download import Downloaded
-    from raftos.client.transfer.upload import Uploaded
+    from raftos.client.files.dir_sync import Synced
+    from raftos.client.files.download import Downloaded
+    from raftos.client.files.upload import Uploaded
 
 STDIO = "-"
 Moved = TypeVar("Moved", bound="Uploaded | Downloaded")
@@ -85,8 +85,8 @@ def _put_one(
 def _put_all(
     client: Client, sources: list[str], target: str, recursive: bool, into: bool, progress: Progress | None
 ) -> list[Uploaded | RaftosError]:
-    from raftos.client.transfer.excludes import Excludes
-    from raftos.client.transfer.trees import scan_local
+    from raftos.client.files.excludes import Excludes
+    from raftos.client.files.trees import scan_local
 
     files: list[tuple[str, Path]] = []
     folders: list[tuple[str, Path]] = []
@@ -200,7 +200,7 @@ def _destinations(
     client: Client, paths: list[str], place: Path, into: bool, recursive: bool
 ) -> tuple[list[tuple[str, Path]], list[tuple[str, Path]], list[RaftosError]]:
     """The files and the folders with their local paths, and errors for names that cannot be stored."""
-    from raftos.client.transfer.local_names import LocalNames
+    from raftos.client.files.local_names import LocalNames
 
     files: list[tuple[str, Path]] = []
     folders: list[tuple[str, Path]] = []

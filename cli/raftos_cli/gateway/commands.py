@@ -69,7 +69,7 @@ def serve(
     import tempfile
 
     from raftos.client import Client
-    from raftos.textinput import read_text
+    from raftos.common.textinput import read_text
     from raftos_cli.gateway.configuration import Frontend
     from raftos_cli.gateway.controller import GatewayController
     from raftos_cli.gateway.haproxy import HAProxy, find_program

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from raftos.client.service.identity import TlsIdentity
+from raftos.client.services.identity import TlsIdentity
 from raftos.state.domains.services import CatalogEntry, check_label, dns_name, is_ip_address
 
 CONFIG_FILE, STATS_SOCKET = "haproxy.cfg", "stats.sock"

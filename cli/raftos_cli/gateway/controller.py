@@ -12,9 +12,9 @@ from typing import NoReturn
 
 import msgspec
 
-from raftos.client.service.identity import REFRESH_S, TlsIdentity
 from raftos.client.services import BlockingServices
-from raftos.durable import write_file
+from raftos.client.services.identity import REFRESH_S, TlsIdentity
+from raftos.common.durable import write_file
 from raftos.errors import RaftosError, Unavailable
 from raftos.state.domains.services import CatalogEntry
 from raftos_cli.common.output import Output

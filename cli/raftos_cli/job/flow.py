@@ -18,8 +18,8 @@ from raftos_cli.task.display import age_text
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from raftos.client.flow.records import FlowRun
     from raftos.client.flows import BlockingFlows
+    from raftos.client.flows.records import FlowRun
 
 _run_argument = click.argument("id", type=Text(), metavar="RUN")
 _otlp_option = click.option(
@@ -113,8 +113,8 @@ def _start(
     output_dir: str | None,
     otlp: str | None,
 ) -> int:
-    from raftos.client.flow.trace import check_export
-    from raftos.client.job.outputs import check_directory
+    from raftos.client.flows.trace import check_export
+    from raftos.client.jobs.outputs import check_directory
 
     if not wait and (output_dir or otlp):
         raise InvalidInput("--detach does not wait; give --output-dir and --otlp to `raftos flow show` later")

@@ -55,7 +55,7 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
     appear under their relative paths; with --each, an input that an item names goes only to that task. Exits
     as the script did, 1 if part of an array failed, 2 for bad input, or 125 if raftos failed.
     """
-    from raftos.client.job.outputs import check_directory
+    from raftos.client.jobs.outputs import check_directory
 
     if sum(map(bool, (script, options["attach"], options["list"]))) != 1:
         raise click.UsageError("Give exactly one of SCRIPT, --attach and --list.", ctx)

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from raftos.textinput import read_bytes
+from raftos.common.textinput import read_bytes
 from raftos_cli.common.base import (
     Duration,
     Group,

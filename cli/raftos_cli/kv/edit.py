@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from raftos.common.portable import IS_WINDOWS
 from raftos.errors import InvalidInput, NotFound, RaftosError
-from raftos.portable import IS_WINDOWS
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 from raftos_cli.common.names import keys
 

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos.durable import write_file
+from raftos.common.durable import write_file
+from raftos.common.textinput import read_bytes
 from raftos.errors import Conflict, InvalidInput, TooLarge
-from raftos.textinput import read_bytes
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 from raftos_cli.common.names import keys
 from raftos_cli.kv import jsonl
@@ -202,7 +202,7 @@ def _steps(puts: Iterable[TxnPut]) -> Iterator[list[TxnPut]]:
 
 def _files(folder: Path, prefix: str, items: Sequence[Item]) -> dict[Path, bytes]:
     """The file for each key. Raises InvalidInput for the first key that can be none."""
-    from raftos.client.transfer.local_names import LocalNames
+    from raftos.client.files.local_names import LocalNames
 
     local_names = LocalNames()
     names = {item.key.removeprefix(prefix): item for item in items}

@@ -12,8 +12,8 @@ from typing import IO, TYPE_CHECKING, Any
 
 import msgspec
 
+from raftos.common.textinput import name_of, read_lines
 from raftos.errors import InvalidInput
-from raftos.textinput import name_of, read_lines
 from raftos_cli.common.documents import MAX_DOCUMENT_BYTES, decode_document
 from raftos_cli.kv.txn import DocumentPut
 from raftos_cli.kv.values import text_or_base64

@@ -11,8 +11,8 @@ from typing import IO, TYPE_CHECKING, Any
 import click
 import msgspec
 
+from raftos.common.textinput import name_of, read_text
 from raftos.errors import InvalidInput
-from raftos.textinput import name_of, read_text
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.confirm import yes_option
 from raftos_cli.common.documents import MAX_DOCUMENT_BYTES, decode_document

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import click
 import msgspec
 
+from raftos.common.textinput import name_of, read_lines, read_text
 from raftos.errors import UNDECODABLE, InvalidInput
-from raftos.textinput import name_of, read_lines, read_text
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.documents import decode_document
 from raftos_cli.common.output import Column, print_table

@@ -8,8 +8,8 @@ from typing import Any, BinaryIO
 import click
 import msgspec
 
+from raftos.common.textinput import read_text
 from raftos.errors import UNDECODABLE
-from raftos.textinput import read_text
 from raftos_cli.common.base import Group, Invocation, Pair, Text, WholeNumber, pass_invocation
 from raftos_cli.ledger.common import id_option, load_wallet, post, unit_option, wallet_option
 

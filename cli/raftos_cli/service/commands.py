@@ -164,8 +164,8 @@ def call(run: Invocation, /, targets: tuple[str, ...], data: str | None, **optio
 
     Exits 1 if too few of them succeed.
     """
-    from raftos.client.service.calls import MAX_BODY_BYTES
-    from raftos.textinput import read_text
+    from raftos.client.services.calls import MAX_BODY_BYTES
+    from raftos.common.textinput import read_text
 
     if data is not None and data.startswith("@"):
         data = read_text(data[1:], MAX_BODY_BYTES)

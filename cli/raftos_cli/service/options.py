@@ -93,7 +93,7 @@ def service_options(command: Callback) -> Callback:
 
 def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
     """The keyword arguments for the options that were given. Raises InvalidInput."""
-    from raftos.client.service.definition import ServiceOptions
+    from raftos.client.services.definition import ServiceOptions
 
     given = {SDK_NAMES.get(name, name): value for name, value in options.items() if value not in (None, ())}
     given["needs"], given["where"] = demands(options)

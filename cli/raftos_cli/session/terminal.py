@@ -11,7 +11,7 @@ import tty
 from contextlib import ExitStack
 
 from raftos.client import AsyncClient
-from raftos.client.session_streams import AsyncSessionStream
+from raftos.client.sessions.streams import AsyncSessionStream
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation
 

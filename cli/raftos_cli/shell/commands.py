@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from raftos.common.portable import available_signals
+from raftos.common.textinput import read_lines
 from raftos.errors import ErrorBody
-from raftos.portable import available_signals
-from raftos.textinput import read_lines
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.output import report_error
 

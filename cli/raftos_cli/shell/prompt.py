@@ -22,8 +22,8 @@ from prompt_toolkit.output import ColorDepth
 from prompt_toolkit.styles import Style
 
 from raftos.client import contexts
+from raftos.common.home import home
 from raftos.errors import RaftosError
-from raftos.home import home
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.completion import Typed, offers
 from raftos_cli.common.output import coloured

@@ -13,7 +13,7 @@ from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sanitizer import one_line, sanitize_json
 
 if TYPE_CHECKING:
-    from raftos.state.domains.tasks.vocabulary import Task, TaskDetail
+    from raftos.state.domains.tasks.types import Task, TaskDetail
 
 COLUMNS = (
     Column("ID"),

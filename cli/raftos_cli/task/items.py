@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import IO
 
+from raftos.common.textinput import decode, name_of, read_bytes, wide_encoding
 from raftos.errors import InvalidInput, TooLarge
-from raftos.textinput import decode, name_of, read_bytes, wide_encoding
 
 MAX_LIST_BYTES = 256 << 20
 
@@ -48,7 +48,7 @@ def _decode(content: bytes, name: str, *, null: bool) -> str:
 
 def placeholder_warnings(words: Sequence[str], replace: str) -> Iterator[str]:
     """Warnings for a command that seems to expect --placeholders."""
-    from raftos.client.task_template import DERIVED
+    from raftos.client.tasks.template import DERIVED
 
     command = " ".join(words)
     if literal := [each for each in DERIVED if each != replace and each in command.replace("${#}", "")]:

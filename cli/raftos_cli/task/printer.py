@@ -17,10 +17,10 @@ from typing import IO
 import click
 import msgspec
 
-from raftos.client.task_output import ENDED, MissingOutput, OutputEvent
+from raftos.client.tasks.output import ENDED, MissingOutput, OutputEvent
 from raftos.errors import RaftosError
 from raftos.rpc.machines import Piece
-from raftos.state.domains.tasks.vocabulary import TaskDetail
+from raftos.state.domains.tasks.types import TaskDetail
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.output import json_line
 from raftos_cli.common.streams import write_piece

@@ -71,7 +71,7 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
 
 def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str, Any]) -> bool:
     """Whether the submission that holds a key is not the one that was asked for."""
-    from raftos.client.task_template import compile_command
+    from raftos.client.tasks.template import compile_command
 
     stored, items = client.tasks.show(id), arguments["items"]
     if not items:

@@ -16,7 +16,7 @@ import msgspec
 from raftos.client import Client
 from raftos.errors import RaftosError, Unavailable
 from raftos.state.domains.tasks.spec import RESULT_DROPPED
-from raftos.state.domains.tasks.vocabulary import TaskDetail
+from raftos.state.domains.tasks.types import TaskDetail
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.streams import FAILED
 from raftos_cli.task.display import outcome_line, state_text

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def _time(trigger: Trigger, time_ms: int | None) -> str | None:
-    from raftos.cron import zone_of
+    from raftos.common.cron import zone_of
 
     if time_ms is None:
         return None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from raftos.body_reader import PATIENCE_S, Inflow
+from raftos.common.body_reader import PATIENCE_S, Inflow
 
 MOST_HELD_BYTES = 256 * 1024
 """With more than this unread, a chunked body is read no further."""

@@ -143,7 +143,7 @@ def _components(catalogue: Catalogue) -> Schema:
 def _tags() -> list[Schema]:
     """The domains first, with the sentence that opens their essay."""
     domains = [
-        {"name": domain.name, "description": _opening(f"raftos.state.domains.{domain.name}.vocabulary")}
+        {"name": domain.name, "description": _opening(f"raftos.state.domains.{domain.name}.types")}
         for domain in DOMAINS
     ]
     services = {name: _opening(f"raftos.rpc.{name}") for name in SERVICES}

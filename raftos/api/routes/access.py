@@ -9,7 +9,7 @@ from __future__ import annotations
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
 from raftos.errors import NotFound
-from raftos.member.credentials import Credentials
+from raftos.member.auth.credentials import Credentials
 
 PEM = "application/x-pem-file"
 

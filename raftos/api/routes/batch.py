@@ -25,8 +25,8 @@ from raftos.api.http.responses import JSON, MSGPACK, Response, encode_json, enco
 from raftos.api.routes.domains import value_of
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, TooLarge
 from raftos.member.member import Member
-from raftos.member.proposer import Write
 from raftos.member.reads import Consistency
+from raftos.member.requests.proposer import Write
 from raftos.rpc.base import Identity
 from raftos.state.command import Query
 from raftos.state.domains.table import OFFERED, QUERIES

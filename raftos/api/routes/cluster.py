@@ -1,4 +1,6 @@
-"""Status and leadership, as services (`rpc/cluster.py`); `member/membership.py` has the rest of them."""
+"""Status and leadership, as services (`rpc/cluster.py`); `member/handlers/membership.py` has the rest of
+them.
+"""
 
 from __future__ import annotations
 

@@ -16,8 +16,8 @@ from raftos.api.http.requests import content_type, deadline
 from raftos.api.http.responses import JSON, Response, encode_json
 from raftos.errors import InvalidInput, RaftosError
 from raftos.member.member import Member
-from raftos.member.proposer import Outcome, Write
 from raftos.member.reads import Consistency
+from raftos.member.requests.proposer import Outcome, Write
 from raftos.state.command import Command, Query, tag_of
 from raftos.state.domains.services import FindInstances
 from raftos.state.domains.table import OFFERED, QUERIES

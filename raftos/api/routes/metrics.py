@@ -15,10 +15,10 @@ from prometheus_client.registry import Collector
 from raftos.api.http.connection import Request
 from raftos.api.http.responses import Response
 from raftos.api.routes.watch import Streams
+from raftos.common.histogram import Histogram
 from raftos.consensus.base import Role
 from raftos.files.store import Store
-from raftos.histogram import Histogram
-from raftos.member import alarms
+from raftos.member.health import alarms
 from raftos.member.member import Member
 from raftos.security.throttle import AuthThrottle
 from raftos.state.tally import UNLIMITED

@@ -13,8 +13,8 @@ from contextlib import asynccontextmanager
 from mmap import mmap
 from typing import Any, cast
 
-from raftos.body_reader import PATIENCE_S, Inflow
 from raftos.client.http.connection import Address, Answer, Broken, Dialling, Silent
+from raftos.common.body_reader import PATIENCE_S, Inflow
 
 Block = bytes | bytearray | memoryview | mmap
 PIECE_BYTES = 1024 * 1024

@@ -16,12 +16,12 @@ from contextlib import asynccontextmanager
 
 import msgspec
 
-from raftos.body_reader import PATIENCE_S
 from raftos.client.http.bulk import Block, Bulk, Reply
 from raftos.client.http.connection import Address, Answer, Broken, Connection, Connections, Dialling, Silent
 from raftos.client.http.endpoints import BROKEN_S, GONE_S, NOT_NOW_S, Endpoint, Endpoints
 from raftos.client.http.streaming import Stream, open_stream
 from raftos.client.http.trust import Trust
+from raftos.common.body_reader import PATIENCE_S
 from raftos.errors import (
     Compacted,
     ErrorBody,

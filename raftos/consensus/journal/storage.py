@@ -15,7 +15,7 @@ import threading
 from pathlib import Path
 from typing import Protocol
 
-from raftos.durable import sync_folder
+from raftos.common.durable import sync_folder
 
 
 class Storage(Protocol):

@@ -40,8 +40,8 @@ from raftos.errors import (
 from raftos.gateways.etcd import wire
 from raftos.gateways.etcd.errors import NoToken, refusal
 from raftos.gateways.etcd.watch import Watching
-from raftos.member.access import AccessService
-from raftos.member.alarms import CORRUPT, NO_SPACE
+from raftos.member.auth.access import AccessService
+from raftos.member.health.alarms import CORRUPT, NO_SPACE
 from raftos.member.member import Member
 from raftos.rpc.access import LOGIN, LogIn
 from raftos.rpc.base import Identity

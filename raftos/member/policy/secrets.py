@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from raftos.errors import Conflict
-from raftos.member.secret_cipher import SecretCipher
+from raftos.member.handlers.secret_cipher import SecretCipher
 from raftos.rpc.base import Identity
 from raftos.state.domains.secrets import List, Secrets
 from raftos.state.domains.secrets.domain import list_secrets

@@ -29,9 +29,9 @@ from pathlib import Path
 import msgspec
 
 from raftos.backup import rejoin
+from raftos.common.durable import make_folder, sync_folder, write_file, write_json
 from raftos.config import Config, Restore, Start, Voter, load, next_port, save, split_address
-from raftos.config_env import apply_overrides
-from raftos.durable import make_folder, sync_folder, write_file, write_json
+from raftos.config.env import apply_overrides
 from raftos.errors import StartupError
 from raftos.node.directory import REMOVED
 

@@ -12,9 +12,9 @@ import structlog
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
+from raftos.common.health import HealthMonitor, probe
 from raftos.errors import RaftosError
-from raftos.health import HealthMonitor, probe
-from raftos.member.alarms import SUSPENDED
+from raftos.member.health.alarms import SUSPENDED
 from raftos.member.member import Member
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.cache import RUNNING

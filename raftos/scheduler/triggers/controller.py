@@ -11,11 +11,11 @@ import structlog
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from raftos.cron import time_text
+from raftos.common.cron import time_text
 from raftos.errors import RaftosError
-from raftos.member.alarms import CLOCK_SKEW
+from raftos.member.health.alarms import CLOCK_SKEW
+from raftos.member.health.monitor import wall_ms
 from raftos.member.member import Member
-from raftos.member.monitor import wall_ms
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.triggers.planner import TriggerPlanner
 from raftos.state.command import Command

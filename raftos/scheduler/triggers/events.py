@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 
 from raftos.launcher.layout import JOBS_FOLDER
+from raftos.member.handlers.trigger_sources import event_types
 from raftos.member.policy.events import Audience, Event
-from raftos.member.trigger_sources import event_types
 from raftos.state import events
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.table import EVENTS

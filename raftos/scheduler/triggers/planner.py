@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from raftos.cron import Schedule, next_occurrence, time_text
+from raftos.common.cron import Schedule, next_occurrence, time_text
 from raftos.errors import InvalidInput
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.triggers.events import EventWindow

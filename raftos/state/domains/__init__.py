@@ -1,6 +1,6 @@
 """The domains of the replicated state. Each package exports its types, such as `kv.Put`.
 
-    vocabulary.py   limits, commands, queries, answers, events: all that clients know, and load
+    types.py        limits, commands, queries, answers, events: all that clients know, and load
     apply.py        what each command does
     queries.py      what each query reads, and what is due
     domain.py       tables, invariants, and `DOMAIN`, which gathers all of it

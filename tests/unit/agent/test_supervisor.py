@@ -18,7 +18,7 @@ import pytest
 from raftos.agent.output import STDERR
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.run import boot_s
-from tests.cluster.disks import fill, may_mount, mounted
+from tests.cluster.harness.disks import fill, may_mount, mounted
 from tests.unit.agent.kept import Kept, is_alive, kept
 
 pytestmark = pytest.mark.timeout(60)

@@ -21,7 +21,7 @@ from raftos.config import Config, Voter
 from raftos.consensus.memory import MemoryCluster, MemoryConsensus
 from raftos.files.manager import Files
 from raftos.gateways.s3.gateway import Gateway
-from raftos.member.credentials import Credentials
+from raftos.member.auth.credentials import Credentials
 from raftos.member.member import Member
 from raftos.node.local_agent import LocalAgent
 from raftos.security.keys import administrator

@@ -11,7 +11,7 @@ from botocore.credentials import Credentials
 from raftos import AsyncClient
 from raftos.api.server import Server, listen
 from raftos.gateways.etcd.gateway import Gateway
-from raftos.member.access import AccessService
+from raftos.member.auth.access import AccessService
 from raftos.security import keys
 from tests.unit.api.harness import TOKEN, Api, Peer
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftos.member.alarms import NAMES
+from raftos.member.health.alarms import NAMES
 from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
 from raftos.state import storage

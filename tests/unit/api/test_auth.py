@@ -9,7 +9,7 @@ import pytest
 from raftos.api.auth import Gate, token_of
 from raftos.api.http.connection import Request
 from raftos.errors import Denied, RaftosError
-from raftos.member.credentials import Credentials
+from raftos.member.auth.credentials import Credentials
 from raftos.rpc.base import HOLDER
 from raftos.security.keys import administrator
 

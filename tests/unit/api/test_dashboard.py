@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftos.api.routes import dashboard
-from raftos.member.load_history import LEADS, Row
+from raftos.member.health.load_history import LEADS, Row
 from raftos.rpc.history import MAX_SAMPLES
 from tests.unit.api.harness import Api, run
 

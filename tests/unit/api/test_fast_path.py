@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from raftos.member.credentials import Credentials
+from raftos.member.auth.credentials import Credentials
 from tests.unit.api.harness import TOKEN, Api, Peer, Response, run
 
 

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from raftos.errors import Denied
-from raftos.member.workload_signer import WorkloadSigner
+from raftos.member.handlers.workload_signer import WorkloadSigner
 from raftos.rpc.base import HOLDER
 from raftos.scheduler.secrets import SecretGate
 from raftos.scheduler.services.view import read_services

@@ -203,7 +203,7 @@ def test_the_example_of_an_answer_is_one(tag: str) -> None:
 def test_a_domain_is_introduced_by_the_sentence_that_opens_its_essay(name: str) -> None:
     """It stands in the vocabulary."""
     [said] = [tag["description"] for tag in DOCUMENT["tags"] if tag["name"] == name]
-    essay = import_module(f"raftos.state.domains.{name}.vocabulary").__doc__ or ""
+    essay = import_module(f"raftos.state.domains.{name}.types").__doc__ or ""
     assert essay.startswith(f"{said}\n\n")
 
 

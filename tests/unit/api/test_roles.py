@@ -17,7 +17,7 @@ from argon2 import PasswordHasher
 from raftos.api.app import NAMED, OPEN_ROUTES
 from raftos.api.routes.bytes import NEEDS
 from raftos.api.routes.domains import path_of
-from raftos.member.audit import Audit
+from raftos.member.auth.audit import Audit
 from raftos.rpc import roles
 from raftos.rpc.base import MEMBER
 from raftos.rpc.registry import SERVICES

@@ -1,6 +1,6 @@
 """`raftos dev add | remove | rejoin | recover` where they are refused before anything happens.
 
-What they do is tested with real daemons: tests/cluster/test_membership.py.
+What they do is tested with real daemons: tests/cluster/consensus/test_membership.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """`raftos snapshot save` where it is refused.
 
-What it does is tested with real daemons: tests/cluster/test_snapshot_cli.py.
+What it does is tested with real daemons: tests/cluster/backup/test_snapshot_cli.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 import pytest
 
 from raftos.rpc.machines import Piece
-from raftos.state.domains.tasks.vocabulary import TaskDetail
+from raftos.state.domains.tasks.types import TaskDetail
 from raftos_cli.common.base import Invocation
 from raftos_cli.task.printer import AttemptFilter, Printer
 

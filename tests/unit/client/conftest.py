@@ -19,7 +19,7 @@ from raftos.config import Config, Voter
 from raftos.consensus.memory import MemoryCluster
 from raftos.files.manager import Files
 from raftos.levels import LEVEL
-from raftos.member.credentials import Credentials
+from raftos.member.auth.credentials import Credentials
 from raftos.member.member import Member
 from raftos.security.keys import administrator
 from raftos.state.command import encode_request, new_request_id

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from raftos.client.transfer.bundler import Bundler, Chunk, Short
+from raftos.client.files.bundler import Bundler, Chunk, Short
 
 
 def test_bundles_grow_while_earlier_ones_are_in_flight():

@@ -7,7 +7,7 @@ from io import FileIO
 import pytest
 
 from raftos.client import Client, contexts
-from raftos.client.transfer import change_guard
+from raftos.client.files import change_guard
 from raftos.errors import RaftosError
 from raftos.launcher.api import Api, JobError
 

@@ -2,7 +2,7 @@ from random import Random
 
 import pytest
 
-from raftos.client.transfer.chunker import Chunker
+from raftos.client.files.chunker import Chunker
 from raftos.state.domains.files import CHUNK_BYTES, MAX_SEGMENTS, SEGMENT_BYTES
 
 

@@ -16,9 +16,9 @@ import pytest
 from blake3 import blake3
 
 from raftos.client import AsyncClient, Client
-from raftos.client.transfer.bundler import Chunk
-from raftos.client.transfer.sender import Sender
-from raftos.client.transfer.upload import Upload
+from raftos.client.files.bundler import Chunk
+from raftos.client.files.sender import Sender
+from raftos.client.files.upload import Upload
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
 from raftos.security.keys import administrator
@@ -254,7 +254,7 @@ def test_a_folder_that_cannot_be_read_is_not_taken_for_an_empty_one(
 
 def test_two_containers_fetch_into_one_folder(tmp_path: Path) -> None:
     """Their processes have the same number, and have fetched as many files before."""
-    specification = importlib.util.find_spec("raftos.client.transfer.handles")
+    specification = importlib.util.find_spec("raftos.client.files.handles")
     assert specification is not None
     assert specification.loader is not None
     one, other = (importlib.util.module_from_spec(specification) for _ in range(2))

@@ -1,6 +1,6 @@
 import pytest
 
-from raftos.client.transfer.local_names import LocalNames
+from raftos.client.files.local_names import LocalNames
 
 
 @pytest.mark.parametrize("name", ["..\\out.txt", "C:x", "a/nul", "COM1 .txt/a", ".. /a", "a.", "a?"])

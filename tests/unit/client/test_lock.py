@@ -1,6 +1,7 @@
 """Claims about locks, against the real API, service and state of three members.
 
-Nobody expires keys here, so that a lock ends only as a test says; `tests/cluster/test_lock.py` has real time.
+Nobody expires keys here, so that a lock ends only as a test says; `tests/cluster/data/test_lock.py` has real
+time.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import pytest
 
 from raftos.client import AsyncClient
 from raftos.client.lock import AsyncLock
-from raftos.client.lock_acquire import now_s
+from raftos.client.lock.acquire import now_s
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import (
     Conflict,

@@ -14,7 +14,7 @@ import pytest
 from raftos import Client
 from raftos.client import AsyncClient
 from raftos.client.events import EventSource
-from raftos.client.mirror import AsyncMirror
+from raftos.client.kv.mirror import AsyncMirror
 from raftos.errors import InvalidInput
 from raftos.state import events
 from raftos.state.domains.kv import Put, TxnDelete, TxnPut

@@ -14,7 +14,7 @@ import pytest
 
 from raftos import Client
 from raftos.client import AsyncClient
-from raftos.client.transfer.atomic_file import begun, put_in_place
+from raftos.client.atomic_file import begun, put_in_place
 from raftos.errors import Conflict, InvalidInput
 
 pytestmark = [pytest.mark.timeout(30), pytest.mark.usefixtures("cluster")]

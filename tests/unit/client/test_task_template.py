@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from raftos.client.task_template import compile_command
+from raftos.client.tasks.template import compile_command
 from raftos.errors import InvalidInput
 
 ITEMS = ["x$(echo RAN)y", "it's.txt", "R&D (1).pdf", "a  b", '`echo RAN`"\\', "/*", "a\nb", "{}", " é", "ok"]

@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from raftos.chunks.content import name_of
 from raftos.client import AsyncClient
-from raftos.client.transfer.chunker import Chunker
+from raftos.client.files.chunker import Chunker
 from raftos.errors import Conflict, Unavailable
 from raftos.files import repair as keeping
 from raftos.files.pools import BUFFERS

@@ -15,8 +15,8 @@ from raftos.api.http.connection import Request
 from raftos.api.http.responses import Outlet, StreamAnswer
 from raftos.gateways.etcd import watch as watching
 from raftos.gateways.etcd.gateway import Gateway
-from raftos.member.access import AccessService
-from raftos.member.beacons import MAX_BEACONS
+from raftos.member.auth.access import AccessService
+from raftos.member.handlers.beacons import MAX_BEACONS
 from raftos.node import etcd
 from raftos.rpc.cluster import Alarm
 from raftos.security import keys

@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.client.flow.definition import plan_flow
+from raftos.client.flows.definition import plan_flow
 from raftos.errors import InvalidInput
 from tests.trees import write
 

@@ -9,9 +9,9 @@ import pytest
 
 from raftos.agent.job_runtime import JobRuntime
 from raftos.bundled.catalog import JOBS
-from raftos.client.job.outputs import Destinations
-from raftos.client.job.package import Package
-from raftos.client.job.script import read_script
+from raftos.client.jobs.outputs import Destinations
+from raftos.client.jobs.package import Package
+from raftos.client.jobs.script import read_script
 from raftos.errors import InvalidInput
 from raftos.launcher.environment import evict_unused
 from raftos.launcher.layout import shard_of

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from raftos.config import AgentConfig, load, remote_host
-from raftos.config_env import apply_overrides, read_overrides
+from raftos.config.env import apply_overrides, read_overrides
 from raftos.errors import StartupError
 from raftos.node.hostnames import dns_forms
 from raftos.security.acceptor import bind

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from raftos.agent.load_sampler import LoadSampler
-from raftos.member import agent_relay
+from raftos.member.agents import agent_relay
 from raftos.node.background import Background
 from raftos.rpc.agents import About, Assigned, Errand, Sync, Told
 from raftos.rpc.base import HOLDER

@@ -5,7 +5,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from raftos.health import Thresholds
+from raftos.common.health import Thresholds
 from raftos.rpc.agents import InstanceReport, Sync
 from raftos.scheduler import placement
 from raftos.scheduler.cache import ASSIGNED, STOPPING, SchedulerCache

@@ -23,7 +23,7 @@ from raftos.api.http.connection import Request
 from raftos.api.http.responses import JSON, MSGPACK
 from raftos.api.routes import batch
 from raftos.errors import RaftosError
-from raftos.member.credentials import Credentials
+from raftos.member.auth.credentials import Credentials
 from raftos.rpc.access import Enter, LogIn
 from raftos.rpc.agents import Ended
 from raftos.rpc.base import HOLDER

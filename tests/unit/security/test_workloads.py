@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from raftos.client.service.identity import renewed
+from raftos.client.services.identity import renewed
 from raftos.rpc.services import WorkloadCertificate
 from raftos.security import tls
 from raftos.security.certificates import Certificates, WorkloadAuthority, load_chain

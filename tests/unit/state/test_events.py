@@ -123,7 +123,7 @@ def test_contents_stay_beside_their_events(feeder: Feeder) -> None:
     def broken(*_: object) -> Result:
         raise RuntimeError
 
-    feeder.machine._vocabulary.apply[kv.Delete] = broken
+    feeder.machine._commands.apply[kv.Delete] = broken
     feeder.do(
         kv.Put("a", b"1"),
         kv.Delete("a"),

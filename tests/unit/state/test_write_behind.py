@@ -67,7 +67,7 @@ def test_failed_saves_rollbacks_and_crashes_lose_nothing(feeders, seed):
     )
     expected = []
     plain.machine.on_events(expected.extend)
-    plain.machine._vocabulary.buffered.clear()
+    plain.machine._commands.buffered.clear()
     for index in range(1, 150):
         machine = late.machine
         if not machine.write_behind:

@@ -1,4 +1,4 @@
 """Users, tokens and access policies."""
 
 from raftos.state.domains.access.policy_types import *
-from raftos.state.domains.access.vocabulary import *
+from raftos.state.domains.access.types import *

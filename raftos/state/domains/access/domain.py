@@ -12,7 +12,7 @@ from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TOKEN_
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import policies, policy_types, principals
-from raftos.state.domains.access.vocabulary import (
+from raftos.state.domains.access.types import (
     ANSWERS,
     CHANGES,
     CLUSTER_LOGIN,

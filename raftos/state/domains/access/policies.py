@@ -42,7 +42,7 @@ from raftos.state.domains.access.policy_types import (
     SetDefaultPolicy,
     SetPolicy,
 )
-from raftos.state.domains.access.vocabulary import CHANGES, CLUSTER_PRINCIPAL, POLICY_ROLES
+from raftos.state.domains.access.types import CHANGES, CLUSTER_PRINCIPAL, POLICY_ROLES
 from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
 

@@ -19,7 +19,7 @@ import msgspec
 from raftos.errors import NotFound
 from raftos.levels import PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.domain import Context
-from raftos.state.domains.access.vocabulary import CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
+from raftos.state.domains.access.types import CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
 from raftos.state.limits import shown
 
 ISSUED = "access.principals"

@@ -1,3 +1,3 @@
 """The registry of nodes that run tasks."""
 
-from raftos.state.domains.agents.vocabulary import *
+from raftos.state.domains.agents.types import *

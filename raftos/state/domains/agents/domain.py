@@ -13,7 +13,7 @@ from raftos.levels import TASKS_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain, deposed
-from raftos.state.domains.agents.vocabulary import (
+from raftos.state.domains.agents.types import (
     AGENTS,
     ANSWERS,
     MAX_AGENTS,

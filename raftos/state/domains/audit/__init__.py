@@ -1,3 +1,3 @@
 """The audit log."""
 
-from raftos.state.domains.audit.vocabulary import *
+from raftos.state.domains.audit.types import *

@@ -11,7 +11,7 @@ import msgspec
 from raftos.levels import ACCESS_SINCE
 from raftos.state.command import MAX_ROWS, Command, Ok, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.audit.vocabulary import (
+from raftos.state.domains.audit.types import (
     ENTRIES,
     KEPT_MS,
     MAX_ENTRIES,

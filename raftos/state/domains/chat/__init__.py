@@ -1,3 +1,3 @@
 """Chat rooms and messages."""
 
-from raftos.state.domains.chat.vocabulary import *
+from raftos.state.domains.chat.types import *

@@ -9,7 +9,7 @@ from typing import Any
 from raftos.levels import POLICIES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.chat.vocabulary import (
+from raftos.state.domains.chat.types import (
     MAX_READERS,
     MAX_TRIM,
     ROOMS,

@@ -18,7 +18,7 @@ from raftos.state.domains.chat.apply import (
     apply_trim,
 )
 from raftos.state.domains.chat.queries import due, history, list_rooms, markers, search
-from raftos.state.domains.chat.vocabulary import (
+from raftos.state.domains.chat.types import (
     ANSWERS,
     MAX_ROOMS,
     ROOMS,

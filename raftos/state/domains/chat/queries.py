@@ -15,7 +15,7 @@ from raftos.levels import POLICIES_SINCE
 from raftos.state.clock import cluster_time_of, wall_of
 from raftos.state.command import Command
 from raftos.state.domains.chat.apply import FULL_TEXT, ROOM_BY_NAME, missing
-from raftos.state.domains.chat.vocabulary import (
+from raftos.state.domains.chat.types import (
     MAX_PAGE_BYTES,
     MAX_TRIM,
     MAX_TRIMS,

@@ -1,3 +1,3 @@
 """The cluster's feature level."""
 
-from raftos.state.domains.cluster.vocabulary import *
+from raftos.state.domains.cluster.types import *

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from raftos import levels
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.cluster.vocabulary import ANSWERS, MOST_NAMED, Enable, Level, LevelEnabled, Show
+from raftos.state.domains.cluster.types import ANSWERS, MOST_NAMED, Enable, Level, LevelEnabled, Show
 from raftos.state.tally import CLUSTER_LEVEL
 
 SCHEMA = ""

@@ -1,3 +1,3 @@
 """The key space behind the etcd API."""
 
-from raftos.state.domains.etcd.vocabulary import *
+from raftos.state.domains.etcd.types import *

@@ -14,7 +14,7 @@ from typing import Any
 
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.etcd.vocabulary import (
+from raftos.state.domains.etcd.types import (
     COMPACTED,
     IS_COMPACTED,
     IS_FUTURE,

@@ -17,7 +17,7 @@ from raftos.state.domains.etcd.apply import (
     apply_txn,
 )
 from raftos.state.domains.etcd.queries import changes, due, find, list_leases, show_lease
-from raftos.state.domains.etcd.vocabulary import (
+from raftos.state.domains.etcd.types import (
     ANSWERS,
     COMPACTED,
     LEASES,

@@ -13,7 +13,7 @@ from math import ceil
 from raftos.errors import InvalidInput
 from raftos.state.command import Command
 from raftos.state.domains.etcd.apply import out_of_reach, pair_of, past, selection
-from raftos.state.domains.etcd.vocabulary import (
+from raftos.state.domains.etcd.types import (
     COMPACTED,
     MAX_DELETED,
     MAX_ENDING,

@@ -6,4 +6,4 @@ from raftos.state.domains.files.chunk_types import *
 from raftos.state.domains.files.multipart_types import *
 from raftos.state.domains.files.purge_types import *
 from raftos.state.domains.files.spec import *
-from raftos.state.domains.files.vocabulary import *
+from raftos.state.domains.files.types import *

@@ -52,7 +52,7 @@ from raftos.state.domains.files.tree import (
     rules_of,
     unlink,
 )
-from raftos.state.domains.files.vocabulary import (
+from raftos.state.domains.files.types import (
     INHERITED,
     Commit,
     Copy,

@@ -65,7 +65,7 @@ from raftos.state.domains.files.queries import (
 from raftos.state.domains.files.replication import apply_replicate
 from raftos.state.domains.files.retention import apply_expire
 from raftos.state.domains.files.spec import OLD_BYTES
-from raftos.state.domains.files.vocabulary import (
+from raftos.state.domains.files.types import (
     ANSWERS,
     Commit,
     Copy,

@@ -14,7 +14,7 @@ from raftos.state.domains.files.apply import bury_file
 from raftos.state.domains.files.retention import FOLDER, current, drop_version, find_version
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.tree import Spot, find, prune, rules_of
-from raftos.state.domains.files.vocabulary import Drop, FileRemoved, Removed
+from raftos.state.domains.files.types import Drop, FileRemoved, Removed
 from raftos.state.limits import shown
 
 _TREE = "SELECT path, subject FROM file_trash WHERE id = ? AND kind = ?"

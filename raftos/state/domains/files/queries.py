@@ -45,7 +45,7 @@ from raftos.state.domains.files.replication import replication_due
 from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.spec import copies_of
 from raftos.state.domains.files.tree import ID_BITS, check_way, find, missing, rules_of
-from raftos.state.domains.files.vocabulary import (
+from raftos.state.domains.files.types import (
     Entries,
     Entry,
     Kept,

@@ -1,3 +1,3 @@
 """The key-value store and locks."""
 
-from raftos.state.domains.kv.vocabulary import *
+from raftos.state.domains.kv.types import *

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
-from raftos.state.domains.kv.vocabulary import (
+from raftos.state.domains.kv.types import (
     KEYS,
     LOCKED,
     LOCKS,

@@ -20,7 +20,7 @@ from raftos.state.domains.kv.apply import (
     buffer_put,
 )
 from raftos.state.domains.kv.queries import due, get, holder_of, list_keys, value_of
-from raftos.state.domains.kv.vocabulary import (
+from raftos.state.domains.kv.types import (
     ANSWERS,
     KEYS,
     LOCKED,

@@ -13,7 +13,7 @@ from raftos.errors import InvalidInput, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
 from raftos.state.domains.kv.apply import NO_LOCK, after, missing
-from raftos.state.domains.kv.vocabulary import (
+from raftos.state.domains.kv.types import (
     LOCKED,
     MAX_EXPIRING,
     MAX_EXPIRING_AT_ONCE,

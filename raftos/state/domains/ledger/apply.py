@@ -18,7 +18,7 @@ from raftos.state.domains.access import Origin, OriginField, principals
 from raftos.state.domains.ledger import records
 from raftos.state.domains.ledger.blocks import LedgerEntry
 from raftos.state.domains.ledger.records import AccountRow, BlockBuilder
-from raftos.state.domains.ledger.vocabulary import (
+from raftos.state.domains.ledger.types import (
     ACCOUNTS,
     ChownAccount,
     ExpireHold,

@@ -14,7 +14,7 @@ from raftos.state.domains.access import Origin
 from raftos.state.domains.ledger import records
 from raftos.state.domains.ledger.apply import authorized_unit, caller_of, open_account, refuse_contract
 from raftos.state.domains.ledger.blocks import LedgerEntry
-from raftos.state.domains.ledger.vocabulary import MAX_GROUP, Contract, GetContract, OpenAccount, Transfer
+from raftos.state.domains.ledger.types import MAX_GROUP, Contract, GetContract, OpenAccount, Transfer
 from raftos.state.limits import check_count
 from raftos.state.tally import STATE_BYTES
 

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 from raftos.levels import LEDGER_SINCE
 from raftos.state.domain import Domain, rejecting
-from raftos.state.domains.ledger import apply, contracts, queries, vocabulary
+from raftos.state.domains.ledger import apply, contracts, queries, types
 from raftos.state.domains.ledger.contracts import RecordCall, StoreContract
 from raftos.state.domains.ledger.records import ENTRY_BYTES
-from raftos.state.domains.ledger.vocabulary import ACCOUNTS, ENTRIES, OpenAccount, PlaceHold, PostTransfers
+from raftos.state.domains.ledger.types import ACCOUNTS, ENTRIES, OpenAccount, PlaceHold, PostTransfers
 from raftos.state.tally import Tally
 
 _BYTES = """
@@ -43,28 +43,28 @@ DOMAIN = Domain(
     since=LEDGER_SINCE,
     commands={
         OpenAccount: rejecting(apply.open_account),
-        vocabulary.ChownAccount: rejecting(apply.chown_account),
+        types.ChownAccount: rejecting(apply.chown_account),
         PostTransfers: rejecting(apply.post_transfers),
         PlaceHold: rejecting(apply.place_hold),
-        vocabulary.SettleHold: rejecting(apply.end_hold),
-        vocabulary.ReleaseHold: rejecting(apply.end_hold),
-        vocabulary.ExpireHold: rejecting(apply.end_hold),
+        types.SettleHold: rejecting(apply.end_hold),
+        types.ReleaseHold: rejecting(apply.end_hold),
+        types.ExpireHold: rejecting(apply.end_hold),
         StoreContract: rejecting(contracts.store_contract),
         RecordCall: rejecting(contracts.record_call),
     },
     queries={
-        vocabulary.GetAccount: queries.get_account,
-        vocabulary.ListAccounts: queries.list_accounts,
-        vocabulary.GetHistory: queries.get_history,
-        vocabulary.GetHead: queries.get_head,
-        vocabulary.ListBlocks: queries.list_blocks,
-        vocabulary.GetContract: contracts.get_contract,
+        types.GetAccount: queries.get_account,
+        types.ListAccounts: queries.list_accounts,
+        types.GetHistory: queries.get_history,
+        types.GetHead: queries.get_head,
+        types.ListBlocks: queries.list_blocks,
+        types.GetContract: contracts.get_contract,
     },
-    answers={**vocabulary.ANSWERS, StoreContract: vocabulary.Account, RecordCall: vocabulary.Receipt},
-    events=(vocabulary.AccountChanged,),
+    answers={**types.ANSWERS, StoreContract: types.Account, RecordCall: types.Receipt},
+    events=(types.AccountChanged,),
     tallies={
-        ACCOUNTS: Tally(vocabulary.MAX_ACCOUNTS, LEDGER_SINCE),
-        ENTRIES: Tally(vocabulary.MAX_ENTRIES, LEDGER_SINCE),
+        ACCOUNTS: Tally(types.MAX_ACCOUNTS, LEDGER_SINCE),
+        ENTRIES: Tally(types.MAX_ENTRIES, LEDGER_SINCE),
     },
     kept_bytes=kept_bytes,
     grows=dict.fromkeys((OpenAccount, PostTransfers, PlaceHold, StoreContract, RecordCall), lambda _: True),

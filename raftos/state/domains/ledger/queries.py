@@ -11,7 +11,7 @@ from raftos.state.command import MAX_ROWS
 from raftos.state.domains.ledger import records
 from raftos.state.domains.ledger.blocks import MOVING, Block, LedgerEntry
 from raftos.state.domains.ledger.records import ENTRY_COLUMNS, POSITION_BITS, AccountRow
-from raftos.state.domains.ledger.vocabulary import (
+from raftos.state.domains.ledger.types import (
     Account,
     Accounts,
     Blocks,

@@ -15,7 +15,7 @@ from msgspec.structs import astuple
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotFound
 from raftos.state.domain import Context
 from raftos.state.domains.ledger.blocks import GENESIS, MOVING, LedgerEntry, block_hash
-from raftos.state.domains.ledger.vocabulary import ENTRIES, Account, AccountChanged, Receipt
+from raftos.state.domains.ledger.types import ENTRIES, Account, AccountChanged, Receipt
 from raftos.state.limits import MAX_INTEGER, shown
 from raftos.state.tally import STATE_BYTES
 

@@ -1,3 +1,3 @@
 """The names, addresses and liveness of members."""
 
-from raftos.state.domains.members.vocabulary import *
+from raftos.state.domains.members.types import *

@@ -10,7 +10,7 @@ from raftos.levels import FIRST_LEVEL
 from raftos.state.clock import wall_of
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.members.vocabulary import (
+from raftos.state.domains.members.types import (
     ANSWERS,
     MAX_MEMBERS,
     MAX_REMOVED,

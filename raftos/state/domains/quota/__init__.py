@@ -1,3 +1,3 @@
 """Quotas on the size of the state."""
 
-from raftos.state.domains.quota.vocabulary import *
+from raftos.state.domains.quota.types import *

@@ -9,7 +9,7 @@ from raftos.errors import InvalidInput
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.quota.vocabulary import ANSWERS, List, Quota, QuotaChanged, Quotas, Set
+from raftos.state.domains.quota.types import ANSWERS, List, Quota, QuotaChanged, Quotas, Set
 from raftos.state.limits import shown
 from raftos.state.tally import CLUSTER_LEVEL, UNLIMITED
 

@@ -1,3 +1,3 @@
 """Secrets, stored encrypted."""
 
-from raftos.state.domains.secrets.vocabulary import *
+from raftos.state.domains.secrets.types import *

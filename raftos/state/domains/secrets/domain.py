@@ -9,7 +9,7 @@ from raftos.errors import NotFound
 from raftos.levels import SECRETS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.secrets.vocabulary import (
+from raftos.state.domains.secrets.types import (
     ANSWERS,
     CHANGES,
     COUNT,

@@ -14,7 +14,7 @@ from raftos.state.domains.access import CLUSTER_LOGIN, CLUSTER_PRINCIPAL, Origin
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import External, ServiceRecord, Template
 from raftos.state.domains.services.settings import DEFAULT_CPU, MAX_EXTERNAL, SERVICES, Route, ServiceSettings
-from raftos.state.domains.services.vocabulary import (
+from raftos.state.domains.services.types import (
     ChownService,
     DeregisterInstance,
     PutService,

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from raftos.levels import SERVICES_SINCE
 from raftos.state.domain import Domain
-from raftos.state.domains.services import apply, queries, records, vocabulary
+from raftos.state.domains.services import apply, queries, records, types
 from raftos.state.domains.services.settings import KEPT_VERSIONS, MAX_SERVICES, SERVICES
 from raftos.state.domains.services.steps import STEPS, apply_step
 from raftos.state.tally import ROW_BYTES, Tally
@@ -45,26 +45,26 @@ DOMAIN = Domain(
     schema="",
     since=SERVICES_SINCE,
     commands={
-        vocabulary.PutService: apply.apply_put,
-        vocabulary.ScaleService: apply.apply_scale,
-        vocabulary.RollBackService: apply.apply_rollback,
-        vocabulary.StopService: apply.apply_stop,
-        vocabulary.RemoveService: apply.apply_remove,
-        vocabulary.ChownService: apply.apply_chown,
-        vocabulary.RegisterInstance: apply.apply_register,
-        vocabulary.DeregisterInstance: apply.apply_deregister,
+        types.PutService: apply.apply_put,
+        types.ScaleService: apply.apply_scale,
+        types.RollBackService: apply.apply_rollback,
+        types.StopService: apply.apply_stop,
+        types.RemoveService: apply.apply_remove,
+        types.ChownService: apply.apply_chown,
+        types.RegisterInstance: apply.apply_register,
+        types.DeregisterInstance: apply.apply_deregister,
         **dict.fromkeys(STEPS, apply_step),
     },
     queries={
-        vocabulary.ListServices: queries.list_services,
-        vocabulary.ReadCatalog: queries.read_catalog,
-        vocabulary.ShowService: queries.show_service,
-        vocabulary.FindInstances: queries.find_instances,
+        types.ListServices: queries.list_services,
+        types.ReadCatalog: queries.read_catalog,
+        types.ShowService: queries.show_service,
+        types.FindInstances: queries.find_instances,
     },
-    answers={**vocabulary.ANSWERS, **dict.fromkeys(STEPS, vocabulary.ServiceChange)},
-    events=(vocabulary.ServiceChanged,),
+    answers={**types.ANSWERS, **dict.fromkeys(STEPS, types.ServiceChange)},
+    events=(types.ServiceChanged,),
     tallies={SERVICES: Tally(MAX_SERVICES, SERVICES_SINCE)},
     kept_bytes=kept_bytes,
-    grows={vocabulary.PutService: lambda _: True},
+    grows={types.PutService: lambda _: True},
     check=check,
 )

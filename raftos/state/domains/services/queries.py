@@ -15,7 +15,7 @@ from raftos.state.domains.agents.domain import decode_details
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import ServiceRecord
 from raftos.state.domains.services.settings import is_ip_address
-from raftos.state.domains.services.vocabulary import (
+from raftos.state.domains.services.types import (
     Catalog,
     CatalogEntry,
     FindInstances,

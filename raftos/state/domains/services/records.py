@@ -17,7 +17,7 @@ from raftos.state.domains.services.settings import (
     ServiceSettings,
     TlsOptions,
 )
-from raftos.state.domains.services.vocabulary import InstanceFailure, Rollout, ServiceChange, ServiceChanged
+from raftos.state.domains.services.types import InstanceFailure, Rollout, ServiceChange, ServiceChanged
 from raftos.state.domains.tasks import Spec
 from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES

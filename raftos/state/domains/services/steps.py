@@ -15,7 +15,7 @@ from raftos.state.command import Rejected, Result, described
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import ServiceRecord
-from raftos.state.domains.services.vocabulary import InstanceFailure, Rollout, ServiceCommand
+from raftos.state.domains.services.types import InstanceFailure, Rollout, ServiceCommand
 from raftos.state.domains.tasks import MAX_TIME_MS, NUMBER_BITS, Submit, Term, name_of
 from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions

@@ -1,3 +1,3 @@
 """Interactive sessions."""
 
-from raftos.state.domains.sessions.vocabulary import *
+from raftos.state.domains.sessions.types import *

@@ -14,7 +14,7 @@ from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, principals
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
 from raftos.state.domains.agents.domain import everyone
 from raftos.state.domains.sessions import queries
-from raftos.state.domains.sessions.vocabulary import (
+from raftos.state.domains.sessions.types import (
     ANSWERS,
     MAX_DURATION_MS,
     ExpireSession,

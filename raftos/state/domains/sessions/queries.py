@@ -10,7 +10,7 @@ from raftos.levels import SESSIONS_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
 from raftos.state.domains.access import Origin, principals
-from raftos.state.domains.sessions.vocabulary import (
+from raftos.state.domains.sessions.types import (
     ExpireSession,
     ListSessions,
     SessionDetail,

@@ -1,4 +1,4 @@
 """Tasks and their attempts."""
 
 from raftos.state.domains.tasks.spec import *
-from raftos.state.domains.tasks.vocabulary import *
+from raftos.state.domains.tasks.types import *

@@ -36,7 +36,7 @@ from raftos.state.domains.tasks.lifecycle import (
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.owners import cancel_forbidden
 from raftos.state.domains.tasks.spec import MAX_ARRAY, NUMBER_BITS, RESULT_DROPPED, name_of
-from raftos.state.domains.tasks.vocabulary import (
+from raftos.state.domains.tasks.types import (
     Assign,
     Done,
     Ending,

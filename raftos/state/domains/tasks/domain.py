@@ -33,7 +33,7 @@ from raftos.state.domains.tasks.summaries import (
     list_submissions,
     summarize,
 )
-from raftos.state.domains.tasks.vocabulary import (
+from raftos.state.domains.tasks.types import (
     ANSWERS,
     Assign,
     Cancel,

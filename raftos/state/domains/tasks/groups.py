@@ -25,7 +25,7 @@ from raftos.state.domains.tasks.lifecycle import (
 )
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import NUMBER_BITS, name_of
-from raftos.state.domains.tasks.vocabulary import Done, TasksReturned, TasksStopping
+from raftos.state.domains.tasks.types import Done, TasksReturned, TasksStopping
 from raftos.state.tally import STATE_BYTES
 
 RESTARTED_PER_ROUND = 100

@@ -47,7 +47,7 @@ from raftos.state.domains.tasks.spec import (
     rank_of,
     task_of,
 )
-from raftos.state.domains.tasks.vocabulary import (
+from raftos.state.domains.tasks.types import (
     Cancel,
     Cancelled,
     Demand,

@@ -18,7 +18,7 @@ from raftos.levels import USAGE_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks.spec import CORE, NUMBER_BITS
-from raftos.state.domains.tasks.vocabulary import Ending
+from raftos.state.domains.tasks.types import Ending
 from raftos.state.limits import MAX_INTEGER
 
 DAY_MS = 86_400_000

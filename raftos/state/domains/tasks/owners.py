@@ -23,7 +23,7 @@ from raftos.state.domains.tasks.lifecycle import (
     decode_kept,
 )
 from raftos.state.domains.tasks.spec import MAX_BULK
-from raftos.state.domains.tasks.vocabulary import Done
+from raftos.state.domains.tasks.types import Done
 
 REVOKED_PER_ROUND = 10
 

@@ -43,7 +43,7 @@ from raftos.state.domains.tasks.spec import (
     rank_of,
     task_of,
 )
-from raftos.state.domains.tasks.vocabulary import (
+from raftos.state.domains.tasks.types import (
     Demand,
     List,
     Page,

@@ -15,7 +15,7 @@ from raftos.state.command import MAX_ROWS, Answers, Query, described
 from raftos.state.domains.tasks.lifecycle import decode_kept, demand_of, missing, range_of
 from raftos.state.domains.tasks.queries import MOST_SHOWN, STATES, owned_by, show, submission_of
 from raftos.state.domains.tasks.spec import MAX_COUNT, MAX_TEXT_BYTES, Id, Spec, check_id
-from raftos.state.domains.tasks.vocabulary import Show, State
+from raftos.state.domains.tasks.types import Show, State
 from raftos.state.limits import check_number, check_text
 
 MAX_SEARCHED = 20_000

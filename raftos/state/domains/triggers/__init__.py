@@ -1,3 +1,3 @@
 """Triggers: tasks that start on a schedule, an event or an alarm. Exports the types that clients use."""
 
-from raftos.state.domains.triggers.vocabulary import *
+from raftos.state.domains.triggers.types import *

@@ -7,7 +7,7 @@ import sqlite3
 import msgspec
 from msgspec.structs import replace
 
-from raftos.cron import time_text
+from raftos.common.cron import time_text
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, Origin, OriginField, principals
@@ -15,7 +15,7 @@ from raftos.state.domains.tasks import Submit
 from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.triggers import records
 from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
-from raftos.state.domains.triggers.vocabulary import (
+from raftos.state.domains.triggers.types import (
     KEPT_RUNS,
     TRIGGERS,
     VARIABLE_PREFIX,

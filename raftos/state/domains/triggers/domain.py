@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 from raftos.levels import TRIGGERS_SINCE
 from raftos.state.domain import Domain
-from raftos.state.domains.triggers import apply, queries, records, steps, vocabulary
-from raftos.state.domains.triggers.vocabulary import MAX_TRIGGERS, TRIGGERS
+from raftos.state.domains.triggers import apply, queries, records, steps, types
+from raftos.state.domains.triggers.types import MAX_TRIGGERS, TRIGGERS
 from raftos.state.tally import ROW_BYTES, Tally
 
 _BYTES = """
@@ -38,23 +38,23 @@ DOMAIN = Domain(
     schema="",
     since=TRIGGERS_SINCE,
     commands={
-        vocabulary.PutTrigger: apply.apply_put,
-        vocabulary.PauseTrigger: apply.apply_pause,
-        vocabulary.ResumeTrigger: apply.apply_pause,
-        vocabulary.FireTrigger: apply.apply_fire,
-        vocabulary.RemoveTrigger: apply.apply_remove,
+        types.PutTrigger: apply.apply_put,
+        types.PauseTrigger: apply.apply_pause,
+        types.ResumeTrigger: apply.apply_pause,
+        types.FireTrigger: apply.apply_fire,
+        types.RemoveTrigger: apply.apply_remove,
         steps.Advance: steps.apply_advance,
         steps.Checkpoint: steps.apply_checkpoint,
     },
-    queries={vocabulary.ListTriggers: queries.list_triggers, vocabulary.ShowTrigger: queries.show_trigger},
+    queries={types.ListTriggers: queries.list_triggers, types.ShowTrigger: queries.show_trigger},
     answers={
-        **vocabulary.ANSWERS,
-        steps.Advance: vocabulary.TriggerChange,
+        **types.ANSWERS,
+        steps.Advance: types.TriggerChange,
         steps.Checkpoint: steps.Checkpointed,
     },
-    events=(vocabulary.TriggerChanged,),
+    events=(types.TriggerChanged,),
     tallies={TRIGGERS: Tally(MAX_TRIGGERS, TRIGGERS_SINCE)},
     kept_bytes=kept_bytes,
-    grows=dict.fromkeys((vocabulary.PutTrigger, vocabulary.FireTrigger, steps.Advance), lambda _: True),
+    grows=dict.fromkeys((types.PutTrigger, types.FireTrigger, steps.Advance), lambda _: True),
     check=check,
 )

@@ -6,13 +6,13 @@ import sqlite3
 
 from msgspec.structs import asdict, replace
 
-from raftos.cron import next_occurrence
+from raftos.common.cron import next_occurrence
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.domains.tasks import NUMBER_BITS
 from raftos.state.domains.tasks.lifecycle import RUNNING
 from raftos.state.domains.triggers import records
 from raftos.state.domains.triggers.records import TriggerRecord
-from raftos.state.domains.triggers.vocabulary import (
+from raftos.state.domains.triggers.types import (
     ListTriggers,
     ShowTrigger,
     Trigger,

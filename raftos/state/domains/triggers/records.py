@@ -11,7 +11,7 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import Spec
-from raftos.state.domains.triggers.vocabulary import Overlap, TriggerChange, TriggerChanged, TriggerSource
+from raftos.state.domains.triggers.types import Overlap, TriggerChange, TriggerChanged, TriggerSource
 from raftos.state.limits import shown
 
 

@@ -17,7 +17,7 @@ from raftos.state.domains.tasks import Term
 from raftos.state.domains.triggers import records
 from raftos.state.domains.triggers.apply import submit_run
 from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
-from raftos.state.domains.triggers.vocabulary import MAX_QUEUED, TriggerCommand
+from raftos.state.domains.triggers.types import MAX_QUEUED, TriggerCommand
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _PUSH = (

@@ -1,3 +1,3 @@
 """Usage and budgets. The package exports the types that clients use."""
 
-from raftos.state.domains.usage.vocabulary import *
+from raftos.state.domains.usage.types import *

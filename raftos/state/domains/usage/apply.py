@@ -18,7 +18,7 @@ from raftos.state.domains.access import CLUSTER_PRINCIPAL, principals
 from raftos.state.domains.ledger import LedgerEntry, records
 from raftos.state.domains.tasks import Done, metering
 from raftos.state.domains.usage.records import budgets_of, prices_of
-from raftos.state.domains.usage.vocabulary import KEPT_DAYS, MAX_BUDGETS, BudgetChanged, SetBudget, SetPrices
+from raftos.state.domains.usage.types import KEPT_DAYS, MAX_BUDGETS, BudgetChanged, SetBudget, SetPrices
 from raftos.state.limits import check_count
 
 HOUR_MS = 3_600_000

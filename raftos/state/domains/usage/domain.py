@@ -9,7 +9,7 @@ from raftos.levels import USAGE_SINCE
 from raftos.state.domain import Domain, rejecting
 from raftos.state.domains.tasks import Done
 from raftos.state.domains.usage import apply, records
-from raftos.state.domains.usage.vocabulary import (
+from raftos.state.domains.usage.types import (
     ANSWERS,
     BudgetChanged,
     GetUsage,

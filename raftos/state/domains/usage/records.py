@@ -10,7 +10,7 @@ from raftos.state.clock import wall_of
 from raftos.state.domains.ledger import records
 from raftos.state.domains.tasks import CORE
 from raftos.state.domains.tasks.metering import DAY_MS, Totals, decode_metered
-from raftos.state.domains.usage.vocabulary import Budget, Budgets, GetUsage, Prices, UsageReport, UsageRow
+from raftos.state.domains.usage.types import Budget, Budgets, GetUsage, Prices, UsageReport, UsageRow
 from raftos.state.limits import MAX_INTEGER
 
 _BUDGETS = "SELECT principal, account FROM budgets WHERE ?1 IS NULL OR principal = ?1 ORDER BY principal"

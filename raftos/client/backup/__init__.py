@@ -1,0 +1,300 @@
+"""Incremental backups of the state and all file contents, in a directory or an S3 bucket."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import time
+import warnings
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from raftos.backup.results import (
+    Backup,
+    DamagedBackup,
+    Extracted,
+    Progress,
+    Pruned,
+    RestoredContents,
+    Verification,
+)
+from raftos.client.atomic_file import begun, place_of, put_in_place, sync, sync_folder
+from raftos.client.backup.chunk_reader import decode_groups, decode_members
+from raftos.client.backup.worker import BackupWorker
+from raftos.client.blocking import Blocking, blocking
+from raftos.client.core import Core
+from raftos.client.quota import AsyncQuota
+from raftos.errors import Denied, InvalidInput, NotEnabled, NotReady
+from raftos.rpc.chunks import CHECK, HAS, AskStore, Checked, CheckFiles
+from raftos.rpc.secrets import EXPORT, UNLOCK, ExportKeys, UnlockSecrets
+from raftos.state.domains import files, members
+from raftos.state.tally import SCHEDULING
+
+if TYPE_CHECKING:
+    from raftos.backup.repository import Repository
+
+STALL_S = 60.0
+"""How long a restore waits for placement, or for replication that makes no progress."""
+POLL_S = 0.5
+
+Value = TypeVar("Value")
+
+
+class AsyncBackup:
+    """`client.backup`: backups of the state and all file contents."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    async def create(
+        self,
+        target: str | Path,
+        *,
+        passphrase: str | None = None,
+        progress: Progress | None = None,
+        stale: bool = False,
+    ) -> Backup:
+        """Back up everything that was acknowledged before the call; needs the role admin.
+
+        `target` is a directory or `s3://BUCKET/PREFIX`. A `passphrase` given with its first backup encrypts
+        it. `progress(done_bytes, total_bytes)` is called on another thread. **Check `complete` in the
+        result**: it is false if no member had some contents. `stale` backs up one member's state, which may
+        lack acknowledged writes, and works without a quorum. Raises Denied, Conflict (another writer, or a
+        newer backup than the stale state), DamagedBackup (no member has an intact state), InvalidInput,
+        Unavailable, and RaftosError if the target fails.
+        """
+        from raftos.backup.create import create
+        from raftos.backup.repository import open_for_backup, open_target
+
+        def operation(worker: BackupWorker) -> Backup:
+            with open_for_backup(open_target(target), passphrase) as repository:
+                return create(repository, worker, worker.progress)
+
+        await self._require_admin()
+        return await BackupWorker(self._core, progress, stale=stale).run(operation)
+
+    async def get(
+        self,
+        target: str | Path,
+        path: str,
+        destination: str | Path,
+        backup_id: str | None = None,
+        *,
+        overwrite: bool = False,
+        passphrase: str | None = None,
+        progress: Progress | None = None,
+    ) -> Extracted:
+        """Copy a file or a folder out of a backup, by default the newest complete one. Needs no cluster.
+
+        A folder's contents go into `destination`. Raises NotFound, Denied, Conflict (a local file exists),
+        InvalidInput (several clusters and no `backup_id`), OSError, and DamagedBackup after copying the rest.
+        """
+
+        def operation(worker: BackupWorker) -> Extracted:
+            repository = _open(target, passphrase)
+            return get_files(
+                repository, backup_id, path, Path(destination), worker.progress, overwrite=overwrite
+            )
+
+        return await self._run(operation, progress)
+
+    async def list(self, target: str | Path, *, passphrase: str | None = None) -> builtins.list[Backup]:
+        """List the backups in a target, oldest first. Raises NotFound, Denied."""
+        return await self._run(lambda _: [each.backup for each in _open(target, passphrase).manifests()])
+
+    async def verify(
+        self,
+        target: str | Path,
+        backup_id: str | None = None,
+        *,
+        passphrase: str | None = None,
+        progress: Progress | None = None,
+    ) -> Verification:
+        """Check the state and every chunk of one backup, or of all. Raises NotFound, Denied."""
+        from raftos.backup.maintenance import verify
+
+        return await self._run(
+            lambda worker: verify(_open(target, passphrase), backup_id, worker.progress), progress
+        )
+
+    async def prune(
+        self,
+        target: str | Path,
+        *,
+        keep: int,
+        across_clusters: bool = False,
+        dry_run: bool = False,
+        passphrase: str | None = None,
+    ) -> Pruned:
+        """Delete backups older than the `keep` newest complete ones of each cluster, or `across_clusters`.
+
+        Raises NotFound, Denied, Conflict (another writer).
+        """
+        from raftos.backup.maintenance import prune
+
+        def operation(worker: BackupWorker) -> Pruned:
+            repository = _open(target, passphrase)
+            return prune(repository, keep, worker.progress, across_clusters=across_clusters, dry_run=dry_run)
+
+        return await self._run(operation)
+
+    async def export_state(
+        self,
+        target: str | Path,
+        file: str | Path,
+        backup_id: str | None = None,
+        *,
+        passphrase: str | None = None,
+    ) -> Backup:
+        """Write the state of a backup, by default the newest complete one, for `raftos snapshot restore`.
+
+        A cluster restored from that file starts no task until `restore_contents` has succeeded. Without
+        `backup_id`, it warns if the target has backups of several clusters.
+        """
+
+        def operation(_: BackupWorker) -> Backup:
+            repository = _open(target, passphrase)
+            if backup_id is None and (problem := repository.ambiguity()):
+                warnings.warn(f"{problem}; restoring the newest complete one", stacklevel=1)
+            return write_state_file(repository, backup_id, Path(file))
+
+        return await self._run(operation)
+
+    async def restore_contents(
+        self,
+        target: str | Path,
+        *,
+        passphrase: str | None = None,
+        progress: Progress | None = None,
+        paused: bool = False,
+    ) -> RestoredContents:
+        """Send the file contents that the cluster lacks, wait for a clean fsck, and resume task scheduling.
+
+        It changes no name or version, so it is safe on a live cluster and can be repeated. Needs the role
+        admin. Raises NotFound, Denied, Unavailable, and RaftosError if contents are still missing.
+        An encrypted target also unlocks the restored secrets. With `paused`, no task, trigger or service
+        starts until the quota `tasks.scheduling` is set to 1.
+        """
+        from raftos.backup.restore import send_contents
+
+        repository = await self._run(lambda _: _open(target, passphrase))
+        await self._require_admin()
+        await self._wait_for_placement()
+        await self._unlock_secrets(repository)
+        sent_bytes, damaged = await self._run(
+            lambda worker: send_contents(repository, worker, worker.progress), progress
+        )
+        checked = await self._wait_for_replication()
+        quotas = AsyncQuota(self._core)
+        is_paused = any(each.name == SCHEDULING and not each.most for each in await quotas.list())
+        if checked.missing:
+            packs = f" (damaged: {', '.join(damaged[:5])})" if damaged else ""
+            tasks = f". No task starts until `raftos quota set {SCHEDULING} 1`" if is_paused else ""
+            raise DamagedBackup(
+                f"{target} lacks {checked.missing} of the cluster's chunks{packs}; the rest is restored, and "
+                f"`raftos fs fsck` names the affected files{tasks}"
+            )
+        if is_paused and not paused:
+            await quotas.set(SCHEDULING, 1)
+        if not checked.clean:
+            raise NotReady("all contents are restored, but not yet fully replicated; check `raftos fs fsck`")
+        return RestoredContents(checked.files, sent_bytes)
+
+    async def _run(
+        self, operation: Callable[[BackupWorker], Value], progress: Progress | None = None
+    ) -> Value:
+        return await BackupWorker(self._core, progress).run(operation)
+
+    async def _require_admin(self) -> None:
+        try:
+            await self._core.ask(HAS, AskStore([]))
+        except Denied as error:
+            raise Denied("backup and restore need a token with the role admin") from error
+
+    async def _unlock_secrets(self, repository: Repository) -> None:
+        """Send the store keys that the cluster cannot unwrap, if the backups have them."""
+        manifests = await self._run(lambda _: repository.manifests(problems=[]))
+        if keys := {name: key for each in manifests for name, key in each.store_keys.items()}:
+            with suppress(NotEnabled):  # Restored from before there were secrets.
+                locked = (await self._core.ask(EXPORT, ExportKeys())).locked
+                if locked and keys.keys() >= {*locked}:
+                    await self._core.ask(
+                        UNLOCK, UnlockSecrets(store_keys=tuple(keys[each] for each in locked))
+                    )
+
+    async def _wait_for_placement(self) -> None:
+        """A restored state assigns its placement groups to the members of the old cluster at first."""
+        deadline = time.monotonic() + STALL_S
+        while True:
+            known = {each.id for each in (await self._core.query(members.List(), decode_members)).items}
+            groups = (await self._core.query(files.Groups(), decode_groups)).items
+            if len(groups) == files.GROUPS and all(known.issuperset(each.holders) for each in groups):
+                return
+            if time.monotonic() > deadline:
+                raise NotReady("the cluster has not assigned files to its members yet; see `raftos status`")
+            await asyncio.sleep(POLL_S)
+
+    async def _wait_for_replication(self) -> Checked:
+        fewest, deadline = None, 0.0
+        while True:
+            started_s = time.monotonic()
+            checked = await self._core.ask(CHECK, CheckFiles())
+            if fewest is None or checked.few_copies < fewest:
+                fewest, deadline = checked.few_copies, time.monotonic() + STALL_S
+            if checked.clean or checked.missing or time.monotonic() > deadline:
+                return checked
+            await asyncio.sleep(max(POLL_S, time.monotonic() - started_s))
+
+
+def write_state_file(repository: Repository, backup_id: str | None, file: Path) -> Backup:
+    """Replace a file atomically with the state of a backup."""
+    from raftos.backup.restore import export_state
+
+    path = place_of(file)
+    with begun(path) as output:
+        backup = export_state(repository, backup_id, output)
+        sync(output, path)
+        put_in_place(output, path)
+    sync_folder(path)
+    return backup
+
+
+def get_files(
+    repository: Repository,
+    backup_id: str | None,
+    path: str,
+    destination: Path,
+    progress: Progress,
+    *,
+    overwrite: bool,
+) -> Extracted:
+    """`AsyncBackup.get` on an open repository."""
+    from raftos.backup.extract import extract
+    from raftos.client.files.local_names import LocalNames
+
+    if backup_id is None and (problem := repository.ambiguity()):
+        raise InvalidInput(f"{problem}; choose one by its id (--id)")
+    manifest = repository.choose(backup_id)
+    return extract(
+        repository, manifest, path, destination, progress, LocalNames().reserve, overwrite=overwrite
+    )
+
+
+def _open(target: str | Path, passphrase: str | None) -> Repository:
+    from raftos.backup.repository import Repository, open_target
+
+    return Repository(open_target(target), passphrase)
+
+
+class BlockingBackup(Blocking):
+    """`client.backup`: backups of the state and all file contents."""
+
+    create = blocking(AsyncBackup.create)
+    get = blocking(AsyncBackup.get)
+    list = blocking(AsyncBackup.list)
+    verify = blocking(AsyncBackup.verify)
+    prune = blocking(AsyncBackup.prune)
+    export_state = blocking(AsyncBackup.export_state)
+    restore_contents = blocking(AsyncBackup.restore_contents)

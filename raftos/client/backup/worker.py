@@ -1,0 +1,109 @@
+"""Runs a backup operation on a thread, and its requests to the cluster on the client's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Coroutine
+from concurrent.futures import CancelledError, Future
+from typing import Any, BinaryIO, TypeVar
+
+import msgspec
+
+from raftos.backup.results import DamagedBackup, Progress
+from raftos.chunks.content import Content
+from raftos.client.backup.chunk_reader import ChunkReader
+from raftos.client.core import Core
+from raftos.client.files.bundler import Chunk
+from raftos.client.files.sender import Sender
+from raftos.client.snapshot import SnapshotSource
+from raftos.errors import Unavailable
+from raftos.rpc.chunks import LACKING, FindLacking
+from raftos.rpc.secrets import EXPORT, ExportKeys, StoreKeys
+from raftos.state.domains.files import MAX_CHUNKS, Needed, NeededChunks
+
+Value = TypeVar("Value")
+
+_decode_needed = msgspec.msgpack.Decoder(NeededChunks).decode
+
+
+class BackupWorker:
+    """The cluster as the source or destination of one operation; public methods are for its thread."""
+
+    def __init__(self, core: Core, progress: Progress | None, *, stale: bool = False) -> None:
+        self.stale = stale
+        self._snapshots = SnapshotSource(core, stale=stale)
+        self._core = core
+        self._progress = progress
+        self._loop = asyncio.get_running_loop()
+        self._reader = ChunkReader(core, stale=stale)
+        self._sender = Sender(core)
+        self._requests: set[asyncio.Task[Any]] = set()
+        self._is_stopped = False
+
+    async def run(self, operation: Callable[[BackupWorker], Value]) -> Value:
+        """If cancelled, wait until the thread has stopped and released its lock and files."""
+        thread = self._loop.run_in_executor(None, operation, self)
+        try:
+            return await asyncio.shield(thread)
+        finally:
+            self._is_stopped = True
+            for request in self._requests:
+                request.cancel()
+            await asyncio.gather(thread, *self._requests, return_exceptions=True)
+            await self._reader.close()
+            await self._sender.aclose()
+
+    def progress(self, done_bytes: int, total_bytes: int) -> None:
+        if self._is_stopped:
+            raise CancelledError
+        if self._progress is not None:
+            self._progress(done_bytes, total_bytes)
+
+    def save_snapshot(self, file: BinaryIO) -> None:
+        self._start(self._snapshots.download(file)).result()
+        self._start(self._reader.refresh()).result()
+
+    def reject_snapshot(self, damage: DamagedBackup) -> None:
+        self._snapshots.reject(damage)
+
+    def store_keys(self) -> StoreKeys:
+        try:
+            return self._start(self._core.ask(EXPORT, ExportKeys())).result()
+        except Unavailable:
+            if not self.stale:
+                raise
+            return StoreKeys({}, [])  # The export needs a quorum; the result says that the key is missing.
+
+    def fetch(self, group: int, names: list[bytes]) -> Future[dict[bytes, Content]]:
+        return self._start(self._reader.read(group, names))
+
+    def lacking(self, names: list[bytes]) -> dict[bytes, int]:
+        found: dict[bytes, int] = {}
+        for start in range(0, len(names), MAX_CHUNKS):
+            found |= self._start(self._lacking(names[start : start + MAX_CHUNKS])).result()
+        return found
+
+    def store(self, chunks: list[tuple[bytes, Content, int]]) -> None:
+        contents = [Chunk(name, memoryview(content)) for name, content, _ in chunks]
+        self._start(self._sender.send(contents, [group for _, _, group in chunks])).result()
+
+    async def _lacking(self, names: list[bytes]) -> dict[bytes, int]:
+        by_group: defaultdict[int, list[bytes]] = defaultdict(list)
+        for chunk in (await self._core.query(Needed(b"".join(names)), _decode_needed)).items:
+            by_group[chunk.group].append(chunk.hash)
+        found: dict[bytes, int] = {}
+        for group, needed in by_group.items():
+            found |= dict.fromkeys((await self._core.ask(LACKING, FindLacking(group, needed))).hashes, group)
+        return found
+
+    def _start(self, request: Coroutine[Any, Any, Value]) -> Future[Value]:
+        return asyncio.run_coroutine_threadsafe(self._track(request), self._loop)
+
+    async def _track(self, request: Coroutine[Any, Any, Value]) -> Value:
+        task = asyncio.create_task(request)
+        self._requests.add(task)
+        task.add_done_callback(self._requests.discard)
+        if self._is_stopped:
+            task.cancel()
+        return await task

@@ -1,0 +1,593 @@
+"""Replicated, versioned files in one namespace shared by all members.
+
+Paths start with `/`. Each write is atomic and creates a new version. Deleted and replaced versions are kept
+for the retention period. `expect_version` makes a write conditional; 0 means that the file must not exist.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import stat
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from io import BufferedReader
+from pathlib import Path
+from typing import BinaryIO, Literal, TypeVar, overload
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking, blocking_pages
+from raftos.client.core import Core
+from raftos.client.files.attributes import attributes_of
+from raftos.client.files.dir_sync import Synced, synchronize
+from raftos.client.files.download import Download, Downloaded
+from raftos.client.files.excludes import Excludes
+from raftos.client.files.handles import AsyncReading, AsyncWriting, Reading, Writing, placed
+from raftos.client.files.remote import Found as Found
+from raftos.client.files.salvage import drop_lost
+from raftos.client.files.sender import Sender
+from raftos.client.files.tree_copy import TreeDownload, TreeUpload
+from raftos.client.files.upload import (
+    INLINE_BYTES,
+    Progress,
+    Source,
+    Uploaded,
+    bytes_source,
+    file_source,
+    upload,
+)
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, error_for
+from raftos.rpc.chunks import (
+    CHECK,
+    MAX_LOST,
+    REPLICAS,
+    VERIFY,
+    WARM,
+    Checked,
+    CheckFiles,
+    DamagedReplica,
+    FindReplicas,
+    LostVersion,
+    VerifyFiles,
+    WarmFile,
+)
+from raftos.state.domains.files import (
+    CHUNK_BYTES,
+    INHERITED,
+    Attributes,
+    Copy,
+    Entries,
+    Entry,
+    Kept,
+    List,
+    Log,
+    Mkdir,
+    Move,
+    Moved,
+    Purge,
+    Purged,
+    Remove,
+    Removed,
+    Restore,
+    Retained,
+    RetainedSize,
+    Set,
+    Stat,
+    Status,
+    Versions,
+    Written,
+)
+
+AT_ONCE = ((INLINE_BYTES, 1_000), (CHUNK_BYTES, 12), (1 << 62, 2))
+"""Files that are under way at a time, by how long they are: together they take some 100 MiB of memory."""
+READ_AT_ONCE = 12
+"""Files that are read at a time, each with up to two chunks in memory."""
+
+Content = bytes | bytearray | memoryview | Path | BinaryIO
+"""Bytes, a path on this machine, or a binary file that is read to its end."""
+Place = TypeVar("Place")
+Transferred = TypeVar("Transferred", Uploaded, Downloaded)
+
+
+class FileStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A file or folder. `copies` is the replication factor; `replicas` are the members with a full copy.
+
+    `files`, `keep_ms` and `quota_bytes` apply to folders; inherited settings are null.
+    """
+
+    path: str
+    kind: Literal["file", "folder"]
+    size_bytes: int
+    sha256: str
+    version: int
+    modified_ms: int
+    chunks: int
+    copies: int
+    replicas: list[str]
+    files: int = 1
+    keep_ms: int | None = None
+    quota_bytes: int | None = None
+
+
+class Usage(msgspec.Struct, frozen=True):
+    """The number and total size of files under a path."""
+
+    path: str
+    files: int
+    size_bytes: int
+
+
+class Warmed(msgspec.Struct, frozen=True):
+    """The files under a path, and the bytes that moved to the hot tier, summed over replicas."""
+
+    path: str
+    files: int
+    moved_bytes: int
+
+
+_decode_status = msgspec.msgpack.Decoder(Status).decode
+_decode_entries = msgspec.msgpack.Decoder(Entries).decode
+_decode_versions = msgspec.msgpack.Decoder(Versions).decode
+_decode_moved = msgspec.msgpack.Decoder(Moved).decode
+_decode_removed = msgspec.msgpack.Decoder(Removed).decode
+_decode_purged = msgspec.msgpack.Decoder(Purged).decode
+_decode_retained = msgspec.msgpack.Decoder(RetainedSize).decode
+_decode_written = msgspec.msgpack.Decoder(Written).decode
+
+
+class AsyncFiles:
+    """`client.files`: files on several machines at once, with their history."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._sender = Sender(core)
+
+    # Contents
+
+    async def put(
+        self,
+        path: str,
+        content: Content,
+        *,
+        expect_version: int | None = None,
+        progress: Progress | None = None,
+        preserve: bool = False,
+    ) -> Uploaded:
+        """Upload a file, skipping data that the cluster already has.
+
+        `preserve` also stores the mode and modification time of a local path.
+        Raises InvalidInput, Conflict (the file is not at `expect_version`, or the path is a folder),
+        LimitReached (a quota), NoSpace, OSError, and like every call Unauthorized and subclasses of
+        Unavailable.
+        """
+        if isinstance(content, Path):
+            with content.open("rb", buffering=0) as file:
+                found = content.stat()
+                # Of a pipe, as in `raftos fs put <(pg_dump) /dump`, nobody knows how long it is.
+                source = file_source(file, found.st_size if stat.S_ISREG(found.st_mode) else None)
+                if preserve:
+                    source.attributes = attributes_of(found)
+                return await self._upload(path, source, expect_version, progress)
+        return await self._upload(path, _source_of(content), expect_version, progress)
+
+    async def _upload(
+        self, path: str, source: Source, expect_version: int | None, progress: Progress | None
+    ) -> Uploaded:
+        return await upload(
+            self._core, self._sender, path, source, expect_version=expect_version, progress=progress
+        )
+
+    async def put_many(
+        self,
+        items: Iterable[tuple[str, Content]],
+        *,
+        progress: Progress | None = None,
+        preserve: bool = False,
+    ) -> list[Uploaded | RaftosError]:
+        """Upload many files, batching small ones. Returns a result or an error for each.
+
+        An unreadable local file does not stop the other uploads. `progress` is called with the bytes of
+        completed files.
+        """
+        gates = [(most_bytes, asyncio.Semaphore(count)) for most_bytes, count in AT_ONCE]
+
+        async def put(path: str, content: Content) -> Uploaded:
+            size_bytes = _size_of(content)
+            async with next(gate for most_bytes, gate in gates if size_bytes <= most_bytes):
+                return await self.put(path, content, preserve=preserve)
+
+        return await _each(items, put, progress)
+
+    async def get(
+        self,
+        path: str,
+        to: str | Path | BinaryIO,
+        *,
+        version: int | None = None,
+        progress: Progress | None = None,
+        preserve: bool = False,
+    ) -> Downloaded:
+        """Download a file to a local path, which is replaced atomically, or to a file object.
+
+        `preserve` gives a local path the stored mode and modification time, if any.
+        Raises NotFound, Conflict (a folder), OSError, and subclasses of Unavailable.
+        """
+        if isinstance(to, str | Path):
+            attributes = None
+            if preserve:
+                opened = await AsyncReading(self._core, path, version).opened()
+                version, attributes = opened.version, Attributes.from_headers(opened.headers)
+            with placed(Path(to), attributes) as file:
+                return await Download(self._core, path, version, file.write, progress).run()
+        return await Download(self._core, path, version, to.write, progress).run()
+
+    async def get_many(
+        self,
+        items: Iterable[tuple[str, Path]],
+        *,
+        version: int | None = None,
+        progress: Progress | None = None,
+        preserve: bool = False,
+    ) -> list[Downloaded | RaftosError]:
+        """Download many files to local paths. Returns a result or an error for each.
+
+        Missing directories are created. `progress` is called with the bytes of completed files.
+        """
+        gate = asyncio.Semaphore(READ_AT_ONCE)
+
+        async def get(path: str, to: Path) -> Downloaded:
+            async with gate:
+                to.parent.mkdir(parents=True, exist_ok=True)
+                return await self.get(path, to, version=version, preserve=preserve)
+
+        return await _each(items, get, progress)
+
+    async def put_tree(
+        self, path: str, directory: str | Path, *, progress: Progress | None = None
+    ) -> list[Uploaded | RaftosError]:
+        """Upload a directory with its modes and times. Returns a result or an error for each file."""
+        return await TreeUpload(self, self._core, self._sender, Path(directory), path, progress).copy_all()
+
+    async def get_tree(
+        self, path: str, to: str | Path, *, version: int | None = None, progress: Progress | None = None
+    ) -> list[Downloaded | RaftosError]:
+        """Download a folder with its modes and times. Returns a result or an error for each file.
+
+        A name that this system cannot store gives an error. Raises NotFound, Conflict (a file).
+        """
+        download = TreeDownload(self, self._core, self._sender, Path(to), path, progress)
+        download.version = version
+        return await download.copy_all()
+
+    async def cat(self, path: str, *, version: int | None = None) -> bytes:
+        """Read a whole file into memory. Raises NotFound, Conflict (a folder)."""
+        content = bytearray()
+        await Download(self._core, path, version, content.extend).run()
+        return bytes(content)
+
+    @overload
+    def open(self, path: str, mode: Literal["rb"] = "rb") -> AsyncReading: ...
+    @overload
+    def open(self, path: str, mode: Literal["wb"], *, expect_version: int | None = None) -> AsyncWriting: ...
+    def open(
+        self, path: str, mode: Literal["rb", "wb"] = "rb", *, expect_version: int | None = None
+    ) -> AsyncReading | AsyncWriting:
+        """Open a file for streaming: `async with client.files.open("/a", "wb") as file:`.
+
+        Writes are committed when the block exits, and discarded if it raises.
+        """
+        if mode == "rb":
+            return AsyncReading(self._core, path)
+        return AsyncWriting(self._core, self._sender, path, expect_version)
+
+    # The tree
+
+    async def ls(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Entry]:
+        """List a folder's entries by name. Raises NotFound, Conflict (a file)."""
+        async for page in self.pages(path, stale=stale):
+            for entry in page:
+                yield entry
+
+    async def pages(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Sequence[Entry]]:
+        """List a folder's entries in pages."""
+        after: str | None = ""
+        while after is not None:
+            page = await self._core.query(List(path, after), _decode_entries, stale=stale)
+            yield page.items
+            after = page.next
+
+    async def tree(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Found]:
+        """List a folder recursively, each folder before its contents."""
+        async for page in self.tree_pages(path, stale=stale):
+            for found in page:
+                yield found
+
+    async def tree_pages(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Sequence[Found]]:
+        """List a folder recursively, in pages."""
+        async for page in self.pages(path, stale=stale):
+            for entry in page:
+                inner = f"{path.rstrip('/')}/{entry.name}"
+                yield [Found(inner, entry)]
+                if entry.kind == "folder":
+                    with suppress(NotFound, Conflict):  # It has gone since, or a file is there now.
+                        async for deeper in self.tree_pages(inner, stale=stale):
+                            yield deeper
+
+    async def mkdir(self, path: str) -> Status:
+        """Create a folder and missing parents. Raises Conflict if one of them is a file."""
+        return await self._core.command(Mkdir(path), _decode_status)
+
+    async def mv(self, path: str, to: str, *, replace: bool = False) -> Moved:
+        """Move or rename a file or folder atomically. Raises NotFound, Conflict, LimitReached."""
+        return await self._core.command(Move(path, to, replace), _decode_moved)
+
+    async def cp(self, path: str, to: str, *, expect_version: int | None = None) -> Written:
+        """Copy a file without transferring data. Raises NotFound, Conflict, LimitReached."""
+        return await self._core.command(Copy(path, to, None, expect_version), _decode_written)
+
+    async def cp_tree(self, path: str, to: str) -> int:
+        """Copy a folder file by file and return the file count. Raises NotFound, Conflict, LimitReached."""
+        if f"{to}/".startswith(f"{path.rstrip('/')}/"):
+            raise Conflict(f"{path} cannot be copied into itself")
+        await self.mkdir(to)
+        found = [each async for each in self.tree(path)]
+        pairs = [(each, to + each.path.removeprefix(path.rstrip("/"))) for each in found]
+        await asyncio.gather(*(self.mkdir(target) for each, target in pairs if each.entry.kind == "folder"))
+        copied = [self.cp(each.path, target) for each, target in pairs if each.entry.kind == "file"]
+        await asyncio.gather(*copied)
+        return len(copied)
+
+    async def rm(self, path: str, *, recursive: bool = False, expect_version: int | None = None) -> Removed:
+        """Delete a file or an empty folder; with `recursive`, a folder and its contents.
+
+        `restore` can undo this during the retention period. Raises NotFound, Conflict.
+        """
+        return await self._core.command(Remove(path, recursive, expect_version), _decode_removed)
+
+    async def restore(self, path: str, *, version: int | None = None, to: str | None = None) -> Status:
+        """Restore a deleted path or an old version of a file. Raises NotFound, Conflict."""
+        return await self._core.command(Restore(path, version, to), _decode_status)
+
+    async def purge(self, path: str) -> Purged:
+        """Permanently erase the deleted files and old versions at or under a path. Backups still hold them.
+
+        Members free the space in the background. An interrupted purge can be repeated.
+        Needs the operator role. Raises NotEnabled until all members run 0.4.
+        """
+        step = await self._core.command(Purge(path), _decode_purged)
+        size_bytes = step.size_bytes
+        while step.next is not None:
+            step = await self._core.command(Purge(path, step.next), _decode_purged)
+            size_bytes += step.size_bytes
+        return Purged(path, size_bytes)
+
+    # Looking at it
+
+    async def stat(self, path: str, *, stale: bool = False) -> FileStatus:
+        """Return the metadata and replicas of a file or folder. Raises NotFound."""
+        known = await self.status(path, stale=stale)
+        replicas = [] if known.kind == "folder" else await self._replicas(path)
+        return FileStatus(**msgspec.structs.asdict(known), replicas=replicas)
+
+    async def _replicas(self, path: str) -> list[str]:
+        return (await self._core.ask(REPLICAS, FindReplicas(path))).replicas
+
+    async def version(self, path: str) -> int:
+        """Return a file's current version, for `expect_version`; 0 if it does not exist."""
+        try:
+            return (await self.status(path)).version
+        except NotFound:
+            return 0
+
+    async def status(self, path: str, *, stale: bool = False) -> Status:
+        """Like `stat`, without querying members for replicas. Raises NotFound."""
+        return await self._core.query(Stat(path), _decode_status, stale=stale)
+
+    async def log(self, path: str) -> list[Kept]:
+        """List the retained versions of a file, even a deleted one, newest first. Raises NotFound."""
+        found: list[Kept] = []
+        before: int | None = None
+        while page := (await self._core.query(Log(path, before), _decode_versions)).items:
+            found += page
+            before = page[-1].version
+            if before == 1:
+                break
+        return found
+
+    async def du(self, path: str = "/") -> Usage:
+        """Return the number and total size of files under a path. Raises NotFound."""
+        known = await self.status(path)
+        return Usage(path, known.files, known.size_bytes)
+
+    async def retained_bytes(self, path: str = "/") -> int:
+        """Return the total size of the deleted files and old versions at or under a path."""
+        return (await self._core.query(Retained(path), _decode_retained)).size_bytes
+
+    async def warm(self, path: str) -> Warmed:
+        """Move a file, or all files in a folder, to the hot tier of every live replica.
+
+        Raises NotFound, NoSpace (a hot disk is nearly full), and RaftosError if a cold disk is offline.
+        """
+        if (await self.status(path)).kind == "file":
+            return Warmed(path, 1, await self._warm_file(path))
+        count = moved_bytes = 0
+        async for found in self.tree(path):
+            if found.entry.kind == "file":
+                try:
+                    moved_bytes += await self._warm_file(found.path)
+                    count += 1
+                except NotFound:
+                    if await self.version(found.path):  # Not deleted: the member is too old for this request.
+                        raise
+        return Warmed(path, count, moved_bytes)
+
+    async def _warm_file(self, path: str) -> int:
+        step = await self._core.ask(WARM, WarmFile(path))
+        moved_bytes = step.moved_bytes
+        while step.next_offset is not None:
+            step = await self._core.ask(WARM, WarmFile(path, step.next_offset))
+            moved_bytes += step.moved_bytes
+        return moved_bytes
+
+    async def fsck(self, *, deep: bool = False) -> Checked:
+        """Check that every member has its chunks, and repair missing replicas. Only `deep` reads contents.
+
+        The timeout applies to each of a deep check's many requests.
+        """
+        if not deep:
+            return await self._core.ask(CHECK, CheckFiles())
+        affected: dict[DamagedReplica, None] = {}
+        after: str | None = ""
+        verified = damaged = 0
+        skipped: list[str] = []
+        while after is not None:
+            step = await self._core.ask(VERIFY, VerifyFiles(after))
+            verified, damaged, after = verified + step.replicas, damaged + step.damaged, step.next
+            affected |= dict.fromkeys(step.affected[: MAX_LOST - len(affected)])
+            skipped = sorted({*skipped, *step.skipped})
+        found = await self.fsck()
+        return msgspec.structs.replace(
+            found,
+            clean=found.clean and not damaged and not skipped,
+            down=tuple(sorted({*found.down, *skipped})),
+            damaged=max(found.damaged, damaged),
+            verified=verified,
+            damaged_replicas=tuple(affected),
+        )
+
+    async def drop_lost(self) -> list[LostVersion]:
+        """Permanently delete the versions that `fsck` lists as lost, and return them.
+
+        A lost current version stays while its file has a readable one: `restore` that, or `rm` the file.
+        Needs the operator role. Raises Unavailable while a member is down, because it may have the contents.
+        """
+        return await drop_lost(self._core, self)
+
+    async def set(
+        self,
+        path: str,
+        *,
+        copies: int | None = None,
+        keep_s: float | None = None,
+        quota_bytes: int | None = None,
+    ) -> Status:
+        """Set a folder's policy for future writes; -1 inherits a setting from the parent.
+
+        `keep_s` is how long old versions and deleted files are kept. Raises NotFound, Conflict (a file).
+        """
+        keep_ms = None if keep_s is None else INHERITED if keep_s < 0 else round(keep_s * 1000)
+        self._sender.forget_groups()
+        return await self._core.command(Set(path, copies, keep_ms, quota_bytes), _decode_status)
+
+    async def sync(
+        self,
+        local: str | Path,
+        remote: str,
+        *,
+        delete: bool = False,
+        progress: Progress | None = None,
+        down: bool = False,
+        exclude: Sequence[str] = (),
+        dry_run: bool = False,
+    ) -> Synced:
+        """Sync a local directory to a remote folder, or with `down` the reverse, keeping modes and times.
+
+        `delete` removes entries that only the destination has. `exclude` takes rsync patterns, and `dry_run`
+        only lists the changes. Files of the same size are compared by their SHA-256, and contents that the
+        cluster has lost are sent again. Entries that cannot be stored are listed in `skipped`.
+        Raises OSError, NotFound, Conflict, LimitReached.
+        """
+        if down and not (local and remote):
+            raise InvalidInput("a path is empty; use . for the working directory, or / for the root folder")
+        copy = (TreeDownload if down else TreeUpload)(
+            self, self._core, self._sender, Path(local), remote, progress
+        )
+        return await synchronize(copy, Excludes(exclude), delete=delete, dry_run=dry_run)
+
+
+class BlockingFiles(Blocking):
+    """`client.files`: files on several machines at once, with their history."""
+
+    _verbs: AsyncFiles
+
+    put = blocking(AsyncFiles.put)
+    put_many = blocking(AsyncFiles.put_many)
+    get_many = blocking(AsyncFiles.get_many)
+    get = blocking(AsyncFiles.get)
+    put_tree = blocking(AsyncFiles.put_tree)
+    get_tree = blocking(AsyncFiles.get_tree)
+    cat = blocking(AsyncFiles.cat)
+    ls = blocking_pages(AsyncFiles.pages)
+    tree = blocking_pages(AsyncFiles.tree_pages)
+    mkdir = blocking(AsyncFiles.mkdir)
+    mv = blocking(AsyncFiles.mv)
+    cp = blocking(AsyncFiles.cp)
+    cp_tree = blocking(AsyncFiles.cp_tree)
+    rm = blocking(AsyncFiles.rm)
+    restore = blocking(AsyncFiles.restore)
+    stat = blocking(AsyncFiles.stat)
+    version = blocking(AsyncFiles.version)
+    status = blocking(AsyncFiles.status)
+    log = blocking(AsyncFiles.log)
+    du = blocking(AsyncFiles.du)
+    purge = blocking(AsyncFiles.purge)
+    retained_bytes = blocking(AsyncFiles.retained_bytes)
+    warm = blocking(AsyncFiles.warm)
+    fsck = blocking(AsyncFiles.fsck)
+    drop_lost = blocking(AsyncFiles.drop_lost)
+    set = blocking(AsyncFiles.set)
+    sync = blocking(AsyncFiles.sync)
+
+    @overload
+    def open(self, path: str, mode: Literal["rb"] = "rb") -> BufferedReader: ...
+    @overload
+    def open(self, path: str, mode: Literal["wb"], *, expect_version: int | None = None) -> Writing: ...
+    def open(
+        self, path: str, mode: Literal["rb", "wb"] = "rb", *, expect_version: int | None = None
+    ) -> BufferedReader | Writing:
+        """A binary file as Python's own: `with client.files.open("/a", "wb") as file:`.
+
+        What is written appears when the block ends, and not at all if it raises; without a block, when the
+        file is closed.
+        """
+        if mode == "rb":
+            return BufferedReader(Reading(self._background, self._verbs.open(path)), CHUNK_BYTES)
+        return Writing(self._background, self._verbs.open(path, "wb", expect_version=expect_version))
+
+
+async def _each(
+    items: Iterable[tuple[str, Place]],
+    move: Callable[[str, Place], Awaitable[Transferred]],
+    progress: Progress | None,
+) -> list[Transferred | RaftosError]:
+    """Move many files at once: for each the answer, or the error that it met, which says whose it is."""
+    done_bytes = 0
+
+    async def one(path: str, place: Place) -> Transferred | RaftosError:
+        nonlocal done_bytes
+        try:
+            moved = await move(path, place)
+        except RaftosError as error:
+            return error_for(error.code, f"{path!r}: {error.message}", error.leader)
+        except OSError as error:
+            return RaftosError(f"{error.strerror or error}: {error.filename or path}")
+        done_bytes += moved.size_bytes
+        if progress:
+            progress(done_bytes, 0)
+        return moved
+
+    return await asyncio.gather(*(one(path, place) for path, place in items))
+
+
+def _source_of(content: bytes | bytearray | memoryview | BinaryIO) -> Source:
+    if isinstance(content, bytes | bytearray | memoryview):
+        return bytes_source(content)
+    if not hasattr(content, "readinto"):
+        raise TypeError("content must be bytes, a pathlib.Path or a binary file; encode text first")
+    return file_source(content)
+
+
+def _size_of(content: Content) -> int:
+    if isinstance(content, Path):
+        return content.stat().st_size
+    return len(content) if isinstance(content, bytes | bytearray | memoryview) else CHUNK_BYTES + 1

@@ -1,0 +1,34 @@
+"""Reads, compares and restores the mode and modification time of local files. Windows has no modes."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from raftos.common.portable import IS_WINDOWS
+from raftos.state.domains.files import MAX_MTIME_NS, MODE_BITS, Attributes
+
+RESOLUTION_NS = 100
+"""NTFS stores times in these steps."""
+
+
+def attributes_of(status: os.stat_result) -> Attributes:
+    mtime_ns = max(-MAX_MTIME_NS, min(status.st_mtime_ns, MAX_MTIME_NS))
+    return Attributes(None if IS_WINDOWS else status.st_mode & MODE_BITS, mtime_ns)
+
+
+def is_outdated(actual: Attributes, wanted: Attributes) -> bool:
+    if not IS_WINDOWS and wanted.mode not in {None, actual.mode}:
+        return True
+    if wanted.mtime_ns is None:
+        return False
+    return actual.mtime_ns is None or abs(actual.mtime_ns - wanted.mtime_ns) >= RESOLUTION_NS
+
+
+def restore(path: Path, wanted: Attributes) -> None:
+    """Set the attributes that are known. Raises OSError."""
+    status = path.stat()
+    if wanted.mtime_ns is not None and wanted.mtime_ns != status.st_mtime_ns:
+        os.utime(path, ns=(status.st_atime_ns, wanted.mtime_ns))
+    if not IS_WINDOWS and wanted.mode is not None and wanted.mode != status.st_mode & MODE_BITS:
+        path.chmod(wanted.mode & MODE_BITS)

@@ -1,0 +1,143 @@
+"""Recovery from lost file contents: resend them from a local copy, or drop the versions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncIterator, Mapping, Sequence
+from itertools import compress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+from blake3 import blake3
+
+from raftos.client.core import Core
+from raftos.client.files.bundler import Chunk
+from raftos.client.files.download import Download
+from raftos.client.files.remote import RemoteFiles
+from raftos.client.files.sender import Sender
+from raftos.errors import Conflict, Denied, NotFound, Unavailable
+from raftos.rpc.chunks import LACKING, FindLacking, LostVersion
+from raftos.state.domains.files import (
+    MAX_CHUNKS,
+    Drop,
+    Open,
+    Opened,
+    Removed,
+    Segment,
+    SegmentChunks,
+)
+
+FILES_AT_ONCE = 1_000
+CHUNKS_AT_ONCE = 16
+DROPS_AT_ONCE = 100
+
+_decode_opened = msgspec.msgpack.Decoder(Opened).decode
+_decode_removed = msgspec.msgpack.Decoder(Removed).decode
+_decode_segment = msgspec.msgpack.Decoder(SegmentChunks).decode
+
+
+class _Extent(NamedTuple):
+    """A chunk, and its position in a stored file."""
+
+    path: str
+    at: int
+    size_bytes: int
+    name: bytes
+    group: int
+
+
+async def resend(core: Core, sender: Sender, copies: Mapping[str, Path]) -> tuple[int, int]:
+    """Send the chunks that stored files lack, from equal local files. Versions and metadata stay.
+
+    Returns the number of files repaired and the bytes sent. Raises RaftosError, OSError.
+    """
+    paths, repaired, sent_bytes = list(copies), set[str](), 0
+    for start in range(0, len(paths), FILES_AT_ONCE):
+        lacking = [each async for each in _lacking(core, paths[start : start + FILES_AT_ONCE])]
+        repaired.update(each.path for each in lacking)
+        for at in range(0, len(lacking), CHUNKS_AT_ONCE):
+            batch = lacking[at : at + CHUNKS_AT_ONCE]
+            chunks = [await asyncio.to_thread(_read, copies[each.path], each) for each in batch]
+            sent_bytes += await sender.send(chunks, [each.group for each in batch])
+    return len(repaired), sent_bytes
+
+
+async def has_contents(core: Core, path: str, file: Path) -> bool:
+    """Compare a stored file that has no SHA-256 with a local file of the same size."""
+    try:
+        try:
+            for extent in await _extents(core, path):
+                await asyncio.to_thread(_read, file, extent)
+        except Denied:  # A policy hides the hashes of chunks.
+            stored = blake3()
+            await Download(core, path, None, stored.update).run()
+            return stored.digest() == (await asyncio.to_thread(blake3().update_mmap, file)).digest()
+    except (Conflict, NotFound, OSError):
+        return False
+    return True
+
+
+async def _lacking(core: Core, paths: Sequence[str]) -> AsyncIterator[_Extent]:
+    groups: defaultdict[int, list[_Extent]] = defaultdict(list)
+    for extents in await asyncio.gather(*(_extents(core, path) for path in paths)):
+        for extent in extents:
+            groups[extent.group].append(extent)
+    for group, extents in groups.items():
+        for at in range(0, len(extents), MAX_CHUNKS):
+            batch = extents[at : at + MAX_CHUNKS]
+            names = set((await core.ask(LACKING, FindLacking(group, [each.name for each in batch]))).hashes)
+            for extent in batch:
+                if extent.name in names:
+                    yield extent
+
+
+async def _extents(core: Core, path: str) -> list[_Extent]:
+    found: list[_Extent] = []
+    at = 0
+    for piece in (await core.query(Open(path), _decode_opened)).segments:
+        segment = await core.query(Segment(piece.content, piece.number), _decode_segment)
+        for name, group, size_bytes in segment.chunks():
+            found.append(_Extent(path, at, size_bytes, name, group))
+            at += size_bytes
+    return found
+
+
+def _read(file: Path, extent: _Extent) -> Chunk:
+    with file.open("rb") as opened:
+        opened.seek(extent.at)
+        content = opened.read(extent.size_bytes)
+    if blake3(content).digest() != extent.name:
+        raise Conflict(f"{extent.path!r} or its local copy changed during the sync; run it again")
+    return Chunk(extent.name, memoryview(content))
+
+
+async def drop_lost(core: Core, files: RemoteFiles) -> list[LostVersion]:
+    """As `AsyncFiles.drop_lost`."""
+    checked = await files.fsck()
+    if checked.lost and checked.down:
+        raise Unavailable(
+            f"nothing was dropped: members that are down may have the contents ({', '.join(checked.down)}); "
+            "start them with all disks mounted, or remove them with `raftos node remove`"
+        )
+    dropped: list[LostVersion] = []
+    # Current versions come last: whatever history their files still have by then is readable.
+    for is_current in (False, True):
+        lost = [each for each in checked.lost if (each.state == "current") == is_current]
+        for start in range(0, len(lost), DROPS_AT_ONCE):
+            batch = lost[start : start + DROPS_AT_ONCE]
+            done = await asyncio.gather(*(_drop(core, files, each) for each in batch))
+            dropped += compress(batch, done)
+    return dropped
+
+
+async def _drop(core: Core, files: RemoteFiles, lost: LostVersion) -> bool:
+    try:
+        history = await files.log(lost.path) if lost.state == "current" else []
+        if any(not kept.deleted and kept.version != lost.version for kept in history):
+            return False
+        await core.command(Drop(lost.path, lost.version, lost.file, lost.deletion), _decode_removed)
+    except (NotFound, Conflict):  # It expired or moved after the check; the next one shows what is left.
+        return False
+    return True

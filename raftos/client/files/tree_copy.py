@@ -1,0 +1,292 @@
+"""The operations that copy a tree with its attributes, in either direction."""
+
+from __future__ import annotations
+
+import asyncio
+import stat
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from raftos.client.core import Core
+from raftos.client.files.attributes import is_outdated, restore
+from raftos.client.files.download import Downloaded
+from raftos.client.files.excludes import Excludes
+from raftos.client.files.local_names import LocalNames
+from raftos.client.files.remote import RemoteFiles
+from raftos.client.files.sender import Sender
+from raftos.client.files.trees import Tree, batches, is_within, lineage, scan_local, scan_remote
+from raftos.client.files.upload import Progress, Uploaded
+from raftos.errors import Conflict, NotFound, RaftosError, error_for
+from raftos.levels import FILE_ATTRIBUTES_SINCE
+from raftos.state.domains.files import Attributes
+
+BATCH = 2_000
+"""Entries in progress at a time, which bounds memory."""
+
+Result = TypeVar("Result", bound=Uploaded | Downloaded)
+
+
+class TreeCopy(ABC, Generic[Result]):
+    """One copy from `source` to `target`. Failures are collected in `errors`; other entries continue."""
+
+    def __init__(
+        self,
+        files: RemoteFiles,
+        core: Core,
+        sender: Sender,
+        local: Path,
+        remote: str,
+        progress: Progress | None,
+    ) -> None:
+        self.core, self.sender, self._files = core, sender, files
+        self._local, self._remote = local, remote.rstrip("/")
+        self._progress = progress
+        self._done_bytes = 0
+        self.source, self.target = Tree(), Tree()
+        self.errors: list[RaftosError] = []
+        self.can_update = True
+        """Whether attributes can be set without a transfer."""
+
+    def local_path(self, name: str) -> Path:
+        return self._local / name[1:]
+
+    def remote_path(self, name: str) -> str:
+        return self._remote + name or "/"
+
+    async def copy_all(self) -> list[Result | RaftosError]:
+        """Copy every entry, whatever the target has."""
+        await self.scan_source(Excludes())
+        done = await self.copy(list(self.source.nodes))
+        await self.finish([])
+        skipped = [
+            RaftosError(f"skipped {self.source_path(name)!r}: {why}")
+            for name, why in self.source.skipped.items()
+        ]
+        return [*done, *self.errors, *skipped]
+
+    async def copy(self, names: Sequence[str]) -> list[Result]:
+        """Create the folders and transfer the files among `names`."""
+        nodes = self.source.nodes
+        await self._create([name for name in names if nodes[name].is_folder])
+        done: list[Result] = []
+        for batch in batches([name for name in names if not nodes[name].is_folder], BATCH):
+            for outcome in await self._transfer(batch):
+                if isinstance(outcome, RaftosError):
+                    self.errors.append(outcome)
+                else:
+                    done.append(outcome)
+                    self._done_bytes += outcome.size_bytes
+        return done
+
+    def _report(self, batch_bytes: int, _total_bytes: int) -> None:
+        if self._progress:
+            self._progress(self._done_bytes + batch_bytes, 0)
+
+    async def _scan_remote(self, excludes: Excludes) -> Tree:
+        """Raises NotFound, Conflict."""
+        if (await self._files.status(self.remote_path(""))).kind != "folder":
+            raise Conflict(f"{self._remote!r} is a file; specify a folder")
+        tree = await scan_remote(self.core, self._remote, excludes)
+        if not tree.nodes:
+            raise NotFound(f"there is no folder {self._remote!r}")
+        return tree
+
+    def key(self, name: str) -> str:
+        """Names with equal keys are the same entry in the target."""
+        return name
+
+    @abstractmethod
+    def source_path(self, name: str) -> str: ...
+
+    @abstractmethod
+    async def scan_source(self, excludes: Excludes) -> None: ...
+
+    @abstractmethod
+    async def scan_target(self, excludes: Excludes) -> None: ...
+
+    @abstractmethod
+    async def delete(self, names: Sequence[str]) -> None:
+        """Delete entries one by one, so that files created since the listing survive."""
+
+    @abstractmethod
+    async def finish(self, files: Sequence[str]) -> None:
+        """Set the attributes of these files and of all folders."""
+
+    @abstractmethod
+    async def _create(self, folders: Sequence[str]) -> None: ...
+
+    @abstractmethod
+    async def _transfer(self, names: Sequence[str]) -> list[Result | RaftosError]: ...
+
+
+class TreeUpload(TreeCopy[Uploaded]):
+    def source_path(self, name: str) -> str:
+        return str(self.local_path(name))
+
+    async def scan_source(self, excludes: Excludes) -> None:
+        self.source = await asyncio.to_thread(scan_local, self._local, excludes, follow=True)
+        self.can_update = await self.sender.prepare(self.remote_path("")) >= FILE_ATTRIBUTES_SINCE
+
+    async def scan_target(self, excludes: Excludes) -> None:
+        with suppress(NotFound):
+            self.target = await self._scan_remote(excludes)
+
+    async def _create(self, folders: Sequence[str]) -> None:
+        """Create the empty ones. The others appear with their first file."""
+        parents = {name.rpartition("/")[0] for name in self.source.nodes if name}
+        for batch in batches([name for name in folders if name not in parents], BATCH):
+            await asyncio.gather(*map(self.mkdir, batch))
+
+    async def mkdir(self, name: str) -> None:
+        try:
+            await self._files.mkdir(self.remote_path(name))
+        except RaftosError as error:
+            self.errors.append(error_for(error.code, f"{self.remote_path(name)!r}: {error.message}"))
+
+    async def _transfer(self, names: Sequence[str]) -> list[Uploaded | RaftosError]:
+        items = [(self.remote_path(name), self.local_path(name)) for name in names]
+        outcomes = await self._files.put_many(items, progress=self._report, preserve=True)
+        await asyncio.gather(
+            *(
+                self._keep_mode(name, each.version)
+                for name, each in zip(names, outcomes, strict=True)
+                if isinstance(each, Uploaded) and self.source.nodes[name].attributes.mode is None
+            )
+        )
+        return outcomes
+
+    async def _keep_mode(self, name: str, version: int) -> None:
+        """A script that is edited on Windows stays executable."""
+        former = self.target.nodes.get(name)
+        if former is not None and not former.is_folder and former.attributes.mode is not None:
+            await self._update(name, version, Attributes(former.attributes.mode))
+
+    async def delete(self, names: Sequence[str]) -> None:
+        nodes = self.target.nodes
+        for batch in batches([name for name in names if not nodes[name].is_folder], BATCH):
+            await asyncio.gather(
+                *(
+                    self._files.rm(self.remote_path(name), expect_version=nodes[name].version)
+                    for name in batch
+                )
+            )
+        for name in sorted((name for name in names if nodes[name].is_folder), reverse=True):
+            with suppress(NotFound):  # It was removed with its last file.
+                await self._files.rm(self.remote_path(name), expect_version=0)
+        # So may have been folders that are to stay.
+        parents = {"", *(each for name in names for each in lineage(name))}
+        await self._create([name for name in self.source.folders() if name in parents])
+        for name in parents:
+            nodes.pop(name, None)
+
+    async def finish(self, files: Sequence[str]) -> None:
+        wanted, stored = self.source.nodes, self.target.nodes
+        versions = [(name, stored[name].version) for name in files] + [
+            (name, 0)
+            for name in self.source.folders()
+            if name not in stored or is_outdated(stored[name].attributes, wanted[name].attributes)
+        ]
+        for batch in batches(versions, BATCH):
+            await asyncio.gather(
+                *(self._update(name, version, wanted[name].attributes) for name, version in batch)
+            )
+
+    async def _update(self, name: str, version: int, attributes: Attributes) -> None:
+        try:
+            if self.can_update:
+                await self.sender.set_attributes(self.remote_path(name), version, attributes)
+        except RaftosError as error:
+            if not self.errors:  # A folder whose files all failed does not exist.
+                self.errors.append(error)
+
+
+class TreeDownload(TreeCopy[Downloaded]):
+    version: int | None = None
+    """The version to read of each file; the newest by default."""
+
+    def source_path(self, name: str) -> str:
+        return self.remote_path(name)
+
+    def key(self, name: str) -> str:
+        return LocalNames().key(name)
+
+    async def scan_source(self, excludes: Excludes) -> None:
+        self.source, names = await self._scan_remote(excludes), LocalNames()
+        for name in sorted(self.source.nodes):
+            if problem := names.reserve(name):
+                self.source.skip(name, problem)
+
+    async def scan_target(self, excludes: Excludes) -> None:
+        if self._local.exists():
+            self.target = await asyncio.to_thread(scan_local, self._local, excludes, follow=False)
+        # On a system that ignores case, an excluded entry can also be in the way.
+        blocked = set(map(self.key, self.target.protected - self.target.nodes.keys()))
+        for name in [name for name in self.source.nodes if is_within(self.key(name), blocked)]:
+            self.source.skip(name, "a local link, special file or excluded entry is in the way")
+
+    async def copy(self, names: Sequence[str]) -> list[Downloaded]:
+        await self._each(_parents(names), self._make_writable)
+        return await super().copy(names)
+
+    def _is_linked(self, name: str) -> bool:
+        """Whether the path leads through a link, so that its directory may be outside the destination."""
+        if self.target.nodes:  # A sync has skipped all links, and the user named its root.
+            return False
+        return any(self.local_path(each).is_symlink() for each in ("", *lineage(name)))
+
+    def _make_writable(self, name: str) -> None:
+        """Allow changes in a read-only directory, if `finish` restores its mode or it is deleted."""
+        path, node = self.local_path(name), self.source.nodes.get(name)
+        if (node is None or node.attributes.mode is not None) and path.is_dir():
+            mode = path.stat().st_mode
+            if not mode & stat.S_IWUSR and not self._is_linked(name):
+                path.chmod(stat.S_IMODE(mode) | stat.S_IRWXU)
+
+    async def _create(self, folders: Sequence[str]) -> None:
+        def create(name: str) -> None:
+            mode = self.source.nodes[name].attributes.mode
+            self.local_path(name).mkdir(
+                0o777 if mode is None else mode | stat.S_IRWXU, parents=True, exist_ok=True
+            )
+
+        await self._each(folders, create)
+
+    async def _transfer(self, names: Sequence[str]) -> list[Downloaded | RaftosError]:
+        items = [(self.remote_path(name), self.local_path(name)) for name in names]
+        return await self._files.get_many(items, version=self.version, progress=self._report, preserve=True)
+
+    async def delete(self, names: Sequence[str]) -> None:
+        def delete(name: str) -> None:
+            if self.target.nodes[name].is_folder:
+                self.local_path(name).rmdir()
+            else:
+                self.local_path(name).unlink(missing_ok=True)
+
+        await self._each(_parents(names), self._make_writable)
+        await self._each(sorted(names, reverse=True), delete)
+
+    async def finish(self, files: Sequence[str]) -> None:
+        def update(name: str) -> None:
+            path, node = self.local_path(name), self.source.nodes[name]
+            if path.is_dir() == node.is_folder and not self._is_linked(name):
+                restore(path, node.attributes)
+
+        await self._each([*files, *reversed(self.source.folders())], update)
+
+    async def _each(self, names: Sequence[str], operation: Callable[[str], None]) -> None:
+        def run(batch: Sequence[str]) -> None:
+            for name in batch:
+                try:
+                    operation(name)
+                except OSError as error:
+                    self.errors.append(RaftosError(f"{error.strerror}: {self.local_path(name)}"))
+
+        for batch in batches(names, BATCH):
+            await asyncio.to_thread(run, batch)
+
+
+def _parents(names: Sequence[str]) -> list[str]:
+    return sorted({name.rpartition("/")[0] for name in names})

@@ -1,0 +1,346 @@
+"""Uploads a file: split it into chunks, claim them, send the missing ones, commit.
+
+Chunks go through in windows of a few: one is read and hashed on a thread while others are under way, so an
+upload of any length needs the same memory. The file appears with the commit, whole or not at all.
+
+If a policy denies access to chunks, they are collected in a temporary file and sent in one request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import select
+import sys
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext, suppress
+from functools import partial
+from hashlib import sha256
+from io import FileIO, RawIOBase
+from itertools import count as count_from
+from itertools import islice
+from mmap import ACCESS_READ, mmap
+from tempfile import TemporaryFile
+from threading import Event
+from typing import IO, BinaryIO
+
+import msgspec
+from blake3 import blake3
+
+from raftos.client.core import Core
+from raftos.client.files.bundler import Chunk, Short
+from raftos.client.files.change_guard import ChangeGuard, guard_for
+from raftos.client.files.chunker import Chunker
+from raftos.client.files.sender import Sender
+from raftos.errors import Conflict, Denied, RaftosError
+from raftos.state.domains.files import (
+    CHUNK_BYTES,
+    MAX_CHUNKS,
+    Abandon,
+    Attributes,
+    Claim,
+    Claimed,
+    Commit,
+    Written,
+    check_expected,
+    check_file,
+    fixed_sizes,
+)
+
+WINDOW = 4
+"""Chunks that are read at once; MAX_CHUNKS is a multiple of it."""
+AHEAD = 2
+"""Windows that are under way while the next one is read."""
+INLINE_BYTES = 64 * 1024
+"""Hashing less is done before a thread has begun."""
+LOOK_MS = 200
+"""How soon a thread that waits for a pipe notices that nobody does any more."""
+
+Progress = Callable[[int, int], None]
+"""Called with the bytes done so far and those of the whole, 0 while that is not known."""
+Cut = Callable[[memoryview], memoryview]
+
+_decode_claimed = msgspec.msgpack.Decoder(Claimed).decode
+_decode_written = msgspec.msgpack.Decoder(Written).decode
+
+
+class Uploaded(msgspec.Struct, frozen=True):
+    """The file's new version. `sent_bytes` excludes data that the cluster already had."""
+
+    path: str
+    version: int
+    size_bytes: int
+    sha256: str
+    sent_bytes: int
+
+
+class Upload:
+    """One upload, which is given chunks in order. Its end is `commit` or `abandon`."""
+
+    def __init__(self, core: Core, sender: Sender, path: str, attributes: Attributes | None = None) -> None:
+        self._attributes = attributes or Attributes()
+        self._core = core
+        self._sender = sender
+        self._path = path
+        self._upload = os.urandom(16)
+        self._number = 0
+        self._group = -1
+        self._hashes: list[bytes] = []
+        self._sizes: list[int] = []
+        self._claimed = False
+        self._flights: deque[asyncio.Task[int]] = deque()
+        self._spool: IO[bytes] | None = None
+        self.size_bytes = 0
+        self.sent_bytes = 0
+
+    async def add(self, chunks: Sequence[Chunk]) -> None:
+        """Claim chunks and begin to send them: one at a time, or WINDOW at a time until the last call.
+
+        Raises RaftosError, also for those before.
+        """
+        if self._spool is None:
+            try:
+                await self._claim_and_send(chunks)
+            except Denied:
+                if self._claimed:
+                    raise
+                await self._sender.check_writable(self._path)
+                self._spool = TemporaryFile()  # noqa: SIM115 - `commit` or `abandon` closes it
+        if self._spool is not None:
+            await asyncio.to_thread(self._spool.writelines, [chunk.data for chunk in chunks])
+            self.size_bytes += sum(len(chunk.data) for chunk in chunks)
+
+    async def _claim_and_send(self, chunks: Sequence[Chunk]) -> None:
+        if len(self._hashes) == MAX_CHUNKS:
+            # The next segment's claim says that all of this one is stored.
+            await self._land(0)
+            self._number, self._hashes, self._sizes, self._group = self._number + 1, [], [], -1
+        if self._group < 0:
+            self._group = await self._sender.group_for(self._path)
+        sent = len(self._hashes)
+        self._hashes += [chunk.name for chunk in chunks]
+        self._sizes += [len(chunk.data) for chunk in chunks]
+        total = sum(self._sizes)
+        sizes = msgspec.UNSET if self._sizes == fixed_sizes(total) else tuple(self._sizes)
+        claim = Claim(self._upload, self._number, self._group, tuple(self._hashes), total, sent, sizes)
+        claimed = await self._core.command(claim, _decode_claimed)
+        self._claimed = True
+        self.size_bytes += sum(len(chunk.data) for chunk in chunks)
+        groups = claimed.groups[len(claimed.groups) - len(chunks) :]
+        if chunks:
+            self._flights.append(asyncio.create_task(self._sender.send(chunks, groups)))
+        await self._land(AHEAD - 1)
+
+    async def _land(self, most: int) -> None:
+        while len(self._flights) > most:
+            self.sent_bytes += await self._flights[0]
+            del self._flights[0]
+
+    async def commit(self, digest: str, expect_version: int | None) -> Uploaded:
+        """Make a file of it. Raises Conflict, LimitReached, and as every write."""
+        if not self._claimed:
+            await self.add([])
+        if self._spool is not None:
+            with self._spool as spool:
+                return await self._send_spool(spool, digest, expect_version)
+        await self._land(0)
+        headers = self._attributes.headers()
+        command = Commit(self._upload, self._path, self.size_bytes, digest, expect_version, headers=headers)
+        written = await self._core.command(command, _decode_written)
+        return Uploaded(written.path, written.version, written.size_bytes, written.sha256, self.sent_bytes)
+
+    async def _send_spool(self, spool: IO[bytes], digest: str, expect_version: int | None) -> Uploaded:
+        spool.flush()
+        with mmap(spool.fileno(), 0, access=ACCESS_READ) if self.size_bytes else nullcontext(b"") as content:
+            written = await self._sender.put_whole(
+                self._path, content, digest, expect_version, self._attributes
+            )
+        return Uploaded(written.path, written.version, self.size_bytes, digest, self.size_bytes)
+
+    async def abandon(self) -> None:
+        """Give it up; what cannot be said now the cluster finds out by itself within an hour."""
+        if self._spool is not None:
+            self._spool.close()
+        for flight in self._flights:
+            flight.cancel()
+        await asyncio.gather(*self._flights, return_exceptions=True)
+        if self._claimed:
+            with suppress(RaftosError):
+                await self._core.command(Abandon(self._upload), lambda _: None)
+
+
+async def upload(
+    core: Core,
+    sender: Sender,
+    path: str,
+    source: Source,
+    *,
+    expect_version: int | None = None,
+    progress: Progress | None = None,
+) -> Uploaded:
+    """Store what a source has as the next version of a file. Raises RaftosError, OSError."""
+    running = Upload(core, sender, path, source.attributes)
+    try:
+        if progress:
+            progress(0, source.size_bytes or 0)
+        is_small = source.size_bytes is not None and source.size_bytes <= INLINE_BYTES
+        if not is_small:
+            source.chunker = Chunker(await sender.prepare(path, source.size_bytes), source.size_bytes)
+        window = source.window() if is_small else await asyncio.to_thread(source.window)
+        if len(window) == 1 and len(window[0].data) <= INLINE_BYTES:
+            return await _bundled(sender, path, window[0], source.digest(), expect_version, source.attributes)
+        await _pump(running, source, window, progress)
+        return await running.commit(source.digest(), expect_version)
+    except BaseException as error:
+        # Of a conflict the cluster knows for certain, anything else may need the upload's last words.
+        await asyncio.shield(running.abandon())
+        if isinstance(error, RaftosError) and not isinstance(error, Conflict):
+            sender.forget_groups()
+        raise
+    finally:
+        source.over.set()
+
+
+async def _bundled(
+    sender: Sender, path: str, chunk: Chunk, sha256: str, expect_version: int | None, attributes: Attributes
+) -> Uploaded:
+    """Store a short file together with others that are written at the same time."""
+    check_file(path)
+    check_expected(expect_version)
+    if not sender.is_restricted:
+        with suppress(Denied):
+            group = await sender.group_for(path)
+            short = Short(path, chunk, sha256, expect_version, attributes.headers())
+            version, sent_bytes = await sender.bundler.put(short, group)
+            return Uploaded(path, version, len(chunk.data), sha256, sent_bytes)
+    written = await sender.put_whole(path, chunk.data, sha256, expect_version, attributes)
+    return Uploaded(path, written.version, written.size_bytes, sha256, written.size_bytes)
+
+
+async def _pump(running: Upload, source: Source, window: Sequence[Chunk], progress: Progress | None) -> None:
+    """Send a window and all that follow, each while the next one is read."""
+    while window:
+        reading = asyncio.create_task(asyncio.to_thread(source.window))
+        try:
+            await running.add(window)
+            if progress:
+                progress(running.size_bytes, source.size_bytes or 0)
+            window = await reading
+        finally:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
+
+
+class Source:
+    """Contents in chunks, hashed as they are read; `size_bytes` is None where it is not known before."""
+
+    def __init__(
+        self, split: Callable[[Cut], Iterator[memoryview]], size_bytes: int | None, over: Event
+    ) -> None:
+        self.chunker = Chunker()
+        self._pieces = split(self._cut)
+        self._sha256 = sha256()
+        self.size_bytes = size_bytes
+        self.attributes = Attributes()
+        self.guard: ChangeGuard | None = None
+        self.over = over
+        """Set once nobody wants more of it."""
+
+    def _cut(self, data: memoryview) -> memoryview:
+        return self.chunker.cut(data)
+
+    def window(self) -> list[Chunk]:
+        """The next chunks; none at the end. Blocks. Raises OSError, and RaftosError if the file changed."""
+        chunks = []
+        for piece in islice(self._pieces, WINDOW):
+            self._sha256.update(piece)
+            chunks.append(Chunk(blake3(piece).digest(), piece))
+            if self.guard:
+                self.guard.add(len(piece), chunks[-1].name)
+        if self.guard and len(chunks) < WINDOW:
+            guard, self.guard = self.guard, None
+            guard.verify()
+        return chunks
+
+    def digest(self) -> str:
+        return self._sha256.hexdigest()
+
+
+def bytes_source(content: bytes | bytearray | memoryview) -> Source:
+    view = memoryview(content).cast("B")
+    return Source(partial(_split, view), len(view), Event())
+
+
+def _split(rest: memoryview, cut: Cut) -> Iterator[memoryview]:
+    while rest:
+        chunk = cut(rest)
+        yield chunk
+        rest = rest[len(chunk) :]
+
+
+def file_source(file: BinaryIO | RawIOBase, size_bytes: int | None = None) -> Source:
+    """The rest of a binary file, also of a pipe."""
+    over = Event()
+    source = Source(partial(_read, file, size_bytes, over), size_bytes, over)
+    source.guard = guard_for(file)
+    return source
+
+
+_BUFFERS = WINDOW * (AHEAD + 2)
+"""While a window is read, one more than AHEAD may be on its way: these are never written to meanwhile."""
+
+
+def _read(file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event, cut: Cut) -> Iterator[memoryview]:
+    """Read one chunk into each buffer. The bytes after its end move to the next buffer."""
+    kept: list[bytearray] = []
+    begun = memoryview(b"")
+    if size_bytes and size_bytes < CHUNK_BYTES:
+        # One byte more than a small file has shows that it ends there.
+        small = bytearray(size_bytes + 1)
+        if (count := _fill(file, memoryview(small), over)) <= size_bytes:
+            yield from [memoryview(small)[:count]] if count else []
+            return
+        begun = memoryview(small)
+    for at in count_from(0):
+        if len(kept) < _BUFFERS:
+            kept.append(bytearray(CHUNK_BYTES))
+        view = memoryview(kept[at % _BUFFERS])
+        view[: len(begun)] = begun
+        filled = len(begun) + _fill(file, view[len(begun) :], over)
+        chunk = cut(view[:filled])
+        begun = view[len(chunk) : filled]
+        if chunk:
+            yield chunk
+        if filled < CHUNK_BYTES:
+            return
+
+
+def _fill(file: BinaryIO | RawIOBase, view: memoryview, over: Event) -> int:
+    """Read until the view is full or the file ends: a pipe gives what it has."""
+    filled = 0
+    while filled < len(view):
+        if isinstance(file, FileIO):
+            _wait_for(file, over)
+        count: int | None = file.readinto(view[filled:])  # type: ignore[union-attr]
+        if count is None:  # Somebody has made it one that does not wait; its end is 0.
+            _wait_for(file, over)
+        elif count == 0:
+            break
+        else:
+            filled += count
+    return filled
+
+
+def _wait_for(file: BinaryIO | RawIOBase, over: Event) -> None:
+    """Wait until there is something to read, or raise OSError once nobody wants it any more.
+
+    A thread that reads cannot be interrupted, and Python does not end before it has.
+    """
+    if sys.platform != "win32":  # Windows can poll only sockets.
+        waiting = select.poll()
+        waiting.register(file, select.POLLIN)
+        while not waiting.poll(LOOK_MS):
+            if over.is_set():
+                raise OSError(errno.ECANCELED, os.strerror(errno.ECANCELED))

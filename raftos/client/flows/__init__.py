@@ -1,0 +1,283 @@
+"""Jobs with dependencies, described in a TOML file: `client.flows`.
+
+    run = client.flows.wait(client.flows.submit("flow.toml").id)
+
+The client submits all steps as tasks, and the cluster runs them without it. Submission is not atomic, but
+each step has an idempotency key, so `resume` completes it without running a step twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import hashlib
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking, blocking_pages
+from raftos.client.core import Core
+from raftos.client.files import AsyncFiles
+from raftos.client.files.upload import Progress
+from raftos.client.flows import trace
+from raftos.client.flows.definition import plan_flow
+from raftos.client.flows.records import (
+    ACTIVE,
+    UNSUCCESSFUL,
+    FlowRun,
+    FlowStep,
+    FlowSummary,
+    Manifest,
+    PlannedStep,
+    Record,
+    StepRecord,
+    step_records,
+)
+from raftos.client.flows.status import StatusReader
+from raftos.client.jobs.outputs import download_outputs
+from raftos.client.jobs.store import JobStore, escape
+from raftos.client.jobs.submission import with_group_secret
+from raftos.client.kv import AsyncKv
+from raftos.client.machines import AsyncMachines
+from raftos.client.tasks import AsyncTasks
+from raftos.errors import Conflict, NotFound, RaftosError
+from raftos.launcher.layout import AFTER_VARIABLE, task_ids
+from raftos.rpc.access import WHOAMI, WhoAmI
+from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.tasks.types import TaskDetail
+
+RECORD_TTL_S = 30 * 86_400
+STEPS_PER_SAVE = 50
+POLL_S = 0.25
+
+
+class AsyncFlows:
+    """`client.flows`: the caller's runs of jobs with dependencies."""
+
+    def __init__(self, core: Core, kv: AsyncKv, files: AsyncFiles, tasks: AsyncTasks) -> None:
+        self._core, self._kv, self._files, self._tasks = core, kv, files, tasks
+        self._store = JobStore(core, files)
+
+    async def submit(self, file: str | Path, *, progress: Progress | None = None) -> FlowRun:
+        """Upload a flow's scripts and inputs, and submit its steps.
+
+        Before any is submitted, raises InvalidInput, or Conflict if no node may run the caller's tasks.
+        """
+        folder = await self._store.folder()
+        manifest, contents = await asyncio.to_thread(plan_flow, Path(file), folder)
+        await self._require_permitted_node()
+        encoded = msgspec.json.encode(manifest)
+        sha256 = hashlib.sha256(encoded).hexdigest()
+        await self._store.upload(folder, {**contents, sha256: encoded}, progress)
+        created_ms = (await self._files.status(f"{folder}/{sha256}")).modified_ms
+        return await self._complete(
+            Record(manifest.name, sha256, created_ms, step_records(manifest)), manifest
+        )
+
+    async def show(self, run: str) -> FlowRun:
+        """Return the status of a run and its steps. Raises NotFound."""
+        return await (await self._open(run)).read()
+
+    async def list(self) -> builtins.list[FlowSummary]:
+        """List the runs of the last 30 days, the latest first."""
+        records = [_decode(item.key, item.value) async for item in self._kv.list(await self._key(""))]
+        records.sort(key=lambda record: -record.created_ms)
+        return [FlowSummary(record.id, record.name, record.created_ms) for record in records]
+
+    async def follow(self, run: str) -> AsyncIterator[Sequence[FlowStep]]:
+        """Yield steps as their state or reason changes, until none is pending or running."""
+        reader, before = await self._open(run), dict[str, FlowStep]()
+        while True:
+            now = await reader.read()
+            if changed := [step for step in now.steps if step != before.get(step.name)]:
+                before.update({step.name: step for step in changed})
+                yield changed
+            elif now.state == "running":
+                await asyncio.sleep(POLL_S)
+            else:
+                return
+
+    async def wait(self, run: str) -> FlowRun:
+        """Wait until no step is pending or running. A failed run is returned too: check its `state`."""
+        async for _ in self.follow(run):
+            pass
+        return await self.show(run)
+
+    async def resume(self, run: str) -> FlowRun:
+        """Submit the steps that an interrupted `submit` or `retry` left out.
+
+        Raises Conflict if the stored run was altered or is not the caller's, and NotFound if it has expired.
+        """
+        record, manifest, status = await self._verify(run)
+        if expired := [step.name for step in status.steps if step.state == "expired"]:
+            raise Conflict(f"step {expired[0]} has expired without a result; use `raftos flow retry {run}`")
+        return await self._complete(record, manifest)
+
+    async def retry(self, run: str) -> FlowRun:
+        """Submit new tasks for the steps that did not succeed and their dependants. Raises as `resume`."""
+        record, manifest, status = await self._verify(run)
+        repeated: set[str] = set()
+        for stored, step in zip(record.steps, status.steps, strict=True):
+            if step.state in UNSUCCESSFUL or repeated.intersection(step.after):
+                await self._cancel(step)
+                repeated.add(step.name)
+                stored.task, stored.generation = None, stored.generation + 1
+        if not repeated:
+            raise Conflict(f"no step of run {run} failed or was cancelled")
+        return await self._complete(record, manifest)
+
+    async def cancel(self, run: str) -> FlowRun:
+        """Cancel the steps that have not finished. Raises as `resume`."""
+        _, _, status = await self._verify(run)
+        for step in reversed(status.steps):
+            await self._cancel(step)
+        return await self.show(run)
+
+    async def fetch(self, run: str, output_dir: str | Path) -> builtins.list[Path]:
+        """Download each step's outputs into `output_dir/STEP`, like `jobs.fetch`."""
+        reader = await self._open(run)
+        attempts: dict[str, str] = {}
+        folders: dict[str, str] = {}
+        status = await reader.read()
+        for step in reader.record.steps:
+            accepted = await reader.accepted_attempts(step)
+            attempts.update(accepted)
+            folders.update(dict.fromkeys(accepted, step.name))
+        fetched = await download_outputs(self._files, attempts, Path(output_dir), folders)
+        if expired := [step.name for step in status.steps if step.state == "expired"]:
+            raise NotFound(f"step {expired[0]} has expired, so its outputs were not fetched")
+        return fetched
+
+    async def export(self, run: str, endpoint: str) -> str:
+        """Send a run to an OTLP/HTTP collector and return its trace id. Needs the extra `otel`."""
+        trace.check_export(endpoint)
+        reader = await self._open(run)
+        record, status = reader.record, await reader.read()
+        tasks = {
+            step.name: await self._tasks.show_many(task_ids(step.task, step.count))
+            for step in record.steps
+            if step.task
+        }
+        await asyncio.to_thread(trace.export, record, trace.spans_of(record, status, tasks), endpoint)
+        return record.trace_id
+
+    async def _require_permitted_node(self) -> None:
+        """Otherwise a scheduled flow would wait forever, and its trigger would skip all later runs."""
+        if (await self._core.ask(WHOAMI, WhoAmI())).role == "admin":
+            return
+        if not any(node.labels.get(ISOLATED) == "yes" for node in await AsyncMachines(self._core).list()):
+            raise Conflict(
+                "a flow from a trigger, a task or a non-admin needs an isolated node, and the cluster has "
+                "none; add one by running `raftos start --agent --join URL` as root"
+            )
+
+    async def _key(self, run: str) -> str:
+        return f".flows/{escape(await self._store.user())}/{run}"
+
+    async def _open(self, run: str) -> StatusReader:
+        item = await self._kv.get(await self._key(run), default=None)
+        if item is None:
+            raise NotFound(f"you have no flow run {run!r}; `raftos flow ls` lists your runs")
+        return StatusReader(self._files, self._tasks, await self._store.root(), _decode(item.key, item.value))
+
+    async def _save(self, record: Record) -> None:
+        await self._kv.put_json(await self._key(record.id), record, ttl_s=RECORD_TTL_S)
+
+    async def _cancel(self, step: FlowStep) -> None:
+        if step.task and step.state in ACTIVE:
+            with suppress(Conflict):  # It has ended since.
+                await self._tasks.cancel(step.task)
+
+    async def _verify(self, run: str) -> tuple[Record, Manifest, FlowRun]:
+        """Load a run, and check that the caller wrote it: other users may write to its key and files."""
+        reader = await self._open(run)
+        record, user = reader.record, await self._store.user()
+        path = f"{await self._store.folder()}/{record.manifest}"
+        if not await self._files.version(path):
+            raise NotFound(f"the files of run {run} have expired or were deleted; start a new run")
+        stored = (await self._files.log(path))[0]
+        if stored.author != user:
+            raise _altered(run, f"its manifest was written by {stored.author}")
+        encoded = await self._files.cat(path, version=stored.version)
+        if hashlib.sha256(encoded).hexdigest() != record.manifest:
+            raise _altered(run, "its manifest does not match its hash")
+        manifest = msgspec.json.decode(encoded, type=Manifest)
+        if [StepRecord(each.name, each.after, each.count) for each in record.steps] != step_records(manifest):
+            raise _altered(run, "its steps differ from its manifest")
+        status = await reader.read()
+        for step, planned in zip(record.steps, manifest.steps, strict=True):
+            if task := reader.details.get(step.task or ""):
+                await self._check_task(task, record, step, planned)
+        return record, manifest, status
+
+    async def _check_task(
+        self, task: TaskDetail, record: Record, step: StepRecord, planned: PlannedStep
+    ) -> None:
+        expected = (await self._store.user(), record.key_of(step), tuple(planned.arguments["argv"]))
+        if (task.owner, task.key, task.argv) != expected:
+            raise _altered(record.id, f"task {task.id} of {task.owner} is not its step {step.name}")
+
+    async def _complete(self, record: Record, manifest: Manifest) -> FlowRun:
+        """Submit the steps that have no task."""
+        known = [step.task for step in record.steps if step.task]
+        expired = set(known) - {task.id for task in await self._tasks.show_many(known)}
+        await self._save(record)
+        try:
+            for at, (step, planned) in enumerate(zip(record.steps, manifest.steps, strict=True), 1):
+                step.task = step.task or await self._submit_step(record, step, planned, expired)
+                if at % STEPS_PER_SAVE == 0 or at == len(record.steps):
+                    await self._save(record)
+        except RaftosError as error:
+            with suppress(RaftosError):
+                await self._save(record)
+            raise type(error)(
+                f"{error.message}; the run is incomplete: continue it with `raftos flow resume {record.id}`"
+            ) from error
+        return await self.show(record.id)
+
+    async def _submit_step(
+        self, record: Record, step: StepRecord, planned: PlannedStep, expired: set[str]
+    ) -> str:
+        earlier, key = [record.steps[at] for at in step.after], record.key_of(step)
+        arguments = with_group_secret(planned.arguments)
+        arguments["env"] |= {
+            AFTER_VARIABLE: msgspec.json.encode(
+                {each.name: (each.task, each.count) for each in earlier}
+            ).decode(),
+            "TRACEPARENT": f"00-{record.trace_id}-{record.span_id(key)}-01",
+        }
+        after = [each.task for each in earlier if each.task and each.task not in expired]
+        submitted = await self._tasks.submit(**arguments, key=key, after=after)
+        await self._check_task(await self._tasks.show(submitted.id), record, step, planned)
+        return submitted.id
+
+
+class BlockingFlows(Blocking):
+    """`client.flows`: the caller's runs of jobs with dependencies."""
+
+    submit = blocking(AsyncFlows.submit)
+    show = blocking(AsyncFlows.show)
+    list = blocking(AsyncFlows.list)
+    follow = blocking_pages(AsyncFlows.follow)
+    wait = blocking(AsyncFlows.wait)
+    resume = blocking(AsyncFlows.resume)
+    retry = blocking(AsyncFlows.retry)
+    cancel = blocking(AsyncFlows.cancel)
+    fetch = blocking(AsyncFlows.fetch)
+    export = blocking(AsyncFlows.export)
+
+
+def _decode(key: str, value: bytes) -> Record:
+    try:
+        record = msgspec.json.decode(value, type=Record)
+    except msgspec.MsgspecError as error:
+        raise Conflict(f"the key {key} is not a flow run ({error}); delete it") from error
+    if not key.endswith(f"/{record.id}"):
+        raise Conflict(f"the key {key} names the manifest of another run; delete it")
+    return record
+
+
+def _altered(run: str, cause: str) -> Conflict:
+    return Conflict(f"run {run} failed verification: {cause}")

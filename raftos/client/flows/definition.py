@@ -1,0 +1,165 @@
+"""Reads and validates a flow's TOML file, and packages its steps. Blocks, and sends nothing."""
+
+from __future__ import annotations
+
+import graphlib
+import os
+import re
+import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import Meta
+
+from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
+from raftos.client.jobs.package import Package
+from raftos.client.jobs.submission import task_arguments
+from raftos.client.secrets import secret_variables
+from raftos.common.textinput import read_text
+from raftos.errors import InvalidInput
+from raftos.launcher.layout import STEPS_FOLDER
+from raftos.state.domains.tasks import spec
+from raftos.state.domains.tasks.types import Submit
+
+MAX_STEPS = 1_000
+MAX_FILE_BYTES = 4 << 20
+
+Count = Annotated[int, Meta(ge=1, le=spec.MAX_ARRAY)]
+Retries = Annotated[int, Meta(ge=0, le=spec.MAX_RETRIES)]
+Seconds = Annotated[float, Meta(ge=0.001, le=spec.MAX_TIME_MS // 1000)]
+_SAME_AS_TASK_OPTIONS = (
+    "count parallel together env secrets ports retries losses priority time_limit_s lost_after_s"
+)
+
+
+class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A `[steps.NAME]` table; docs/howto/flows.md describes the keys."""
+
+    script: str | None = None
+    args: tuple[str, ...] = ()
+    command: str | tuple[str, ...] = ()
+    after: Annotated[tuple[str, ...], Meta(max_length=spec.MAX_AFTER)] = ()
+    inputs: tuple[str, ...] = ()
+    keep_logs: bool = False
+    each: Annotated[tuple[str, ...], Meta(min_length=1, max_length=spec.MAX_ARRAY)] | None = None
+    count: Count | None = None
+    parallel: Count | None = None
+    together: Count | None = None
+    cpu: Annotated[float, Meta(ge=0.001, le=1e6)] = 1.0
+    memory_mib: int = 0
+    gpu: int = 0
+    resources: dict[str, int] = {}
+    labels: dict[str, str] = {}
+    env: dict[str, str] = {}
+    secrets: tuple[str, ...] = ()
+    ports: tuple[str, ...] = ()
+    priority: int = 50
+    retries: Retries = 0
+    losses: Retries | None = None
+    time_limit_s: Seconds | None = None
+    lost_after_s: Seconds | None = None
+
+
+class _Document(msgspec.Struct, forbid_unknown_fields=True):
+    steps: dict[str, Any] = {}
+    name: Annotated[str, Meta(max_length=100)] = ""
+
+
+@contextmanager
+def _prefixed(place: str) -> Iterator[None]:
+    try:
+        yield
+    except (InvalidInput, msgspec.ValidationError, tomllib.TOMLDecodeError, RecursionError) as error:
+        raise InvalidInput(f"{place}: {error}") from error
+
+
+def plan_flow(file: Path, folder: str) -> tuple[Manifest, dict[str, bytes | Path]]:
+    """The manifest of a new run, and the contents to stage in `folder`. Raises InvalidInput."""
+    try:
+        text = read_text(file, MAX_FILE_BYTES)
+    except OSError as error:
+        raise InvalidInput(f"cannot read {file}: {error.strerror}") from error
+    planned, contents = [], dict[str, bytes | Path]()
+    with _prefixed(str(file)):
+        document = msgspec.convert(tomllib.loads(text), _Document)
+        for name, step in _ordered_steps(document.steps).items():
+            with _prefixed(f"step {name}"):
+                package = _package(step, file.parent)
+                arguments = task_arguments(package, folder, _options(step))
+                planned.append(PlannedStep(name, step.after, _checked_count(arguments), arguments))
+                contents.update(package.contents)
+    return Manifest(document.name or file.stem, os.urandom(16).hex(), planned), contents
+
+
+def _ordered_steps(tables: dict[str, Any]) -> dict[str, Step]:
+    if not 1 <= len(tables) <= MAX_STEPS:
+        raise InvalidInput(f"there are {len(tables):,} steps; write 1 to {MAX_STEPS:,} [steps.NAME] tables")
+    steps = {}
+    for name, table in tables.items():
+        with _prefixed(f"step {name}"):
+            if not re.match(STEP_NAME, name):
+                raise InvalidInput("a name has 1 to 40 letters, digits, `_` and `-`")
+            steps[name] = msgspec.convert(table, Step)
+            if unknown := [each for each in steps[name].after if each not in tables]:
+                raise InvalidInput(f"`after` names {unknown[0]!r}, which is not a step")
+    sorter = graphlib.TopologicalSorter({name: step.after for name, step in steps.items()})
+    try:
+        return {name: steps[name] for name in sorter.static_order()}
+    except graphlib.CycleError as error:
+        raise InvalidInput(f"the steps form a cycle: {' -> '.join(error.args[1])}") from error
+
+
+def _package(step: Step, directory: Path) -> Package:
+    if bool(step.script) == bool(step.command) or (step.command and step.args):
+        raise InvalidInput("give either `script`, with optional `args`, or `command`")
+    words = step.args if step.script else step.command
+    package = Package(
+        step.script or None,
+        ("sh", "-c", words) if isinstance(words, str) else words,
+        step.inputs,
+        items=step.each,
+        keep_logs=step.keep_logs,
+        directory=directory,
+        provided=tuple(f"{STEPS_FOLDER}/{name}" for name in step.after),
+    )
+    reserved = {STEPS_FOLDER + end for name in step.after for end in ("", f"/{name}", f"/{name}.json")}
+    for name in package.sources:
+        if "/".join(name.split("/")[:2]) in reserved:
+            raise InvalidInput(f"the input {name} is where an earlier step's outputs go; move it")
+    return package
+
+
+def _options(step: Step) -> dict[str, Any]:
+    needs = {"cpu": round(step.cpu * spec.CORE), "memory": step.memory_mib << 20, "gpu": step.gpu}
+    return {
+        **{name: getattr(step, name) for name in _SAME_AS_TASK_OPTIONS.split()},
+        "needs": {name: amount for name, amount in {**needs, **step.resources}.items() if amount},
+        "where": step.labels,
+        "quote": "always",
+    }
+
+
+def _checked_count(arguments: dict[str, Any]) -> int | None:
+    """The size of a step's array. Applies the cluster's checks now, before an earlier step is submitted."""
+    items, together = arguments.get("items", ()), arguments.get("together", 1)
+    if items and "count" in arguments:
+        raise InvalidInput("`count` and `each` are mutually exclusive")
+    count: int | None = len(items) or arguments.get("count") or (together if together > 1 else None)
+    if (count or 1) % together:
+        raise InvalidInput(f"the number of tasks must be a multiple of `together`, {together}")
+    for item in items:
+        spec.check_argument_size(item)
+    Submit(
+        spec.Spec(
+            **{name: arguments[name] for name in ("argv", "env", "needs", "where", "ports")},
+            secrets=secret_variables(arguments["secrets"]),
+        ),
+        count=together,
+        together=together,
+        parallel=arguments.get("parallel"),
+        priority=arguments["priority"],
+    ).validate()
+    return count

@@ -1,0 +1,198 @@
+"""Local scripts that run on the cluster with their files and libraries: `client.jobs`.
+
+    done = client.jobs.run("job.py", ["{}"], inputs=["in"], items=names, output_dir="out")
+
+A job is a task, so `client.tasks` shows, follows, cancels and retries it by its id.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking
+from raftos.client.core import Core
+from raftos.client.fanout import FanOut, Merge, Need, Reply, Tally
+from raftos.client.files import AsyncFiles
+from raftos.client.files.upload import Progress
+from raftos.client.jobs.outputs import check_directory, download_outputs
+from raftos.client.jobs.package import Package
+from raftos.client.jobs.store import JobStore
+from raftos.client.jobs.submission import task_arguments, with_group_secret
+from raftos.client.tasks import AsyncTasks
+from raftos.errors import Conflict, Denied, InvalidInput
+from raftos.launcher import layout
+from raftos.state.domains.tasks.spec import RESULT_DROPPED, Spec
+from raftos.state.domains.tasks.types import Submitted, TaskDetail
+
+
+class Gathered(msgspec.Struct, frozen=True):
+    """The answer of an array, the tasks that gave it, and the failures that it tolerated."""
+
+    id: str
+    value: Any
+    tasks: list[str]
+    failures: list[Reply]
+
+
+class AsyncJobs:
+    """`client.jobs`: local scripts that run on the cluster."""
+
+    def __init__(self, core: Core, files: AsyncFiles, tasks: AsyncTasks) -> None:
+        self._files, self._tasks = files, tasks
+        self._store = JobStore(core, files)
+
+    async def stage(
+        self,
+        script: str | Path | None,
+        args: Sequence[str] = (),
+        *,
+        inputs: Sequence[str | Path] = (),
+        keep_logs: bool = False,
+        expires: bool = True,
+        upload: bool = True,
+        base: Spec | None = None,
+        progress: Progress | None = None,
+    ) -> Spec:
+        """Upload a script and its inputs, and return the spec that runs it. Nothing is submitted.
+
+        `base` gives the other fields of the spec; its `argv` is ignored. With `expires=False` the files stay
+        while a trigger or service uses them. With `upload=False` only the spec is computed.
+        Without a script, `args` is a command on the nodes. Raises InvalidInput.
+        """
+        package = await asyncio.to_thread(Package, script, args, inputs, keep_logs=keep_logs)
+        if package.bundled and package.bundled.group_port:
+            raise InvalidInput(f"{script} needs a group of tasks; start it with `raftos run` or in a flow")
+        folder = (
+            await self._store.folder()
+            if expires
+            else layout.pinned_folder(await self._store.root(), package.sha256)
+        )
+        spec = package.spec(folder, base or Spec(()))
+        if upload:
+            await self._store.upload(folder, package.contents, progress)
+        return spec
+
+    async def submit(
+        self,
+        /,
+        script: str | Path,
+        args: Sequence[str] = (),
+        *,
+        inputs: Sequence[str | Path] = (),
+        keep_logs: bool = False,
+        progress: Progress | None = None,
+        **options: Any,
+    ) -> Submitted:
+        """Upload a script, or a bundled job given by name, with its inputs and submit it.
+
+        `options` are those of `tasks.submit`, except `cwd`. An input that one of `items` names goes only to
+        that item's task. `progress` counts uploaded bytes. Raises InvalidInput before anything is submitted,
+        and Conflict if `key` belongs to a different job.
+        """
+        package = await asyncio.to_thread(
+            Package, script, args, inputs, items=options.get("items"), keep_logs=keep_logs
+        )
+        folder = await self._store.folder()
+        arguments = task_arguments(package, folder, options)
+        await self._store.upload(folder, package.contents, progress)
+        submitted = await self._tasks.submit(**with_group_secret(arguments))
+        if "key" in arguments and (await self._tasks.show(submitted.id)).argv != arguments["argv"]:
+            raise Conflict(
+                f"the key {arguments['key']!r} belongs to task {submitted.id}, whose script, inputs or "
+                "arguments differ; use another key"
+            )
+        return submitted
+
+    async def run(
+        self,
+        /,
+        script: str | Path,
+        args: Sequence[str] = (),
+        *,
+        output_dir: str | Path | None = None,
+        **options: Any,
+    ) -> TaskDetail:
+        """`submit`, wait, and `fetch` into `output_dir`. A failed job is returned too: check its `state`."""
+        if output_dir is not None:
+            check_directory(output_dir)
+        done = await self._tasks.wait((await self.submit(script, args, **options)).id)
+        if output_dir is not None:
+            await self.fetch(done.id, output_dir)
+        return done
+
+    async def fetch(
+        self, job: str, output_dir: str | Path, *, only: Collection[str] | None = None
+    ) -> list[Path]:
+        """Download the outputs of a job's successful tasks, or of the tasks in `only`; return their paths.
+
+        Raises Conflict if two tasks wrote the same name, after saving the second under `task-ID/`.
+        """
+        root, wanted = await self._root_of(job), set(only or ())
+        tasks = [task async for task in self._tasks.list(submission=job, state="succeeded")]
+        attempts = {
+            task.id: f"{layout.task_folder(root, task.id)}/{task.attempt}"
+            for task in sorted(tasks, key=lambda task: _index(task.id))
+            if only is None or task.id in wanted
+        }
+        return await download_outputs(self._files, attempts, Path(output_dir))
+
+    async def folder(self, job: str) -> str:
+        """The folder in the file store for a job's outputs and logs. It exists once a task has stored any."""
+        return layout.task_folder(await self._root_of(job), job).rpartition("/")[0]
+
+    async def _root_of(self, job: str) -> str:
+        argv = (await self._tasks.show(job)).argv
+        if len(argv) < 2 or argv[0] != layout.PROGRAM:
+            raise InvalidInput(f"task {job} is not a job, so it has no stored outputs")
+        return layout.root_of(argv[1])
+
+    async def gather(
+        self, job: str, *, need: Need | None = None, agree: bool = False, merge: Merge | None = None
+    ) -> Gathered:
+        """Wait for `need` results of any array (`all`, `most` or a number), and cancel its other tasks.
+
+        `agree` requires a majority of equal results. `merge` is `list`, `object` (by item, or else by index)
+        or `sum`. Raises RaftosError as soon as an answer is impossible.
+        """
+        tally = Tally(FanOut(need, agree, merge), (await self._tasks.show(job)).count)
+        ids: dict[int, str] = {}
+        async with aclosing(self._tasks.completed_pages(job)) as pages:
+            async for page in pages:
+                ids.update({_index(task.id): task.id for task in page})
+                if any(tally.add(_reply(task, needs_result=agree or bool(merge))) for task in page):
+                    break
+        with suppress(Conflict, Denied):  # All have ended, or they are another user's.
+            await self._tasks.cancel(job)
+        accepted = sorted(reply.index for reply in tally.accepted)
+        return Gathered(job, tally.answer(), [ids[index] for index in accepted], tally.failures)
+
+
+class BlockingJobs(Blocking):
+    """`client.jobs`: local scripts that run on the cluster."""
+
+    stage = blocking(AsyncJobs.stage)
+    submit = blocking(AsyncJobs.submit)
+    run = blocking(AsyncJobs.run)
+    fetch = blocking(AsyncJobs.fetch)
+    folder = blocking(AsyncJobs.folder)
+    gather = blocking(AsyncJobs.gather)
+
+
+def _index(task: str) -> int:
+    return int(task.partition(".")[2] or 1) - 1
+
+
+def _reply(task: TaskDetail, *, needs_result: bool) -> Reply:
+    error = None
+    if task.state != "succeeded" or (task.reason or "").startswith(RESULT_DROPPED):
+        error = task.reason or (f"exit code {task.exit_code}" if task.exit_code else task.state)
+    elif needs_result and task.result is None:
+        error = "it wrote no JSON to $RAFTOS_RESULT"
+    index = _index(task.id)
+    return Reply(index, str(index) if task.item is None else task.item, task.result, error)

@@ -1,0 +1,96 @@
+"""Downloads the outputs of accepted attempts into one directory, and never outside it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from raftos.client.files import AsyncFiles
+from raftos.client.files.local_names import LocalNames
+from raftos.client.tasks.output import WINDOW, gather
+from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
+
+SHOWN_PROBLEMS = 10
+
+
+def check_directory(directory: str | Path) -> None:
+    """Raises InvalidInput unless the directory is writable or can be created."""
+    path = Path(directory).absolute()
+    existing = next(each for each in (path, *path.parents) if os.path.lexists(each))
+    if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
+        raise InvalidInput(f"cannot write outputs to {directory}: {existing} is not a writable directory")
+
+
+class Destinations:
+    """Chooses a local path for each output. A name that is taken moves to the subdirectory `task-ID`."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self._directory, self._real = directory, directory.resolve()
+        self._names = LocalNames()
+        self._files: dict[Path, str] = {}
+        self._folders: dict[Path, str] = {}
+        self.problems: list[RaftosError] = []
+
+    def choose(self, task: str, name: str) -> Path | None:
+        if problem := LocalNames().reserve(name):  # Before Windows interprets it as a path.
+            self.problems.append(RaftosError(f"{name} was not fetched: {problem}"))
+            return None
+        path = Path(name)
+        if other := self._owner(path):
+            folder = f"task-{task}"
+            while self._owner(path := Path(folder, name)):
+                folder += "_"
+            self.problems.append(
+                Conflict(f"tasks {other} and {task} both wrote {name}; the second is {path}")
+            )
+        if problem := self._names.reserve(path.as_posix()):
+            self.problems.append(RaftosError(f"{name} was not fetched: {problem}"))
+            return None
+        if not Path(os.path.realpath(self._real / path)).is_relative_to(self._real):
+            self.problems.append(Conflict(f"{name} was not fetched: a link leads out of {self._directory}"))
+            return None
+        self._files[path] = task
+        self._folders.update(dict.fromkeys(path.parents, task))
+        return self._directory / path
+
+    def _owner(self, path: Path) -> str | None:
+        return next(filter(None, map(self._files.get, (path, *path.parents))), self._folders.get(path))
+
+
+async def download_outputs(
+    files: AsyncFiles,
+    attempts: Mapping[str, str],
+    directory: Path,
+    subdirectories: Mapping[str, str] | None = None,
+) -> list[Path]:
+    """`attempts` has the folder of each task's accepted attempt. Fetches all it can before it raises."""
+
+    async def list_outputs(task: str) -> list[tuple[str, str, str]]:
+        folder = f"{attempts[task]}/output"
+        with suppress(NotFound):
+            paths = [found.path async for found in files.tree(folder) if found.entry.kind == "file"]
+            return [(task, path, path.removeprefix(f"{folder}/")) for path in paths]
+        return []
+
+    destinations, tasks, fetched = Destinations(directory), list(attempts), list[Path]()
+    problems = destinations.problems
+    for at in range(0, len(tasks), WINDOW):
+        pairs = [
+            (path, target)
+            for outputs in await gather(map(list_outputs, tasks[at : at + WINDOW]))
+            for task, path, name in outputs
+            if (
+                target := destinations.choose(
+                    task, f"{subdirectories[task]}/{name}" if subdirectories else name
+                )
+            )
+        ]
+        problems += [each for each in await files.get_many(pairs) if isinstance(each, RaftosError)]
+        fetched += [target for _, target in pairs]
+    if problems:
+        more = f"; and {len(problems) - SHOWN_PROBLEMS} more" if len(problems) > SHOWN_PROBLEMS else ""
+        raise type(problems[0])("; ".join(each.message for each in problems[:SHOWN_PROBLEMS]) + more)
+    return fetched

@@ -1,0 +1,88 @@
+"""A user's staging folder in the file store. Files are named by their hash.
+
+A reused file that is older than a day gets a new version, which postpones its expiry (`control/job_expiry`).
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from raftos.client.core import Core
+from raftos.client.files import AsyncFiles
+from raftos.client.files.upload import Progress
+from raftos.client.tasks.output import gather
+from raftos.errors import Conflict, NotFound, RaftosError
+from raftos.launcher.layout import JOBS_FOLDER
+from raftos.rpc.access import WHOAMI, WhoAmI
+
+DAY_MS = 86_400_000
+BATCH = 500
+
+
+class JobStore:
+    def __init__(self, core: Core, files: AsyncFiles) -> None:
+        self._core, self._files = core, files
+        self._user: str | None = None
+
+    async def user(self) -> str:
+        if self._user is None:
+            self._user = (await self._core.ask(WHOAMI, WhoAmI())).name
+        return self._user
+
+    async def root(self) -> str:
+        return f"{JOBS_FOLDER}/{escape(await self.user())}"
+
+    async def folder(self) -> str:
+        return f"{await self.root()}/staged"
+
+    async def upload(
+        self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None
+    ) -> None:
+        """Store the contents that the folder lacks."""
+        hashes, missing = list(contents), list[str]()
+        for at in range(0, len(hashes), BATCH):
+            batch = hashes[at : at + BATCH]
+            reused = await gather(self._reuse(f"{folder}/{each}", each) for each in batch)
+            missing += [each for each, is_stored in zip(batch, reused, strict=True) if not is_stored]
+        sent_bytes, total_bytes = 0, sum(_size_bytes(contents[each]) for each in missing)
+
+        def report(batch_bytes: int, _total_bytes: int) -> None:
+            if progress:
+                progress(sent_bytes + batch_bytes, total_bytes)
+
+        for at in range(0, len(missing), BATCH):
+            batch = missing[at : at + BATCH]
+            pairs = [(f"{folder}/{each}", contents[each]) for each in batch]
+            for sha256, outcome in zip(
+                batch, await self._files.put_many(pairs, progress=report), strict=True
+            ):
+                if isinstance(outcome, RaftosError):
+                    raise outcome
+                if outcome.sha256 != sha256:
+                    raise Conflict(f"{contents[sha256]!s} changed during the upload; nothing was submitted")
+                sent_bytes += outcome.size_bytes
+
+    async def _reuse(self, path: str, sha256: str) -> bool:
+        with suppress(NotFound):
+            stored = await self._files.status(path)
+            if stored.sha256 == sha256 and not _is_recent(stored.modified_ms):
+                await self._files.cp(path, path)
+            return stored.sha256 == sha256
+        return False
+
+
+def escape(user: str) -> str:
+    """A user's name as one path component, without a `{}` that a node would replace."""
+    return re.sub(r"[/{%]|^\.(?=\.?$)", lambda found: f"%{ord(found[0]):02X}", user)
+
+
+def _is_recent(time_ms: int) -> bool:
+    return abs(time.time() * 1000 - time_ms) < DAY_MS
+
+
+def _size_bytes(content: bytes | Path) -> int:
+    return content.stat().st_size if isinstance(content, Path) else len(content)

@@ -1,0 +1,46 @@
+"""Combines a packaged job with the options of `tasks.submit`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from raftos.client.jobs.package import Package
+from raftos.client.tasks.template import compile_command
+from raftos.errors import InvalidInput
+from raftos.state.domains.tasks.spec import Spec
+
+
+def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    """All arguments of `tasks.submit` for a job staged in `folder`. Raises InvalidInput."""
+    given = {name: value for name, value in options.items() if value is not None}
+    template = {name: given.pop(name) for name in ("quote", "placeholders", "replace") if name in given}
+    base = Spec(
+        (),
+        cwd=given.get("cwd"),
+        where=dict(given.get("where", {})),
+        access=given.get("access"),
+        image=given.get("image"),
+    )
+    spec = package.spec(folder, base)
+    launcher, command = spec.argv[:2], spec.argv[2:]
+    if package.items is not None:
+        # Compiled here, because a shell that expands placeholders must run inside the launcher.
+        command = compile_command(command, package.items, **template)
+        given.update(items=package.items, quote="never")
+    elif package.bundled and package.bundled.task_count:
+        given.setdefault("count", given.get("together", package.bundled.task_count))
+    if package.bundled and package.bundled.group_port:
+        given.setdefault("together", given.get("count", 1))
+        if given["together"] != given.get("count"):
+            raise InvalidInput(f"{package.bundled.name} runs as one group; set its size with --together only")
+        given["ports"] = sorted({*given.get("ports", ()), package.bundled.group_port})
+    given.setdefault("lost_after_s", (spec.lost_after_ms or 0) / 1000)
+    return {**given, "argv": (*launcher, *command), "where": spec.where, "access": spec.access}
+
+
+def with_group_secret(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Give a group a random value with which its ranks can authenticate each other."""
+    secret = {"RAFTOS_JOB_SECRET": os.urandom(32).hex()} if arguments.get("together") else {}
+    return {**arguments, "env": {**secret, **arguments.get("env", {})}}

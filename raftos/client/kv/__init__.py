@@ -1,0 +1,310 @@
+"""Small values under keys.
+
+Every write is one command with its own request id: however often it has to be sent, it happens once.
+The versions of a key start at 1; `expect_version=0` means that the key must not exist. Versions begin
+again with a key that was deleted, revisions never repeat: `expect_revision` means this very write of it.
+A write that does not meet its expectation raises Conflict and changes nothing.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import AsyncIterator, Sequence
+from enum import Enum
+from typing import Any, Literal, TypeVar, overload
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking, blocking_pages
+from raftos.client.core import Core, check
+from raftos.client.events import Event, EventSource, Wanted
+from raftos.client.following import AsyncFollowing, following
+from raftos.client.kv.mirror import AsyncMirror, CallbackThread, Copy, Mirror, OnChange
+from raftos.client.kv.types import Item as Item
+from raftos.client.kv.types import KeyChange as KeyChange
+from raftos.client.kv.types import KeyPage as KeyPage
+from raftos.errors import InvalidInput, NotFound
+from raftos.state.command import MAX_ROWS, tag_of
+from raftos.state.domains.kv import (
+    Compare,
+    Delete,
+    Deleted,
+    DeletedMany,
+    DeletePrefix,
+    Get,
+    KeyDeleted,
+    KeyWritten,
+    List,
+    Put,
+    Touch,
+    Touched,
+    Txn,
+    TxnDelete,
+    TxnDone,
+    TxnPut,
+    Written,
+)
+
+Default = TypeVar("Default")
+
+
+class _Missing(Enum):
+    """Stands for a default that was not given."""
+
+    RAISE = "NotFound is raised"
+
+    def __repr__(self) -> str:
+        return "..."
+
+
+_RAISE = _Missing.RAISE
+
+
+_decode_written = msgspec.msgpack.Decoder(Written).decode
+_decode_item = msgspec.msgpack.Decoder(Item).decode
+_decode_deleted = msgspec.msgpack.Decoder(Deleted).decode
+_decode_touched = msgspec.msgpack.Decoder(Touched).decode
+_decode_deleted_many = msgspec.msgpack.Decoder(DeletedMany).decode
+_decode_done = msgspec.msgpack.Decoder(TxnDone).decode
+_decode_page = msgspec.msgpack.Decoder(KeyPage).decode
+
+
+class AsyncKv:
+    """`client.kv`: small values under keys, such as configuration."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    async def put(
+        self,
+        key: str,
+        value: bytes | bytearray | memoryview | str,
+        *,
+        expect_version: int | None = None,
+        ttl_s: float | None = None,
+    ) -> Written:
+        """Write a value; text is stored as UTF-8. The key is deleted `ttl_s` seconds later, if given.
+
+        Raises InvalidInput, TooLarge, Conflict (the key is not at `expect_version`) and, like every call,
+        Unauthorized and subclasses of Unavailable. Raises TypeError for a value of another type.
+        """
+        command = Put(key, _bytes(value), expect_version, None if ttl_s is None else _milliseconds(ttl_s))
+        return await self._core.command(command, _decode_written)
+
+    async def put_json(
+        self, key: str, value: Any, *, expect_version: int | None = None, ttl_s: float | None = None
+    ) -> Written:
+        """Write a value as JSON: dictionaries, lists, text, numbers, also dataclasses and times.
+
+        Otherwise like `put`. Raises TypeError if the value is not JSON-serializable.
+        """
+        return await self.put(key, msgspec.json.encode(value), expect_version=expect_version, ttl_s=ttl_s)
+
+    @overload
+    async def get(self, key: str, *, stale: bool = False) -> Item: ...
+    @overload
+    async def get(self, key: str, *, default: Default, stale: bool = False) -> Item | Default: ...
+    async def get(self, key: str, *, default: Any = _RAISE, stale: bool = False) -> Any:
+        """Return the current value and its version.
+
+        Returns `default` for a key that does not exist, or raises NotFound if none is given. `stale` reads
+        one member's local state, which may be out of date.
+        """
+        try:
+            return await self._core.query(Get(key), _decode_item, stale=stale)
+        except NotFound:
+            if default is _RAISE:
+                raise
+            return default
+
+    async def get_json(self, key: str, *, default: Any = _RAISE, stale: bool = False) -> Any:
+        """Like `get`, but decode the value as JSON. Raises InvalidInput if it is not valid JSON."""
+        item = await self.get(key, default=None, stale=stale)
+        if item is not None:
+            return _from_json(item)
+        if default is _RAISE:
+            raise NotFound(f"key {key!r} does not exist")
+        return default
+
+    async def delete(
+        self, key: str, *, expect_version: int | None = None, expect_revision: int | None = None
+    ) -> Deleted:
+        """Delete a key. Raises NotFound, Conflict."""
+        return await self._core.command(Delete(key, expect_version, expect_revision), _decode_deleted)
+
+    async def touch(self, key: str, *, ttl_s: float, expect_revision: int | None = None) -> Touched:
+        """Set the key to expire `ttl_s` seconds from now.
+
+        Its value, version and revision do not change, and watchers are not notified. Raises NotFound,
+        Conflict (the key is not at `expect_revision`).
+        """
+        return await self._core.command(Touch(key, _milliseconds(ttl_s), expect_revision), _decode_touched)
+
+    async def delete_prefix(self, prefix: str) -> int:
+        """Delete every key that starts with `prefix` and return the count.
+
+        Deletes in batches of at most 1,000 keys; each batch is atomic.
+        """
+        deleted = 0
+        more = True
+        while more:
+            step = await self._core.command(DeletePrefix(prefix), _decode_deleted_many)
+            deleted += step.deleted
+            more = step.more
+        return deleted
+
+    async def txn(self, *, compare: Sequence[Compare] = (), writes: Sequence[TxnPut | TxnDelete]) -> TxnDone:
+        """Compare and write several keys in one atomic transaction.
+
+        Raises Conflict if a comparison fails.
+        """
+        return await self._core.command(Txn(tuple(writes), tuple(compare)), _decode_done)
+
+    def watch(
+        self,
+        key: str,
+        *,
+        prefix: bool = False,
+        since: int | None = None,
+        values: bool = False,
+        give_up_s: float | None = None,
+    ) -> AsyncFollowing[KeyChange]:
+        """Watch one key or, with `prefix`, all keys that start with `key`.
+
+        With `values`, each `KeyChange` includes the written value. Iteration, `since`, `give_up_s` and errors
+        are as for `client.events`. Raises InvalidInput for an invalid key.
+        """
+        check(List(key) if prefix else Get(key))
+        wanted = Wanted(
+            topics=_CHANGES,
+            prefix=key if prefix else "",
+            subject=None if prefix else key,
+            since=since,
+            values=values,
+            give_up_s=give_up_s,
+        )
+        return AsyncFollowing(self._core, EventSource(self._core, wanted, _change))
+
+    def mirror(self, prefix: str, *, on_change: OnChange | None = None) -> AsyncMirror:
+        """Mirror the keys under `prefix` in a local dictionary: `config = await kv.mirror("config/")`.
+
+        Changes arrive within milliseconds, and reads are local. `on_change(key, value)` is called on the
+        event loop for each later change, with None for a deleted key. Consecutive changes to a key may be
+        coalesced.
+        """
+        return AsyncMirror(Copy(self._core, self, prefix, on_change))
+
+    async def list(
+        self, prefix: str = "", *, limit: int | None = None, keys_only: bool = False, stale: bool = False
+    ) -> AsyncIterator[Item]:
+        """Iterate in order over up to `limit` keys that start with `prefix`.
+
+        Pages are fetched as needed. Each page is consistent, but pages may be from different revisions. With
+        `keys_only` the values are empty.
+        """
+        async for page in self.pages(prefix, limit=limit, keys_only=keys_only, stale=stale):
+            for item in page:
+                yield item
+
+    async def page(
+        self,
+        prefix: str = "",
+        *,
+        cursor: str | None = None,
+        limit: int = MAX_ROWS,
+        keys_only: bool = False,
+        stale: bool = False,
+    ) -> KeyPage:
+        """Return one page of keys, continuing from `cursor`.
+
+        Use its `revision` to watch for later changes: `watch(prefix, prefix=True, since=revision)`.
+        """
+        return await self._core.query(List(prefix, limit, cursor, keys_only), _decode_page, stale=stale)
+
+    async def pages(
+        self, prefix: str = "", *, limit: int | None = None, keys_only: bool = False, stale: bool = False
+    ) -> AsyncIterator[Sequence[Item]]:
+        """Iterate in pages over the keys that start with `prefix`."""
+        left = limit
+        cursor = None
+        while left is None or left > 0:
+            size = MAX_ROWS if left is None else min(left, MAX_ROWS)
+            page = await self.page(prefix, cursor=cursor, limit=size, keys_only=keys_only, stale=stale)
+            yield page.items
+            cursor = page.cursor
+            if cursor is None:
+                return
+            left = None if left is None else left - len(page.items)
+
+
+class BlockingKv(Blocking):
+    """`client.kv`: small values under keys, such as configuration."""
+
+    _verbs: AsyncKv
+
+    put = blocking(AsyncKv.put)
+    put_json = blocking(AsyncKv.put_json)
+    get = blocking(AsyncKv.get)
+    get_json = blocking(AsyncKv.get_json)
+    delete = blocking(AsyncKv.delete)
+    touch = blocking(AsyncKv.touch)
+    delete_prefix = blocking(AsyncKv.delete_prefix)
+    txn = blocking(AsyncKv.txn)
+    watch = following(AsyncKv.watch)
+    page = blocking(AsyncKv.page)
+
+    def mirror(self, prefix: str, *, on_change: OnChange | None = None) -> Mirror:
+        """Mirror the keys under `prefix` in a local dictionary: `config = kv.mirror("config/")`.
+
+        Like `AsyncKv.mirror`, but `on_change` is called on a dedicated thread.
+        """
+        aside = None if on_change is None else CallbackThread(on_change)
+        return Mirror(self._background, self._verbs.mirror(prefix, on_change=aside))
+
+    list = blocking_pages(AsyncKv.pages)
+
+
+_CHANGES = (tag_of(KeyWritten), tag_of(KeyDeleted))
+
+
+def _change(event: Event) -> KeyChange:
+    fields = event.fields
+    if event.type == _CHANGES[0]:
+        return KeyChange(
+            "put", fields["key"], fields["version"], event.revision, event.time_ms, _value_in(fields)
+        )
+    kind: Literal["delete", "expire"] = "expire" if fields.get("expired") else "delete"
+    return KeyChange(kind, fields["key"], None, event.revision, event.time_ms)
+
+
+def _value_in(fields: dict[str, Any]) -> bytes | None:
+    """The value as JSON has it: text, or base64 under another name where it is no text."""
+    if (text := fields.get("value")) is not None:
+        return str(text).encode()
+    encoded = fields.get("value_base64")
+    return None if encoded is None else b64decode(encoded)
+
+
+def _bytes(value: bytes | bytearray | memoryview | str) -> bytes:
+    if isinstance(value, str):
+        return value.encode()
+    if isinstance(value, bytes):
+        return value
+    if isinstance(value, bytearray | memoryview):
+        return bytes(value)
+    raise TypeError(
+        f"a value must be bytes or str, not {type(value).__name__}; use `put_json` for other types"
+    )
+
+
+def _from_json(item: Item) -> Any:
+    try:
+        return msgspec.json.decode(item.value)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise InvalidInput(f"the value of key {item.key!r} is not valid JSON: {error}") from error
+
+
+def _milliseconds(duration_s: float) -> int:
+    if not 0 < duration_s < 1e12:
+        raise InvalidInput(f"ttl_s is {duration_s:g}; it must be above 0 and below 1e12 seconds")
+    return max(1, round(duration_s * 1000))

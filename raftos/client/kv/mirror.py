@@ -1,0 +1,327 @@
+"""A mirror: the keys under a prefix as a dictionary that stays current.
+
+It **loads** the keys page by page, and the events since the first page; once they have reached the last
+page, all is shown at once. Then it **follows**: each change is shown when its event comes, which has the
+value with it. What does not pass by itself, such as events that are no longer kept, has it load again; until
+that is done it shows what it had.
+
+**Never back in time.** While loading, an event counts only if it is newer than what is known of its key: a
+page may have been read after it. While following, events come in order. An event may lack its value because
+the key has changed again: then what is shown stays until the later event comes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections.abc import Callable, Generator, ItemsView, Iterator, Mapping, Sequence, ValuesView
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, Protocol, Self
+
+from raftos.client import at_fork
+from raftos.client.blocking import Background
+from raftos.client.core import Core
+from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News
+from raftos.client.kv.types import KeyChange, KeyPage
+from raftos.errors import Compacted, InvalidInput, RaftosError
+
+
+class KeySource(Protocol):
+    """The part of `client.kv` that a mirror reads."""
+
+    async def page(self, prefix: str, *, cursor: str | None = None) -> KeyPage: ...
+
+    def watch(self, key: str, *, prefix: bool, since: int, values: bool) -> AsyncFollowing[KeyChange]: ...
+
+
+LONGEST_PAUSE_S = 5.0
+
+OnChange = Callable[[str, bytes | None], None]
+"""Called with a key and what it has become; None if it was deleted."""
+
+_log = logging.getLogger(__name__)
+
+
+class Copy:
+    """The keys under a prefix, kept current by a task."""
+
+    def __init__(self, core: Core, kv: KeySource, prefix: str, on_change: OnChange | None) -> None:
+        self._core = core
+        self._kv = kv
+        self._prefix = prefix
+        self._on_change = on_change
+        self._task: asyncio.Task[None] | None = None
+        self._following: AsyncFollowing[KeyChange] | None = None
+        self._fresh_at = 0.0
+        self.gate = threading.Lock()
+        """Held while a revision is taken over, so that nobody sees half of one."""
+        self.opening = threading.Lock()
+        """Held by the thread of a forked child that opens this again."""
+        self.values: dict[str, bytes] | None = None
+        """None before they are loaded."""
+        self.revision = 0
+        self.was_forked = False
+        """Whether the task that kept this current stayed in the parent process."""
+
+    @property
+    def age_ms(self) -> int:
+        told_ms = self._following.age_ms if self._following else None
+        return int((time.monotonic() - self._fresh_at) * 1000) if told_ms is None else told_ms
+
+    async def open(self) -> None:
+        """Load, and go on in the background. Raises RaftosError, and then nothing goes on."""
+        self._go_on(await self._load())
+
+    async def open_again(self) -> None:
+        """The same in a forked child; what cannot be loaded now stays as the parent had it, until it can."""
+        following = None
+        with suppress(RaftosError):
+            following = await self._load()
+        self._go_on(following)
+
+    def _go_on(self, following: AsyncFollowing[KeyChange] | None) -> None:
+        self.was_forked = False
+        at_fork.tell(self, Copy._forked)
+        self._task = asyncio.get_running_loop().create_task(self._keep(following))
+        self._core.closes(self)
+
+    async def aclose(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def forget(self) -> None:
+        """The same from any thread, without waiting."""
+        if self._task is not None:
+            with suppress(RuntimeError):  # The loop is closed, and the task with it.
+                self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+
+    def _forked(self) -> None:
+        self.was_forked = self._task is not None and not self._task.done()
+        self._task = self._following = None
+        self.gate, self.opening = threading.Lock(), threading.Lock()
+
+    async def _keep(self, following: AsyncFollowing[KeyChange] | None) -> None:
+        failures = 0
+        while True:
+            try:
+                following = following or await self._load()
+                while news := await following.news():
+                    self._take(news, following)
+                    failures = 0
+            except Compacted:
+                pass  # So much has happened meanwhile that all is read anew.
+            except RaftosError as error:
+                failures += 1
+                _log.warning("the mirror of %r cannot be renewed: %s", self._prefix, error.message)
+                await asyncio.sleep(min(LONGEST_PAUSE_S, 0.1 * 2**failures))
+            else:
+                return  # The client was closed.
+            finally:
+                if following is not None:
+                    await following.aclose()
+            following = None
+
+    async def _load(self) -> AsyncFollowing[KeyChange]:
+        """Read all keys and show them; the follower that goes on from there."""
+        page = await self._kv.page(self._prefix)
+        since = page.revision
+        found = {item.key: (item.revision, item.value) for item in page.items}
+        while page.cursor is not None:
+            page = await self._kv.page(self._prefix, cursor=page.cursor)
+            found.update({item.key: (item.revision, item.value) for item in page.items})
+        following = self._kv.watch(self._prefix, prefix=True, since=since, values=True)
+        try:
+            while page.revision > since:
+                for change in _changes(await following.news()):
+                    _merge(found, change)
+                since = following.position or since
+        except BaseException:  # Also cancelling: nobody has the follower yet who could close it.
+            await following.aclose()
+            raise
+        self._following, self._fresh_at = following, time.monotonic()
+        values = {key: value for key, (_, value) in found.items()}
+        before = self.values
+        if before is None:
+            self.values, self.revision = values, since
+        else:
+            gone = dict.fromkeys(before.keys() - values.keys())
+            self._show({**gone, **values}, since)
+        return following
+
+    def _take(self, news: Sequence[News[KeyChange]], following: AsyncFollowing[KeyChange]) -> None:
+        changed: dict[str, bytes | None] = {}
+        for change in _changes(news):
+            if change.kind != "put" or change.value is not None:
+                changed[change.key] = change.value
+        self._show(changed, following.position or self.revision)
+        if (age_ms := following.age_ms) is not None:
+            self._fresh_at = time.monotonic() - age_ms / 1000
+
+    def _show(self, changed: Mapping[str, bytes | None], revision: int) -> None:
+        """Take over what keys have become at a revision, and tell whoever wants to know."""
+        assert self.values is not None
+        values = self.values
+        new = [(key, value) for key, value in changed.items() if values.get(key) != value]
+        with self.gate:
+            for key, value in new:
+                if value is None:
+                    del values[key]
+                else:
+                    values[key] = value
+            self.revision = revision
+        if self._on_change is not None:
+            for key, value in new:
+                _call(self._on_change, key, value)
+
+
+def _changes(news: Sequence[News[KeyChange]]) -> Iterator[KeyChange]:
+    return (item for item in news if not isinstance(item, Bookmark | Interruption))
+
+
+def _merge(found: dict[str, tuple[int, bytes]], change: KeyChange) -> None:
+    """Let an event count, unless its key was read, or written again, after it."""
+    revision, _ = found.get(change.key, (0, b""))
+    if change.revision <= revision:
+        return
+    if change.kind != "put":
+        found.pop(change.key, None)
+    elif change.value is not None:
+        found[change.key] = (change.revision, change.value)
+
+
+def _call(on_change: OnChange, key: str, value: bytes | None) -> None:
+    try:
+        on_change(key, value)
+    except Exception:  # noqa: BLE001 - whatever it raises, the mirror goes on and tells the next change
+        _log.exception("the callback of a mirror failed for key %r", key)
+
+
+class Mirrored(Mapping[str, bytes]):
+    """What a mirror shows."""
+
+    def __init__(self, source: Copy) -> None:
+        self.source = source
+
+    def _values(self) -> dict[str, bytes]:
+        if self.source.values is None:
+            raise InvalidInput("this mirror is not loaded yet; await it, or enter it with `async with`")
+        if self.source.was_forked:
+            raise InvalidInput("this mirror belongs to the parent process; open one after the fork")
+        return self.source.values
+
+    @property
+    def revision(self) -> int:
+        """The cluster revision that the mirror has reached."""
+        return self.source.revision
+
+    @property
+    def age_ms(self) -> int:
+        """Milliseconds since the mirror was last known to be current."""
+        return self.source.age_ms
+
+    def copy(self) -> dict[str, bytes]:
+        """Everything as of one revision, as a dictionary that does not change."""
+        values = self._values()
+        with self.source.gate:
+            return values.copy()
+
+    def __getitem__(self, key: str) -> bytes:
+        return self._values()[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.copy())
+
+    def __len__(self) -> int:
+        return len(self._values())
+
+    def items(self) -> ItemsView[str, bytes]:
+        """Keys and values as of one revision."""
+        return self.copy().items()
+
+    def values(self) -> ValuesView[bytes]:
+        """The values as of one revision."""
+        return self.copy().values()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {len(self)} keys at revision {self.revision}>"
+
+    def __del__(self) -> None:
+        self.source.forget()
+
+
+class AsyncMirror(Mirrored):
+    """A dictionary of the keys under a prefix that stays current.
+
+    Load it with `await` or `async with`. It reconnects automatically until closed; `age_ms` grows while no
+    member is reachable. `copy()` returns a snapshot at one revision.
+    """
+
+    async def aclose(self) -> None:
+        """Stop updating and keep the current contents."""
+        await self.source.aclose()
+
+    async def _opened(self) -> Self:
+        if self.source.values is None:
+            await self.source.open()
+        return self
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self._opened().__await__()
+
+    async def __aenter__(self) -> Self:
+        return await self._opened()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+
+class Mirror(Mirrored):
+    """A dictionary of the keys under a prefix that stays current, for synchronous code.
+
+    Like `AsyncMirror`, but thread-safe and already loaded. In a forked child it resumes automatically.
+    """
+
+    def __init__(self, background: Background, mirror: AsyncMirror) -> None:
+        super().__init__(mirror.source)
+        self._background = background
+        self._mirror = mirror  # Forgotten, it would not go on.
+        background.run(mirror.source.open())
+
+    def _values(self) -> dict[str, bytes]:
+        if self.source.was_forked:
+            # Not in the background: this process may have been idle for hours since it was forked.
+            with self.source.opening:
+                if self.source.was_forked:
+                    self._background.run(self.source.open_again())
+        return super()._values()
+
+    def close(self) -> None:
+        """Stop updating and keep the current contents."""
+        with suppress(InvalidInput):  # The client was closed, and this with it.
+            self._background.run(self.source.aclose())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class CallbackThread:
+    """Calls a callback on a thread of its own, where it may take its time and use the client."""
+
+    def __init__(self, on_change: OnChange) -> None:
+        self._on_change = on_change
+        self._forked()
+        at_fork.tell(self, CallbackThread._forked)
+
+    def _forked(self) -> None:
+        self._thread = ThreadPoolExecutor(1, "raftos-mirror")
+
+    def __call__(self, key: str, value: bytes | None) -> None:
+        with suppress(RuntimeError):  # The interpreter is at its end.
+            self._thread.submit(_call, self._on_change, key, value)

@@ -1,0 +1,270 @@
+"""Programs that the cluster keeps running: `client.services`.
+
+    client.services.run("web", ["/opt/web"], replicas=3, ports=["http"], check="http:/health")
+    client.services.wait("web")
+    nearest = client.services.instances("web")[0].endpoint
+
+An instance is a task, so `client.tasks.logs(instance.id)` reads its output.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Sequence
+from typing import Any, Unpack
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking
+from raftos.client.core import Core
+from raftos.client.definitions import apply_definition, staged
+from raftos.client.fanout import FanOut
+from raftos.client.services.definition import ServiceOptions, definition_of, parse_check, with_options
+from raftos.client.services.identity import TlsIdentity, instance_identity, renewed
+from raftos.errors import NotFound, RaftosError, Unavailable
+from raftos.rpc.definitions import Difference
+from raftos.rpc.services import SIGN_CLIENT, SignClient
+from raftos.state.domains import services
+from raftos.state.domains.services import (
+    CatalogEntry,
+    PutService,
+    Route,
+    Service,
+    ServiceChange,
+    ServiceDetail,
+    ServiceInstance,
+)
+from raftos.state.domains.tasks import Spec
+from raftos.state.limits import check_count
+
+POLL_S = 0.2
+WAIT_S = 1_800.0
+
+_decode_change = msgspec.msgpack.Decoder(ServiceChange).decode
+_decode_catalog = msgspec.msgpack.Decoder(services.Catalog).decode
+_decode_detail = msgspec.msgpack.Decoder(ServiceDetail).decode
+_decode_services = msgspec.msgpack.Decoder(services.Services).decode
+_decode_instances = msgspec.msgpack.Decoder(services.ServiceInstances).decode
+
+
+class AsyncServices:
+    """`client.services`: programs that the cluster keeps running."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._identity: TlsIdentity | None = None
+
+    async def run(
+        self, /, name: str, argv: Sequence[str] = (), **options: Unpack[ServiceOptions]
+    ) -> ServiceChange:
+        """Create a service that runs `argv`, or a local `script` with `argv` as its arguments.
+
+        The options are those of `raftos service run`, named as in `ServiceOptions`. It does not wait for the
+        instances. Raises InvalidInput, and Conflict if the service exists.
+        """
+        return await self._put(PutService(name, Spec(()), if_revision=0), argv, options)
+
+    async def update(
+        self, /, name: str, argv: Sequence[str] = (), **options: Unpack[ServiceOptions]
+    ) -> ServiceChange:
+        """Change the given options and keep the others; start the service if it is stopped.
+
+        `env`, `secrets`, `needs` and `where` are merged; `ports` and `routes` are replaced. A new script or
+        command needs the `inputs` again, or `inputs=[]` to remove them. Raises NotFound,
+        InvalidInput, Denied, and Conflict if another client changed the service meanwhile.
+        """
+        from raftos.client.files import AsyncFiles
+        from raftos.client.services.script import carry_over
+
+        base = definition_of(await self.show(name))
+        return await self._put(base, *await carry_over(AsyncFiles(self._core), base.spec.argv, argv, options))
+
+    async def apply(
+        self,
+        /,
+        name: str,
+        argv: Sequence[str] = (),
+        *,
+        dry_run: bool = False,
+        if_revision: int | None = None,
+        **options: Unpack[ServiceOptions],
+    ) -> Difference:
+        """Create a service or replace its whole definition, and return what differed.
+
+        Writes nothing if nothing differs. Raises InvalidInput, Denied, Conflict.
+        """
+        command = with_options(PutService(name, Spec(()), if_revision=if_revision), argv, options)
+        return await apply_definition(self._core, command, argv, options, dry_run=dry_run)
+
+    async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
+        command = await staged(self._core, with_options(base, argv, options), argv, options)
+        return await self._core.command(command, _decode_change)
+
+    async def scale(self, name: str, replicas: int) -> ServiceChange:
+        """Set the number of instances. Raises NotFound, Denied, Conflict."""
+        return await self._core.command(services.ScaleService(name, replicas), _decode_change)
+
+    async def rollback(self, name: str, version: int | None = None) -> ServiceChange:
+        """Roll out an earlier version, by default the last healthy one. Raises NotFound, Denied."""
+        return await self._core.command(services.RollBackService(name, version), _decode_change)
+
+    async def stop(self, name: str) -> ServiceChange:
+        """Drain and stop all instances; `update` or `scale` starts them again. Raises NotFound, Denied."""
+        return await self._core.command(services.StopService(name), _decode_change)
+
+    async def remove(self, name: str) -> ServiceChange:
+        """Drain and stop all instances, then delete the service. Raises NotFound, Denied."""
+        return await self._core.command(services.RemoveService(name), _decode_change)
+
+    async def chown(self, name: str, principal: str) -> ServiceChange:
+        """Give a service to a user, to `token:ID` or to `cluster`; for admins. Raises NotFound, Denied."""
+        return await self._core.command(services.ChownService(name, principal), _decode_change)
+
+    async def register(
+        self,
+        name: str,
+        address: str,
+        port: int,
+        *,
+        check: str = "tcp",
+        zone: str = "",
+        region: str = "",
+        routes: Sequence[str] | None = None,
+    ) -> ServiceChange:
+        """Add an external instance by IP address; for operators. Raises InvalidInput, Denied, Conflict."""
+        parsed = None if routes is None else tuple(map(Route.parse, routes))
+        command = services.RegisterInstance(name, address, port, parse_check(check), zone, region, parsed)
+        return await self._core.command(command, _decode_change)
+
+    async def deregister(self, name: str, address: str, port: int) -> ServiceChange:
+        """Remove an external instance; for operators. Raises NotFound, Denied."""
+        return await self._core.command(services.DeregisterInstance(name, address, port), _decode_change)
+
+    async def list(self, *, stale: bool = False) -> Sequence[Service]:
+        """List services by name."""
+        return (await self._core.query(services.ListServices(), _decode_services, stale=stale)).items
+
+    async def show(self, name: str, *, stale: bool = False) -> ServiceDetail:
+        """Show a service with its versions and all its instances. Raises NotFound."""
+        return await self._core.query(services.ShowService(name), _decode_detail, stale=stale)
+
+    async def instances(
+        self, name: str, *, near: str | None = None, zone: str = "", region: str = "", stale: bool = True
+    ) -> Sequence[ServiceInstance]:
+        """The healthy instances, nearest first. Works without a quorum. Raises NotFound.
+
+        `near` is a node; inside a task it defaults to the task's own.
+        """
+        near = os.environ.get("RAFTOS_TASK_NODE", "") if near is None else near
+        query = services.FindInstances(name, near, zone, region)
+        return (await self._core.query(query, _decode_instances, stale=stale)).items
+
+    async def catalog(self, *, routed: bool = False, stale: bool = True) -> Sequence[CatalogEntry]:
+        """All services, or those with a route, with their healthy instances. Works without a quorum."""
+        return (await self._core.query(services.ReadCatalog(routed), _decode_catalog, stale=stale)).items
+
+    async def tls_identity(self) -> TlsIdentity:
+        """A key and certificate for calling services that use mutual TLS; call it again to renew them.
+
+        Inside an instance with TLS they are the instance's. Otherwise they name the caller, who needs the
+        role `user` and the policy `unrestricted`. Raises Denied.
+        """
+        self._identity = instance_identity() or await renewed(
+            self._identity, lambda key: self._core.ask(SIGN_CLIENT, SignClient(key))
+        )
+        return self._identity
+
+    async def call(
+        self,
+        *targets: str,
+        json: Any = msgspec.UNSET,
+        all_instances: bool = False,
+        fan_out: FanOut | None = None,
+        timeout_s: float = 30.0,
+    ) -> Any:
+        """Request each `NAME[/PATH]` concurrently from its nearest instance, and combine the responses.
+
+        It sends a GET, or a POST of `json`. By default all must succeed, and the result is a list in the
+        order of the targets. Raises InvalidInput, NotFound, Denied, and RaftosError if too few succeed.
+        """
+        from raftos.client.services.calls import MAX_REQUESTS, Call, Caller, parse_target
+
+        check_count("targets", len(targets), 1, MAX_REQUESTS)
+        calls = []
+        for target, (name, path) in [(each, parse_target(each)) for each in targets]:
+            found = [each for each in await self.instances(name) if each.port]
+            if all_instances and found:
+                calls += [Call(f"{target}@{each.id}", name, path, [each]) for each in found]
+            else:
+                calls.append(Call(target, name, path, found))
+        check_count("requests", len(calls), 1, MAX_REQUESTS)
+        needs_tls = any(each.tls for call in calls for each in call.instances)
+        context = (await self.tls_identity()).client_context() if needs_tls else None
+        body = None if json is msgspec.UNSET else msgspec.json.encode(json)
+        return await Caller(body, context, timeout_s).gather(calls, fan_out or FanOut())
+
+    async def wait(
+        self, name: str, *, version: int | None = None, timeout_s: float = WAIT_S
+    ) -> ServiceDetail | None:
+        """Wait until exactly the desired instances run and are healthy. Returns None once it is removed.
+
+        Pass the `version` that a change returned, so that a rollback is noticed however early it happens.
+        Raises RaftosError with the reason if the rollout fails, and Unavailable at the timeout.
+        """
+        deadline = time.monotonic() + timeout_s
+        while True:
+            try:
+                service = await self.show(name)
+            except NotFound:
+                if version is None:
+                    raise
+                return None
+            except Unavailable as error:
+                progress = error.message
+            else:
+                version = service.version if version is None else version
+                if _has_settled(service, version):
+                    return service
+                progress = f"{service.updated} of {service.desired} instances are healthy"
+            if time.monotonic() >= deadline:
+                raise Unavailable(f"the service {name} did not settle within {timeout_s:g} s: {progress}")
+            await asyncio.sleep(POLL_S)
+
+
+def _has_settled(service: ServiceDetail, version: int) -> bool:
+    """Raises RaftosError if it will not settle at this version by itself."""
+    rollout, subject = service.rollout, f"version {version} of {service.name}"
+    if service.state in {"stopped", "removing"}:
+        return service.state == "stopped" and not service.total
+    if rollout.version == version and rollout.reason:
+        outcome = f"was rolled back to version {service.version}" if service.version != version else "failed"
+        raise RaftosError(f"{subject} {outcome}: {rollout.reason}")
+    if service.version != version:
+        raise RaftosError(f"{subject} was replaced by version {service.version}")
+    if service.state == "suspended":
+        raise RaftosError(f"the owner of {service.name} was revoked or has no budget left")
+    return service.state == "healthy" and service.total == service.desired
+
+
+class BlockingServices(Blocking):
+    """`client.services`: programs that the cluster keeps running."""
+
+    run = blocking(AsyncServices.run)
+    update = blocking(AsyncServices.update)
+    apply = blocking(AsyncServices.apply)
+    scale = blocking(AsyncServices.scale)
+    rollback = blocking(AsyncServices.rollback)
+    stop = blocking(AsyncServices.stop)
+    remove = blocking(AsyncServices.remove)
+    chown = blocking(AsyncServices.chown)
+    register = blocking(AsyncServices.register)
+    deregister = blocking(AsyncServices.deregister)
+    list = blocking(AsyncServices.list)
+    show = blocking(AsyncServices.show)
+    instances = blocking(AsyncServices.instances)
+    catalog = blocking(AsyncServices.catalog)
+    tls_identity = blocking(AsyncServices.tls_identity)
+    call = blocking(AsyncServices.call)
+    wait = blocking(AsyncServices.wait)

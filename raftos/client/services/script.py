@@ -1,0 +1,43 @@
+"""What an update keeps of a service's staged script: its arguments and `keep_logs`, but not its inputs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from raftos.client.files import AsyncFiles
+from raftos.client.services.definition import ServiceOptions
+from raftos.errors import InvalidInput, NotFound
+from raftos.launcher import layout
+from raftos.state.limits import shown
+
+
+async def carry_over(
+    files: AsyncFiles, current: Sequence[str], argv: Sequence[str], options: ServiceOptions
+) -> tuple[Sequence[str], ServiceOptions]:
+    """Complete an update of the command `current`. Raises InvalidInput if it omits the inputs."""
+    script = options.get("script")
+    if not (script or argv) or len(current) < 2 or current[0] != layout.PROGRAM:
+        return argv, options
+    program = next((word for word in current[2:] if word.startswith("./")), "")
+    if script and not argv and program and Path(script).name == Path(program).name:
+        argv = current[current.index(program) + 1 :]
+    try:
+        manifest = msgspec.json.decode(await files.cat(current[1]), type=layout.Manifest)
+    except (NotFound, msgspec.DecodeError):  # The update repairs a service whose files were lost.
+        return argv, options
+    inputs = [
+        name
+        for name, (_, is_executable) in manifest["files"].items()
+        if not (is_executable and f"./{name}" == program)
+    ]
+    if inputs and options.get("inputs") is None:
+        raise InvalidInput(
+            f"this update would drop the service's inputs, such as {shown(inputs[0])}; "
+            'give them again with --input, or remove them with --input ""'
+        )
+    if script and options.get("keep_logs") is None:
+        options = {**options, "keep_logs": manifest["keep_logs"]}
+    return argv, options

@@ -1,0 +1,161 @@
+"""Interactive sessions: `client.sessions`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking, blocking_handle
+from raftos.client.core import Core
+from raftos.client.sessions.streams import AsyncPortForward, AsyncSessionStream, PortForward, SessionStream
+from raftos.client.tasks import AsyncTasks
+from raftos.errors import Conflict, NotFound
+from raftos.rpc.sessions import DISCONNECT, DisconnectStream, TerminalSize
+from raftos.state.domains.sessions import (
+    ExtendSession,
+    ListSessions,
+    OpenSession,
+    SessionDetail,
+    SessionPage,
+    ShowSession,
+)
+from raftos.state.domains.tasks.instance import APP_PORT, App
+from raftos.state.limits import check_number
+
+POLL_S = 0.2
+START_S = 120.0
+CLOSE_S = 15.0
+
+_decode = msgspec.msgpack.Decoder(SessionDetail).decode
+_decode_page = msgspec.msgpack.Decoder(SessionPage).decode
+
+
+class AsyncSessions:
+    """`client.sessions`: shells, notebooks and desktops with a reserved share of a node."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    async def open(
+        self,
+        *,
+        needs: Mapping[str, int] | None = None,
+        where: Mapping[str, str] | None = None,
+        env: Mapping[str, str] | None = None,
+        ports: Sequence[str] = (),
+        app: App = "shell",
+        duration_s: float = 4 * 3600,
+        idle_s: float = 0,
+        unenforced: bool = False,
+    ) -> SessionDetail:
+        """Queue a session. `needs` is as for tasks, and defaults to one core and 1 GiB.
+
+        Raises Conflict if no node could ever run it, InvalidInput, Denied.
+        """
+        command = OpenSession(
+            dict(needs or {}),
+            dict(where or {}),
+            dict(env or {}),
+            tuple(ports),
+            app,
+            round(duration_s * 1000),
+            round(idle_s * 1000),
+            unenforced,
+        )
+        return await self._core.command(command, _decode)
+
+    async def show(self, session: str) -> SessionDetail:
+        """Show a session. Raises NotFound."""
+        return await self._core.query(ShowSession(session), _decode)
+
+    async def list(self, *, closed: bool = False, stale: bool = False) -> Sequence[SessionDetail]:
+        """List open sessions, the latest first; with `closed`, also recently closed ones."""
+        items, cursor = [], None
+        while True:
+            page = await self._core.query(ListSessions(closed, cursor=cursor), _decode_page, stale=stale)
+            items += page.items
+            if (cursor := page.cursor) is None:
+                return items
+
+    async def wait_running(self, session: str, *, timeout_s: float | None = None) -> SessionDetail:
+        """Wait until a session has a node. Raises Conflict if it is closed, TimeoutError."""
+        async with asyncio.timeout(timeout_s):
+            while (found := await self.show(session)).state == "pending":  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
+        if found.state != "running":
+            raise Conflict(f"session {session} is {found.state}: {found.reason or 'open a new one'}")
+        return found
+
+    async def extend(self, session: str, duration_s: float) -> SessionDetail:
+        """Add to the duration of your session. Raises NotFound, Denied, Conflict, LimitReached."""
+        return await self._core.command(ExtendSession(session, round(duration_s * 1000)), _decode)
+
+    async def close(self, session: str) -> SessionDetail:
+        """Kill a session's processes. It stays `closing` while its node is down. Raises NotFound, Denied."""
+        await self.show(session)
+        tasks = AsyncTasks(self._core)
+        with suppress(Conflict, TimeoutError):
+            await tasks.cancel(session)
+            await asyncio.wait_for(tasks.wait(session), CLOSE_S)
+        return await self.show(session)
+
+    async def attach(
+        self, session: str, *, columns: int = 80, rows: int = 24, term: str = "xterm-256color"
+    ) -> AsyncSessionStream:
+        """Wait for your session to start, and connect to its terminal. Raises NotFound, Denied, Conflict.
+
+        The result is a context manager with `read`, `write`, `resize` and `close`.
+        """
+        return await self._connect(session, size=TerminalSize(columns, rows), term=term)
+
+    async def forward(self, session: str, port: str = APP_PORT, *, local_port: int = 0) -> AsyncPortForward:
+        """Forward a local port, by default a free one, to a named port of your session. Raises as `attach`.
+
+        It waits up to two minutes for an app. The result is a context manager with `port`, `url` and `close`.
+        """
+        check_number("local_port", local_port, 0, 65_535)
+        found = await self.wait_running(session)
+        if port not in found.ports:
+            raise NotFound(
+                f"session {session} has no port {port!r}; it has {', '.join(found.ports) or 'none'}"
+            )
+        path = ""
+        if port == APP_PORT and found.app != "shell":
+            async with await self._connect(session, port=port) as stream:
+                path = stream.login_path
+        else:
+            with suppress(Conflict):  # Checks the owner without opening a connection.
+                await self._core.ask(DISCONNECT, DisconnectStream(id=session, stream=""))
+        forward = AsyncPortForward(self._core, session, port)
+        await forward.listen(local_port, path)
+        return forward
+
+    async def _connect(self, session: str, **fields: Any) -> AsyncSessionStream:
+        await self.wait_running(session)
+        deadline = time.monotonic() + START_S
+        while True:
+            try:
+                return await AsyncSessionStream.connect(self._core, session, **fields)
+            except Conflict:
+                await self.wait_running(session)
+                if time.monotonic() > deadline:
+                    raise
+            await asyncio.sleep(POLL_S)
+
+
+class BlockingSessions(Blocking):
+    """`client.sessions`: shells, notebooks and desktops with a reserved share of a node."""
+
+    open = blocking(AsyncSessions.open)
+    show = blocking(AsyncSessions.show)
+    list = blocking(AsyncSessions.list)
+    wait_running = blocking(AsyncSessions.wait_running)
+    extend = blocking(AsyncSessions.extend)
+    close = blocking(AsyncSessions.close)
+    attach = blocking_handle(AsyncSessions.attach, SessionStream)
+    forward = blocking_handle(AsyncSessions.forward, PortForward)

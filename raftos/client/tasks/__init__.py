@@ -1,0 +1,474 @@
+"""Tasks scheduled on the cluster's nodes: `client.tasks`.
+
+    task = client.tasks.submit(["python", "job.py"], needs={"gpu": 1})
+    done = client.tasks.wait(task.id)
+    for each in client.tasks.map(["convert", "{}"], names):
+        print(each.item, each.state, each.result)
+
+A task has an id such as `812`; the tasks of an array are `812.1`, `812.2` and so on. It runs on a node with
+free capacity and is rescheduled if that node is lost. Exactly one of its attempts is accepted. The JSON that
+it writes to the file `$RAFTOS_RESULT` is its `result`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, suppress
+
+import msgspec
+
+from raftos.client.blocking import Blocking, blocking, blocking_pages
+from raftos.client.core import Core
+from raftos.client.events import Event, EventSource, Wanted
+from raftos.client.following import AsyncFollowing, Bookmark
+from raftos.client.machines import absolute_cwd
+from raftos.client.secrets import secret_variables
+from raftos.client.tasks.output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
+from raftos.client.tasks.template import Quote, compile_command
+from raftos.errors import Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, RaftosError
+from raftos.rpc.machines import LOGS, MAX_WAIT_MS, Piece, ReadLogs
+from raftos.state.domains.tasks.spec import (
+    MAX_ARRAY,
+    MAX_COUNT,
+    MAX_ITEMS_BYTES,
+    Access,
+    Spec,
+    check_argument_size,
+    without_hints,
+)
+from raftos.state.domains.tasks.types import (
+    Cancel,
+    Cancelled,
+    Extend,
+    List,
+    Page,
+    Retried,
+    Retry,
+    Show,
+    State,
+    Submit,
+    Submitted,
+    Task,
+    TaskDetail,
+)
+
+MAX_PAGE = 1_000
+
+_decode_submitted = msgspec.msgpack.Decoder(Submitted).decode
+_decode_detail = msgspec.msgpack.Decoder(TaskDetail).decode
+_decode_page = msgspec.msgpack.Decoder(Page).decode
+_decode_cancelled = msgspec.msgpack.Decoder(Cancelled).decode
+_decode_retried = msgspec.msgpack.Decoder(Retried).decode
+
+
+class AsyncTasks:
+    """`client.tasks`: commands that run on the machines of the cluster."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+
+    async def submit(
+        self,
+        argv: Sequence[str],
+        *,
+        count: int | None = None,
+        items: Sequence[str] | None = None,
+        key: str | None = None,
+        after: Sequence[str] = (),
+        priority: int = 50,
+        parallel: int | None = None,
+        together: int | None = None,
+        env: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        needs: Mapping[str, int] | None = None,
+        where: Mapping[str, str] | None = None,
+        ports: Sequence[str] = (),
+        time_limit_s: float | None = None,
+        retries: int = 0,
+        losses: int = 3,
+        lost_after_s: float | None = None,
+        quote: Quote = "auto",
+        placeholders: bool = False,
+        replace: str = "{}",
+        output_limit_bytes: int | None = None,
+        large_output: bool = False,
+        access: Access | None = None,
+        secrets: Sequence[str] = (),
+        image: str | None = None,
+    ) -> Submitted:
+        """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
+
+        `needs` gives the resources to reserve: `cpu` in thousandths of a core, `memory` in bytes, others as
+        counts. `where` selects node labels (`node` is its name). Reusing a `key` returns the existing
+        submission. A relative `cwd` is resolved at the client. With `access`, each attempt gets a token with
+        at most that role, so `Client()` works inside the task. `count` defaults to `together`.
+        Each of `secrets`, `NAME` or `NAME=VARIABLE`, sets an environment variable to that secret.
+        With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
+
+        A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
+        the cluster (else NotEnabled) and the node. `large_output` raises it to 1 GiB only where supported.
+
+        In a script of `sh -c`, items with shell syntax are quoted, unless `quote` is `always` or `never`.
+        `placeholders` adds `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`; `replace` is used instead of `{}`. All
+        items are validated before any is sent. Raises InvalidInput, NotFound (`after`), LimitReached.
+        """
+        if count is None and items is None and (together or 1) > 1:
+            count = together
+        _check_array(count, items, together)
+        if items is not None:
+            argv = compile_command(argv, items, quote=quote, placeholders=placeholders, replace=replace)
+        spec = Spec(
+            tuple(argv), env=dict(env or {}), secrets=secret_variables(secrets), access=access,
+            cwd=absolute_cwd(cwd), needs=dict(needs or {}), where=dict(where or {}), ports=tuple(ports),
+            time_limit_ms=_ms(time_limit_s), retries=retries, losses=losses, lost_after_ms=_ms(lost_after_s),
+            output_limit_bytes=output_limit_bytes, large_output=large_output, image=image,
+        )  # fmt: skip
+        parts = _parts(count, items, together or 1)
+        command = Submit(spec, *parts[0], len(parts) > 1, key, priority, parallel, together, tuple(after))
+        return await self._send(command, parts)
+
+    async def _create(self, command: Submit) -> Submitted:
+        """Submit, and retry without hints if rejected: a member of level 2 calls them invalid."""
+        try:
+            return await self._core.command(command, _decode_submitted)
+        except (NotEnabled, InvalidInput):
+            if (plain := without_hints(command.spec)) == command.spec:
+                raise
+        return await self._core.command(msgspec.structs.replace(command, spec=plain), _decode_submitted)
+
+    async def _send(self, command: Submit, parts: Sequence[_Part]) -> Submitted:
+        done = await self._create(command)
+        if len(parts) == 1:
+            return done
+        if command.key is not None and (await self.show(done.id)).argv != command.spec.argv:
+            return done  # The key belongs to another command, which must not get these items.
+        try:
+            return await self._extend(done, parts, sum(len(items) or count or 0 for count, items in parts))
+        except RaftosError as error:
+            remedy = "cancel it" if command.key is None else "submit it again with the same key"
+            if command.key is None:  # It cannot be completed, so it would never end.
+                with suppress(RaftosError):
+                    await self.cancel(done.id)
+                    remedy = "it was cancelled"
+            raise type(error)(
+                f"{error.message}; array {done.id} was only partly submitted: {remedy}"
+            ) from error
+
+    async def _extend(self, done: Submitted, parts: Sequence[_Part], total: int) -> Submitted:
+        """Send the rest of a long array; of one that was there already, what it lacks."""
+        place = 0
+        for count, items in parts:
+            place += len(items) or count or 0
+            if place <= done.count:
+                continue
+            try:
+                done = await self._core.command(
+                    Extend(done.id, count=count, items=items, more=place < total, at=done.count),
+                    _decode_submitted,
+                )
+            except Conflict:
+                # Its key was taken, and somebody else completes it or has done so.
+                return msgspec.structs.replace(done, count=(await self.show(done.id)).count)
+        return done
+
+    async def show(self, task: str, *, stale: bool = False) -> TaskDetail:
+        """Show a task, or a submission as a whole. Raises NotFound."""
+        return await self._core.query(Show(task), _decode_detail, stale=stale)
+
+    async def show_many(self, tasks: Sequence[str]) -> Sequence[TaskDetail]:
+        """Show several tasks with few round trips, in order. Tasks that do not exist are left out."""
+
+        async def find(task: str) -> TaskDetail | None:
+            with suppress(NotFound):
+                return await self.show(task)
+            return None
+
+        found: list[TaskDetail] = []
+        for at in range(0, len(tasks), WINDOW):
+            found += filter(None, await gather(map(find, tasks[at : at + WINDOW])))
+        return found
+
+    async def pages(
+        self,
+        *,
+        state: State | None = None,
+        node: str | None = None,
+        submission: str | None = None,
+        limit: int | None = None,
+        stale: bool = False,
+    ) -> AsyncIterator[Sequence[Task]]:
+        """List tasks, the latest submission first, a page at a time, at most `limit` of them."""
+        left, cursor = limit, None
+        while left is None or left > 0:
+            size = MAX_PAGE if left is None else min(left, MAX_PAGE)
+            page = await self._core.query(
+                List(state, node, submission, size, cursor), _decode_page, stale=stale
+            )
+            yield page.items
+            cursor = page.cursor
+            if cursor is None:
+                return
+            left = None if left is None else left - len(page.items)
+
+    async def list(
+        self,
+        *,
+        state: State | None = None,
+        node: str | None = None,
+        submission: str | None = None,
+        limit: int | None = None,
+        stale: bool = False,
+    ) -> AsyncIterator[Task]:
+        """List tasks, the latest submission first, at most `limit` of them."""
+        async for page in self.pages(state=state, node=node, submission=submission, limit=limit, stale=stale):
+            for task in page:
+                yield task
+
+    async def wait(self, task: str) -> TaskDetail:
+        """Wait for a task or a whole submission to finish, and return it. Raises NotFound."""
+        shown = await self.show(task)
+        if shown.state in ENDED:
+            return shown
+        async for event in self._endings(task):
+            if event and event.fields["open"] and task not in event.fields["tasks"]:
+                continue
+            shown = await self.show(task)
+            if shown.state in ENDED:
+                return shown
+        raise Conflict(f"the client was closed while it waited for {task}; check it with `show`")
+
+    async def map(
+        self,
+        argv: Sequence[str],
+        items: Sequence[str],
+        *,
+        parallel: int | None = None,
+        needs: Mapping[str, int] | None = None,
+        where: Mapping[str, str] | None = None,
+        env: Mapping[str, str] | None = None,
+        retries: int = 0,
+        quote: Quote = "auto",
+    ) -> AsyncIterator[TaskDetail]:
+        """Run a command for each item, and yield the tasks as they finish, in the order of the items.
+
+        `{}` in `argv` stands for the item. A task that failed is yielded too: check its `state`.
+        """
+        async for page in self.map_pages(
+            argv, items, parallel=parallel, needs=needs, where=where, env=env, retries=retries, quote=quote
+        ):
+            for task in page:
+                yield task
+
+    async def map_pages(
+        self,
+        argv: Sequence[str],
+        items: Sequence[str],
+        *,
+        parallel: int | None = None,
+        needs: Mapping[str, int] | None = None,
+        where: Mapping[str, str] | None = None,
+        env: Mapping[str, str] | None = None,
+        retries: int = 0,
+        quote: Quote = "auto",
+    ) -> AsyncIterator[Sequence[TaskDetail]]:
+        """Like `map`, but yield finished tasks in batches."""
+        if not items:
+            return
+        submitted = await self.submit(
+            argv,
+            items=items,
+            parallel=parallel,
+            needs=needs,
+            where=where,
+            env=env,
+            retries=retries,
+            quote=quote,
+        )
+        ended: set[int] = set()
+        place = 1
+        async for event in self._endings(submitted.id):
+            if event is None:  # What ended before we listened, or while a member was lost.
+                ended = {
+                    _number(task.id)
+                    async for task in self.list(submission=submitted.id)
+                    if task.state in ENDED
+                }
+            else:
+                ended.update(map(_number, event.fields["tasks"]))
+            page = []
+            while place in ended:
+                page.append(await self.show(f"{submitted.id}.{place}"))
+                place += 1
+            if page:
+                yield page
+            if place > len(items):
+                return
+
+    async def as_completed(self, task: str) -> AsyncIterator[TaskDetail]:
+        """Yield each task of a submission once, when it has finished. Raises NotFound."""
+        async for page in self.completed_pages(task):
+            for each in page:
+                yield each
+
+    async def completed_pages(self, task: str) -> AsyncGenerator[Sequence[TaskDetail]]:
+        """Yield each task of a submission once, when it has finished, in batches. Raises NotFound."""
+        whole = await self.show(task)
+        if not whole.states:
+            yield [await self.wait(task)]
+            return
+        seen: set[str] = set()
+        async with aclosing(self._endings(task)) as endings:
+            async for event in endings:
+                if event is None:
+                    ended = [each.id async for each in self.list(submission=task) if each.state in ENDED]
+                else:
+                    ended = event.fields["tasks"]
+                shown = await self.show_many([each for each in ended if each not in seen])
+                page = [each for each in shown if each.state in ENDED]  # One may have been retried since.
+                seen.update(each.id for each in page)
+                yield page
+                if len(seen) >= whole.count:
+                    return
+
+    async def _endings(self, task: str) -> AsyncGenerator[Event | None]:
+        """The ends of a submission's tasks as they come; None at the start, and whenever some were missed."""
+        wanted = Wanted(topics=("tasks.ended",), subject=task.partition(".")[0])
+        async with AsyncFollowing(self._core, EventSource(self._core, wanted, lambda event: event)) as events:
+            yield None
+            while news := await events.news():
+                for item in news:
+                    if isinstance(item, Event):
+                        yield item
+                    elif not isinstance(item, Bookmark):
+                        yield None
+
+    async def cancel(self, task: str) -> Cancelled:
+        """Cancel a task or the rest of a submission. Raises NotFound, Conflict (already finished)."""
+        return await self._core.command(Cancel(task), _decode_cancelled)
+
+    async def retry(self, task: str) -> Retried:
+        """Retry failed or cancelled tasks. Raises NotFound, Conflict (there are none)."""
+        done = await self._core.command(Retry(task), _decode_retried)
+        count = done.count
+        with suppress(Conflict):  # That was the last part: it had as many as a part may have.
+            while done.more:
+                done = await self._core.command(Retry(task), _decode_retried)
+                count += done.count
+        return Retried(done.id, count, more=False)
+
+    async def output(
+        self, task: str, *, attempt: int | None = None, tail: int | None = None, follow: bool = False
+    ) -> AsyncIterator[Sequence[Piece]]:
+        """Read a task's output in batches of pieces; with `follow`, until the attempt finishes.
+
+        Output is stored on the node that ran the attempt, up to its output limit. `tail` starts with the last
+        N lines. Raises NotFound, Unavailable (the node is unreachable).
+        """
+        after, ended = 0, False
+        while not ended:
+            wait_ms = MAX_WAIT_MS if follow else 0
+            wanted = ReadLogs(id=task, attempt=attempt, after=after, tail=tail, wait_ms=wait_ms)
+            page = await self._core.ask(LOGS, wanted)
+            if page.pieces:
+                yield page.pieces
+            ended = page.ended or not (follow or page.pieces)
+            if page.node is not None:
+                after, tail, attempt = page.next, None, page.attempt
+
+    async def logs(
+        self, task: str, *, attempt: int | None = None, tail: int | None = None, follow: bool = False
+    ) -> AsyncIterator[Piece]:
+        """Like `output`, but yield one piece at a time."""
+        async for page in self.output(task, attempt=attempt, tail=tail, follow=follow):
+            for piece in page:
+                yield piece
+
+    async def attend(self, task: str) -> AsyncIterator[Sequence[Piece | TaskDetail]]:
+        """Follow a task across all attempts, yielding its output and its state changes.
+
+        The last item is the task in its final state. Unreachable output is omitted. Raises NotFound.
+        """
+        async for events in OutputReader(self._core, self.show).follow(task):
+            if kept := [event for event in events if not isinstance(event, MissingOutput)]:
+                yield kept
+
+    async def collect(
+        self, task: str, *, follow: bool = True, tail: int | None = None
+    ) -> AsyncIterator[Sequence[OutputEvent]]:
+        """Read the output of a task, or of every task of an array in order; with `follow` until all end.
+
+        Yields a `TaskDetail` whenever a task changes, then each `Piece` of the attempt that it names. A later
+        attempt replaces an earlier one. Output that cannot be read is a `MissingOutput` with a `reason`, or a
+        piece whose stream is `gap`. `tail` limits each attempt to its last lines. Raises NotFound.
+        """
+        async for events in OutputReader(self._core, self.show, tail).read(task, follow=follow):
+            yield events
+
+
+class BlockingTasks(Blocking):
+    """`client.tasks`: commands that run on the machines of the cluster."""
+
+    submit = blocking(AsyncTasks.submit)
+    show = blocking(AsyncTasks.show)
+    show_many = blocking(AsyncTasks.show_many)
+    list = blocking_pages(AsyncTasks.pages)
+    wait = blocking(AsyncTasks.wait)
+    map = blocking_pages(AsyncTasks.map_pages)
+    as_completed = blocking_pages(AsyncTasks.completed_pages)
+    cancel = blocking(AsyncTasks.cancel)
+    retry = blocking(AsyncTasks.retry)
+    logs = blocking_pages(AsyncTasks.output)
+    attend = blocking_pages(AsyncTasks.attend)
+    collect = blocking_pages(AsyncTasks.collect)
+
+
+_Part = tuple[int | None, tuple[str, ...]]
+"""The number of tasks, or their items, that one command brings."""
+
+
+def _check_array(count: int | None, items: Sequence[str] | None, together: int | None) -> None:
+    if items is not None and not items:
+        raise InvalidInput("there are no items, so no task was submitted")
+    total = count if items is None else len(items)
+    if together and (total or 1) % together:
+        raise InvalidInput(f"the count must be a multiple of the placement group size, {together}")
+    if (total or 1) > MAX_ARRAY:
+        raise LimitReached(f"an array has at most {MAX_ARRAY} tasks; submit several arrays")
+    for number, item in enumerate(items or (), 1):
+        try:
+            check_argument_size(item)
+            item.encode()
+        except UnicodeError:
+            raise InvalidInput(f"item {number} is not valid UTF-8; nothing was submitted") from None
+        except InvalidInput as error:
+            raise type(error)(f"item {number}: {error.message}; nothing was submitted") from error
+
+
+def _parts(count: int | None, items: Sequence[str] | None, together: int = 1) -> list[_Part]:
+    """An array as parts that fit one command each; those that are placed together come together."""
+    most = max(MAX_COUNT - MAX_COUNT % together, together)
+    if items is None:
+        if count is None:
+            return [(None, ())]
+        sizes = [most] * (count // most) + [count % most]
+        return [(size, ()) for size in sizes if size] or [(count, ())]
+    parts: list[_Part] = []
+    part: list[str] = []
+    size_bytes = 0
+    for at in range(0, len(items), together):
+        group = items[at : at + together]
+        group_bytes = sum(len(item.encode(errors="surrogatepass")) for item in group)
+        if part and (len(part) == most or size_bytes + group_bytes > MAX_ITEMS_BYTES):
+            parts.append((None, tuple(part)))
+            part, size_bytes = [], 0
+        part += group
+        size_bytes += group_bytes
+    return [*parts, (None, tuple(part))]
+
+
+def _number(name: str) -> int:
+    return int(name.partition(".")[2] or 0)
+
+
+def _ms(seconds: float | None) -> int | None:
+    return None if seconds is None else round(seconds * 1000)

@@ -1,1 +1,0 @@
-"""The SDK's data path for files."""

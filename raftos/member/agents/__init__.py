@@ -1,0 +1,1 @@
+"""Relays heartbeats and calls between agents and the leader."""

@@ -1,0 +1,117 @@
+"""Authenticates credentials, and authorizes requests by role and then by policy, for all three APIs."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Mapping
+from functools import partial
+
+import msgspec
+
+from raftos.consensus.base import Consensus
+from raftos.errors import Denied, RaftosError, Unauthorized
+from raftos.member.auth.credentials import Credentials
+from raftos.member.policy.events import Read
+from raftos.member.policy.rules import PUBLIC, Rule, rule_for
+from raftos.rpc import roles
+from raftos.rpc.base import MEMBER, Identity
+from raftos.security.keys import login_of
+from raftos.state.domains.tasks import owners
+
+
+class Authorizer:
+    """`read` reads a few rows of this member's state."""
+
+    def __init__(self, credentials: Credentials, consensus: Consensus, read: Read) -> None:
+        self._credentials = credentials
+        self._consensus = consensus
+        self._read = read
+
+    async def identify(self, token: str, deadline: float) -> Identity:
+        """The identity behind a token. Raises Unauthorized, Unavailable.
+
+        One sentence has to do for whatever is wrong with it: a stranger shall learn nothing.
+        """
+        known = self._credentials.identify(token)
+        if known is None and self._credentials.may_be_new(token):
+            await self._consensus.read_barrier(deadline)
+            known = self._credentials.identify(token)
+        if known is None:
+            raise Unauthorized("send a token of this cluster: `Authorization: Bearer $(raftos token show)`")
+        return known
+
+    async def identify_signer(self, access_key: str, deadline: float) -> tuple[Identity, tuple[str, ...]]:
+        """The identity behind an access key of S3, and the secrets it may sign with. Raises as `identify`."""
+        known = self._credentials.signing(access_key)
+        if known is None and login_of(access_key):
+            await self._consensus.read_barrier(deadline)
+            known = self._credentials.signing(access_key)
+        if known is None:
+            raise Unauthorized("there is no such access key; `raftos token show --s3` prints yours")
+        return known
+
+    def allow(
+        self, who: Identity, name: str, request: msgspec.Struct | None = None, *, internal: bool = False
+    ) -> Rule:
+        """Check the role and the grants for a command, query or RPC. Raises Unauthorized, Denied.
+
+        Without `request`, this is only an early check before the body is read. The caller must apply the
+        `lookup` and `answer` of the returned rule. `internal`: only members may send it.
+        """
+        if who is MEMBER:
+            return PUBLIC
+        if who.role is None:
+            raise Unauthorized("this request requires a token")
+        if who.expires_ms is not None and who.expires_ms <= self._consensus.cluster_time_ms():
+            raise Unauthorized("this token has expired; log in again, or ask an admin for another one")
+        if who.attempt and not self._read(partial(owners.is_running, attempt=who.attempt)):
+            raise Unauthorized("this task credential is no longer valid: its attempt has ended")
+        if internal:
+            raise Denied("this command is internal: only members propose it")
+        if who.role != "admin" and name not in roles.MAY[who.role]:
+            raise Denied(roles.missing(name, who.role))
+        if who.is_delegated and name in roles.LASTING:
+            raise Denied(f"{name} creates something that outlives a JWT or task; use the login's own token")
+        rule = rule_for(who, name)
+        if rule.check and request is not None:
+            rule.check(who, request)
+        return rule
+
+    def still_allow(self, who: Identity, name: str, request: msgspec.Struct | None = None) -> Identity:
+        """Recheck the caller of a stream, and return its current identity. Raises as `allow`, NotReady."""
+        known = self._credentials.renewed(who)
+        if known is None:
+            raise Unauthorized(
+                "this login is no longer valid; log in again, or ask an admin for another token"
+            )
+        self.allow(known, name, request)
+        return known
+
+    async def authorize(self, who: Identity, name: str, request: msgspec.Struct, deadline: float) -> None:
+        """The whole check of an RPC, including its lookup. Raises as `allow`, Unavailable."""
+        rule = self.allow(who, name, request)
+        if rule.lookup and (errors := await self.look_up(who, {0: (rule, request)}, deadline)):
+            raise errors[0]
+
+    async def look_up(
+        self, who: Identity, requests: Mapping[int, tuple[Rule, msgspec.Struct]], deadline: float
+    ) -> dict[int, RaftosError]:
+        """Run the lookups of rules after one read barrier, and return the errors by position."""
+
+        def run(db: sqlite3.Connection) -> None:
+            for position, (rule, request) in requests.items():
+                assert rule.lookup is not None
+                try:
+                    rule.lookup(db, who, request)
+                except RaftosError as error:
+                    errors[position] = error
+
+        errors: dict[int, RaftosError] = {}
+        if not requests:
+            return errors
+        try:
+            await self._consensus.read_barrier(deadline)
+            self._read(run)
+        except RaftosError as error:
+            return dict.fromkeys(requests, error)
+        return errors

@@ -1,0 +1,103 @@
+"""The handlers of the requests in `rpc/definitions.py`."""
+
+from __future__ import annotations
+
+import sqlite3
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import asdict
+
+from raftos.errors import BY_CODE
+from raftos.member.auth.ownership import origin_of
+from raftos.member.member import Member
+from raftos.rpc import definitions as rpc
+from raftos.rpc.base import Identity
+from raftos.state.command import Rejected
+from raftos.state.domains.services import PutService, Rollout, ServiceSettings
+from raftos.state.domains.services import apply as services
+from raftos.state.domains.services import records as service_records
+from raftos.state.domains.tasks import Spec
+from raftos.state.domains.triggers import PutTrigger, TriggerSource
+from raftos.state.domains.triggers import apply as triggers
+from raftos.state.domains.triggers import records as trigger_records
+
+Value = TypeVar("Value")
+HIDDEN = "(hidden)"
+
+
+class DefinitionService:
+    """Handlers raise the errors that their verbs list."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self.served = (rpc.COMPARE.by(self.compare),)
+
+    async def compare(self, request: rpc.CompareDefinition, who: Identity, deadline: float) -> rpc.Difference:
+        member, command = self._member, request.command
+        await member.consensus.read_barrier(deadline)
+        await member.writes.check_write(who, command, deadline)
+        if isinstance(command, PutService):
+            return member.read_now(partial(_compare_service, command, who))
+        return member.read_now(partial(_compare_trigger, command, who))
+
+
+def _accepted(result: Value | Rejected) -> Value:
+    if isinstance(result, Rejected):
+        raise BY_CODE[result.code](result.message)
+    return result
+
+
+def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection) -> rpc.Difference:
+    name, origin = command.name, origin_of(who)
+    record = service_records.ServiceRecord(
+        name, who.name, origin, command.settings, Rollout(0, "complete", 0)
+    )
+    if service_records.load(db, name):
+        record = _accepted(services.editable(db, name, origin))
+    _accepted(
+        services.refuse_mode(record, command.settings)
+        or services.refuse_routes(db, record, command.settings.routes)
+    )
+    current = service_records.template_of(db, name, record.version)
+    old = (current, record.settings) if current else (service_records.Template(Spec(())), ServiceSettings())
+    changes = _changes(old, services.resolve(command, record, current), is_new=current is None)
+    if record.stopped:
+        changes.append(rpc.FieldChange("state", "stopped", "running"))
+    return rpc.Difference(name, record.revision, changes, record.version)
+
+
+def _compare_trigger(command: PutTrigger, who: Identity, db: sqlite3.Connection) -> rpc.Difference:
+    name, new = command.name, (command.spec, triggers.settings_of(command))
+    if trigger_records.load(db, name) is None:
+        defaults = (Spec(()), TriggerSource())
+        return rpc.Difference(name, 0, _changes(defaults, new, is_new=True))
+    record = _accepted(triggers.editable(db, name, origin_of(who)))
+    old = (trigger_records.spec_of(db, name), record.settings)
+    return rpc.Difference(name, record.revision, _changes(old, new, is_new=False))
+
+
+def _fields(value: Any, path: str = "") -> dict[str, Any]:
+    """The leaves of nested structs and mappings, by dotted name."""
+    if not isinstance(value, msgspec.Struct | dict):
+        return {path: value}
+    prefix = "" if path in {"", "spec", "source"} else f"{path}."
+    children = value if isinstance(value, dict) else asdict(value)
+    return {
+        key: leaf for name, child in children.items() for key, leaf in _fields(child, prefix + name).items()
+    }
+
+
+def _changes(old: tuple[Any, ...], new: tuple[Any, ...], *, is_new: bool) -> list[rpc.FieldChange]:
+    """For a new object, `old` has the defaults, which are left out."""
+    before, after = ({k: v for part in parts for k, v in _fields(part).items()} for parts in (old, new))
+
+    def shown(fields: dict[str, Any], name: str) -> Any:
+        return HIDDEN if name.startswith("env.") and name in fields else fields.get(name)
+
+    return [
+        rpc.FieldChange(name, None if is_new else shown(before, name), shown(after, name))
+        for name in sorted(before | after)
+        if before.get(name) != after.get(name)
+    ]

@@ -1,0 +1,1 @@
+"""Status, alarms, and the checks of this member's state and disk."""

@@ -1,0 +1,1 @@
+"""The path of a write or a read through a member."""

@@ -1,0 +1,311 @@
+"""Backup and restore with real daemons."""
+
+import json
+import os
+import random
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import boto3
+import psutil
+import pytest
+
+from raftos.backup import s3_target
+from raftos.backup.results import TargetError
+from raftos.backup.target import DirectoryTarget
+from raftos.client import Client
+from raftos.client.backup import chunk_reader
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
+from raftos_cli.dev.cluster import DevCluster
+from tests.cluster.harness import disks
+from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.growing import Growing
+
+pytestmark = pytest.mark.timeout(240)
+MIB = 2**20
+BIG = random.Random(1).randbytes(9 * MIB)
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    with running_cluster(tmp_path_factory.mktemp("source"), 1) as cluster:
+        cluster.start()
+        with cluster.client() as client:
+            client.kv.put("key", "marker-value")
+            client.files.put("/d/small", b"marker-old")
+            client.files.put("/d/small", b"marker-new")
+            client.files.put("/d/empty", b"")
+            client.files.put("/d/big", BIG)
+            client.files.put("/gone/deep/file", b"deleted")
+            client.files.rm("/gone", recursive=True)
+        yield cluster
+
+
+@pytest.fixture
+def client(source):
+    with source.client() as opened:
+        yield opened
+
+
+@pytest.fixture
+def target(tmp_path):
+    return tmp_path / "target"
+
+
+def objects(target):
+    return {file: file.read_bytes() for file in target.rglob("*") if file.is_file()}
+
+
+def largest_pack(target):
+    return max((target / "packs").iterdir(), key=lambda file: file.stat().st_size)
+
+
+@contextmanager
+def other_home(cluster, home, monkeypatch):
+    """A function that runs command lines in a home whose dev cluster is purged afterwards."""
+    growing = Growing(cluster)
+    monkeypatch.setenv("RAFTOS_HOME", str(home))
+    try:
+        yield lambda *arguments: growing.run(*arguments, home=home)
+    finally:
+        growing.run("dev", "stop", "--purge", home=home)
+
+
+def use_s3(client, monkeypatch, tmp_path):
+    keys = client.access.s3_keys()
+    monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)
+    if authority := client.access.authority():
+        (tmp_path / "ca.pem").write_text(authority)
+        monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", keys.access_key)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", keys.secret_key)
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", keys.endpoint)
+
+
+def test_encrypted_backup_restores_every_version(source, client, target, tmp_path, monkeypatch):
+    assert client.backup.create(target, passphrase="pass phrase").complete
+    before = objects(target)
+    assert not any(b"marker" in content or BIG[:32] in content for content in before.values())
+    for wrong in ("other", None):
+        with pytest.raises(Denied):
+            client.backup.create(target, passphrase=wrong)
+    assert objects(target) == before
+    (tmp_path / "key").write_bytes(b"\xef\xbb\xbfpass phrase\r\n\r\n")
+    restore = ("backup", "restore", target, "--nodes", "1", "--detach", "--passphrase-file", tmp_path / "key")
+    with other_home(source, tmp_path / "home", monkeypatch) as run:
+        done = run(*restore)
+        assert done.returncode == 0, done.stderr
+        with Client() as restored:
+            assert restored.kv.get("key").value == b"marker-value"
+            assert restored.files.cat("/d/big") == BIG
+            assert restored.files.cat("/d/small", version=1) == b"marker-old"
+            assert restored.files.log("/d/small") == client.files.log("/d/small")
+            restored.files.restore("/gone")
+            assert restored.files.cat("/gone/deep/file") == b"deleted"
+        assert run(*restore).returncode == 4
+
+
+@pytest.mark.nightly
+def test_restored_members_do_not_inherit_secrets(source, client, target, tmp_path, monkeypatch):
+    secrets = {"RAFTOS_BACKUP_PASSPHRASE": "p", "AWS_SECRET_ACCESS_KEY": "s"}
+    client.backup.create(target, passphrase="p")
+    restore = ["backup", "restore", target, "--nodes", "1", "--detach", "--data-dir", tmp_path / "data"]
+    with other_home(source, tmp_path / "home", monkeypatch):
+        command = [Path(sys.executable).with_name("raftos"), *restore]
+        subprocess.run(command, env=os.environ | secrets, check=True, timeout=120)
+        [member] = DevCluster.open(tmp_path / "data").members
+        assert not secrets.keys() & psutil.Process(member.pid).environ().keys()
+
+
+def test_prune_keeps_the_packs_of_a_target_without_manifests(client, target):
+    client.backup.create(target)
+    shutil.rmtree(target / "backups")
+    before = objects(target)
+    with pytest.raises(NotFound):
+        client.backup.prune(target, keep=1)
+    assert objects(target) == before
+
+
+def test_backup_is_incremental_and_prune_keeps_shared_packs(client, target):
+    first, second = client.backup.create(target), client.backup.create(target)
+    assert second.added_bytes < len(BIG) / 20 < first.added_bytes
+    assert client.backup.prune(target, keep=1, dry_run=True).removed == [first.id]
+    assert client.backup.list(target) == [first, second]
+    client.backup.prune(target, keep=1)
+    verified = client.backup.verify(target)
+    assert (verified.ok, verified.restorable) == (True, [second.id])
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda data: data[:-MIB],
+        lambda data: b"",
+        lambda data: bytes(8) + data[8:],
+        lambda data: data[:MIB] + bytes(8) + data[MIB + 8 :],
+    ],
+    ids=["truncated", "empty", "index", "chunk"],
+)
+def test_verify_names_a_damaged_pack_and_the_next_backup_replaces_it(source, client, target, damage):
+    client.backup.create(target)
+    pack = largest_pack(target)
+    pack.write_bytes(damage(pack.read_bytes()))
+    done = source.cli("backup", "verify", str(target))
+    assert done.exit_code == 1
+    assert pack.name in done.stdout
+    assert "/d/big (version 1)" in done.stdout
+    pack.unlink()
+    assert any("/gone/deep/file" in problem for problem in client.backup.verify(target).problems)
+    client.backup.create(target)
+    assert len(client.backup.verify(target).restorable) == 2
+
+
+def test_unusable_targets_and_roles_change_nothing(source, client, target, tmp_path, monkeypatch):
+    (tmp_path / "notes").write_text("mine")
+    for name, *_ in s3_target.CREDENTIAL_SOURCES:
+        monkeypatch.delenv(name, raising=False)
+    for unusable in (tmp_path, "ftp://127.0.0.1/x", "", "s3://", "s3://no-credentials"):
+        with pytest.raises(InvalidInput):
+            client.backup.create(unusable)
+    with pytest.raises(NotFound):
+        client.backup.verify(target)
+    token = source.cli("token", "create", "--role", "operator").stdout.strip()
+    with Client([source.members[0].endpoint], token=token) as operator, pytest.raises(Denied):
+        operator.backup.create(target)
+    assert list(objects(tmp_path)) == [tmp_path / "notes"]
+    client.backup.create(target)
+    with pytest.raises(InvalidInput):
+        client.backup.create(target, passphrase="too late")
+    with DirectoryTarget(target).lock(), pytest.raises(Conflict):
+        client.backup.prune(target, keep=1)
+
+
+@pytest.mark.nightly
+@pytest.mark.root
+def test_full_target_is_left_unchanged(cluster, target):
+    with cluster.client() as client, disks.mounted(target, "size=24m"):
+        client.backup.create(target)
+        before = objects(target)
+        client.files.put("/big", os.urandom(40 * MIB))
+        with pytest.raises(TargetError, match="No space"):
+            client.backup.create(target)
+        assert objects(target) == before
+
+
+@pytest.mark.nightly
+def test_incomplete_backup_is_marked_and_not_counted(cluster, target, tmp_path):
+    with cluster.client() as client:
+        complete = client.backup.create(target)
+        client.files.put("/lost", BIG)
+        client.backup.create(tmp_path / "other")
+        cluster.stop()
+        for folder in cluster.dev.directory.glob("*/data/files"):
+            shutil.rmtree(folder)
+        cluster.start()
+        done = cluster.cli("backup", "create", str(target), "-o", "json")
+        assert (done.exit_code, json.loads(done.stdout)["missing"]) == (1, ["/lost (version 1)"])
+        assert client.backup.prune(target, keep=1).removed == []
+        assert client.backup.export_state(target, tmp_path / "state") == complete
+        with pytest.raises(RaftosError, match=f"lacks {client.files.status('/lost').chunks} of"):
+            client.backup.restore_contents(target)
+        assert client.backup.restore_contents(tmp_path / "other").sent_bytes == len(BIG)
+        assert client.files.cat("/lost") == BIG
+
+
+@pytest.mark.nightly
+def test_backup_through_one_endpoint_gets_chunks_of_other_members(cluster, target, monkeypatch):
+    async def unreachable(*_):
+        pass
+
+    monkeypatch.setattr(chunk_reader.ChunkReader, "_probe", unreachable)
+    with cluster.client(cluster.members[0]) as near, cluster.client(cluster.members[1]) as far:
+        wait_until(
+            "all members store chunks",
+            lambda: far.files.put("/x", b"x") and len(far.files.stat("/x").replicas) == 3,
+        )
+        far.files.mkdir("/one")
+        far.files.set("/one", copies=1)
+        far.files.put_many([("/one/big", BIG), ("/one/a", b"a"), ("/one/b", b"b")])
+        assert near.backup.create(target).complete
+        assert far.backup.create(target.with_name("second")).complete
+
+
+@pytest.mark.nightly
+def test_tasks_wait_for_contents_and_metadata_survives(cluster, target, tmp_path, monkeypatch):
+    with cluster.client() as client:
+        use_s3(client, monkeypatch, tmp_path)
+        s3 = boto3.Session().client("s3")
+        s3.create_bucket(Bucket="docs")
+        (tmp_path / "big").write_bytes(BIG)
+        extra = {"ContentType": "image/png", "Metadata": {"by": "camera"}}
+        s3.upload_file(str(tmp_path / "big"), "docs", "big", ExtraArgs=extra)
+        before = s3.head_object(Bucket="docs", Key="big")
+        cluster.pause(cluster.leader())
+    with cluster.client(timeout_s=30) as client:
+        assert client.backup.create(target).complete
+    with other_home(cluster, tmp_path / "new", monkeypatch) as run:
+        assert run("backup", "restore", target, "--state-file", tmp_path / "state").returncode == 0
+        assert run("snapshot", "restore", tmp_path / "state", "--detach", "--nodes", "4").returncode == 0
+        task = run("task", "submit", "--", "true").stdout.strip()
+        wait_until("the task says why it waits", lambda: "restore" in run("task", "show", task).stdout)
+        done = run("backup", "restore", target, "--contents-only")
+        assert done.returncode == 0, done.stderr
+        assert run("task", "wait", task).returncode == 0
+        with Client() as restored:
+            use_s3(restored, monkeypatch, tmp_path)
+        after = boto3.Session().client("s3").get_object(Bucket="docs", Key="big")
+        assert after["Body"].read() == BIG
+        assert all(before[key] == after[key] for key in ("ETag", "ContentType", "Metadata", "LastModified"))
+
+
+def kill_when(condition, *arguments):
+    command = [sys.executable, "-c", "from raftos_cli.main import main; main()", *map(str, arguments)]
+    with subprocess.Popen(command) as process:
+        try:
+            wait_until("the command has got far enough", condition, 90)
+        finally:
+            process.kill()
+    assert process.returncode < 0
+
+
+@pytest.mark.nightly
+def test_killed_backup_and_restore_resume(cluster, target, tmp_path, monkeypatch):
+    content = os.urandom(200 * MIB)
+    with cluster.client() as client, cluster.environment():
+        first = client.backup.create(target)
+        client.files.put("/big", content)
+        kill_when(lambda: len(list((target / "packs").iterdir())) > 3, "backup", "create", target)
+        verified = client.backup.verify(target)
+        assert (verified.ok, verified.restorable) == (True, [first.id])
+        assert client.backup.create(target).added_bytes < len(content) - 16 * MIB
+    home, restore = tmp_path / "new", ("backup", "restore", target, "--detach")
+    with other_home(cluster, home, monkeypatch) as run:
+        kill_when(lambda: any(home.glob("dev/data/n1/data/snapshots")), *restore)
+        kill_when(lambda: any(home.glob("dev/data/n1/data/files/chunks/*/*")), *restore)
+        done = run(*restore)
+        assert done.returncode == 0, done.stderr
+        with Client() as restored:
+            assert restored.files.cat("/big") == content
+
+
+@pytest.mark.nightly
+def test_s3_target_with_live_and_stale_locks(client, cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(s3_target, "LEASE_S", 8.0)
+    monkeypatch.setattr(s3_target, "RENEW_S", 0.3)
+    url = "s3://backups/main"
+    with cluster.client() as store:
+        use_s3(store, monkeypatch, tmp_path)
+        with pytest.raises(TargetError, match="NoSuchBucket"):
+            client.backup.create(url)
+        store.files.mkdir("/backups")
+        first = client.backup.create(url, passphrase="p")
+        with s3_target.S3Target(url).lock(), pytest.raises(Conflict):
+            client.backup.create(url, passphrase="p")
+        store.files.put("/backups/main/lock/killed", b"x")
+        second = client.backup.create(url, passphrase="p")
+    assert client.backup.prune(url, keep=1, passphrase="p").removed == [first.id]
+    assert client.backup.verify(url, passphrase="p").restorable == [second.id]

@@ -1,0 +1,135 @@
+"""The disaster recovery page with the commands that it prints, and `raftos start --restore-from`."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from raftos.errors import RaftosError
+from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.hosts import Hosts
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
+PAGE = Path(__file__).parents[3] / "docs" / "operations" / "disaster-recovery.md"
+BACKUP, RECOVER, REJOIN_SEED, REJOIN, FSCK = re.findall(r"```sh\n +raftos (.*)\n", PAGE.read_text())
+
+
+def stored_on(hosts, numbers, files):
+    """The files whose contents are on the disks of these members. Small random files are stored verbatim."""
+    disks = [each for number in numbers for each in (hosts.directory(number) / "data" / "files").rglob("*")]
+    stored = b"".join(each.read_bytes() for each in disks if each.is_file())
+    return {path for path, content in files.items() if content in stored}
+
+
+@pytest.mark.parametrize("seeds", [True, False], ids=["seeds", "no seeds"])
+def test_losing_three_of_five_keeps_every_file_that_has_a_replica(tmp_path, seeds):
+    files = {f"/d{number}/file": os.urandom(200) for number in range(100)}
+    with Hosts(tmp_path, 5) as hosts:
+
+        def follow(command, number, stdin=""):
+            places = {
+                "/var/lib/raftos/member": hosts.directory(number),
+                "/mnt": tmp_path,
+                "URL": hosts.url(3),
+            }
+            for name, place in places.items():
+                command = command.replace(name, str(place))
+            return hosts.run(*shlex.split(command), through=3, stdin=stdin)
+
+        for number in range(3):
+            hosts.start(number)
+        hosts.wait_for_voters(3)
+        for number in (3, 4):
+            hosts.start(number)
+        hosts.wait_for_voters(5)
+        with hosts.client() as client:
+            wait_until("all members get files", lambda: is_spread(client, hosts), 60)
+            for path, content in files.items():
+                client.files.put(path, content)
+        wait_until("all files are replicated", lambda: hosts.run("fs", "fsck").returncode == 0, 90)
+        with hosts.client(3) as client:
+            assert client.files.ls("/d99")
+        hosts.kill(0, 1, 2)
+        surviving = stored_on(hosts, (3, 4), files)
+        assert surviving > stored_on(hosts, (3,), files)
+
+        saved = follow(BACKUP, 3)
+        assert saved.returncode == (surviving != files.keys()), saved.stderr
+        hosts.run("backup", "get", tmp_path / "rescue", "/", tmp_path / "got", "--id", saved.stdout.strip())
+        assert {path for path in files if (tmp_path / f"got{path}").exists()} == surviving
+        hosts.kill(3, 4)
+        config = hosts.directory(4) / "member.json"
+        (cold := tmp_path / "cold").mkdir()
+        config.write_text(json.dumps(json.loads(config.read_text()) | {"cold_dir": str(cold)}))
+        assert follow(f"{RECOVER} --yes main", 3).returncode == 0
+        if seeds:
+            assert follow(REJOIN_SEED, 4).returncode == 0
+            hosts.seeds.append(hosts.addresses[3])
+        hosts.start(3, seeds=seeds)
+        if not seeds:
+            hosts.wait_for_voters(1, through=3)
+            done = follow(REJOIN, 4)
+            assert done.returncode == 0, done.stderr
+        hosts.start(4, seeds=seeds)
+        hosts.wait_for_voters(2, through=3)
+        assert json.loads(config.read_text())["cold_dir"] == str(cold)
+        with hosts.client(3) as client:
+            unread = set(surviving)
+
+            def all_are_read():
+                for path in sorted(unread):
+                    with suppress(RaftosError):
+                        assert client.files.cat(path) == files[path]
+                        unread.remove(path)
+                return not unread
+
+            wait_until("every surviving file is readable", all_are_read, 90)
+        report = follow(FSCK, 3).stdout
+        assert {path for path in files if path in report} >= files.keys() - surviving
+
+
+def is_spread(client, hosts):
+    path = f"/probe/{os.urandom(4).hex()}/file"
+    client.files.put(path, probe := os.urandom(200))
+    return stored_on(hosts, (4,), {path: probe}) and not stored_on(hosts, (3,), {path: probe})
+
+
+def test_empty_seeds_restore_in_one_step_through_kills_and_only_once(tmp_path):
+    target, content = tmp_path / "target", os.urandom(5_000_000)
+    (key := tmp_path / "key").write_text("phrase")
+    restore = ("--restore-from", target, "--restore-passphrase-file", key)
+    with Hosts(tmp_path, 3) as hosts:
+        for number in range(3):
+            hosts.start(number)
+        hosts.wait_for_voters(3)
+        with hosts.client() as client:
+            client.files.put("/file", content)
+            client.kv.put("key", "saved")
+            client.backup.create(target, passphrase="phrase")
+        hosts.kill(0, 1, 2)
+        for number in range(3):
+            shutil.rmtree(hosts.directory(number))
+            hosts.start(number, *restore)
+        marker = hosts.directory(0) / "restore.json"
+        for file in (hosts.directory(0) / "data" / "identity.json", hosts.directory(0) / "data" / "journal"):
+            wait_until(f"{file.name} exists", file.exists, 60)
+            hosts.kill(0)
+            assert marker.exists()
+            hosts.start(0, *restore)
+        wait_until("the restore is finished", lambda: not marker.exists(), 120)
+        with hosts.client(1) as client:
+            assert (client.files.cat("/file"), client.kv.get("key").value) == (content, b"saved")
+            assert {each.name: each.most for each in client.quota.list()}["tasks.scheduling"] == 1
+            client.kv.put("key", "newer")
+        hosts.kill(0, 1, 2)
+        shutil.rmtree(hosts.directory(0))
+        for number in range(3):
+            hosts.start(number, *restore)
+        hosts.wait_for_voters(3)
+        with hosts.client() as client:
+            assert client.kv.get("key").value == b"newer"

@@ -1,0 +1,157 @@
+"""What a restored or recovered cluster continues with, and backups from damaged or lone members."""
+
+import os
+import sqlite3
+import time
+from contextlib import closing
+
+import pytest
+
+from raftos.backup.results import DamagedBackup
+from raftos.client import Client
+from raftos.errors import Compacted, InvalidInput
+from tests.cluster.backup.test_backup import other_home
+from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.growing import Growing
+from tests.cluster.services.test_services import QUICK, WEB, settle
+from tests.compat.releases import build
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
+one_member = pytest.mark.parametrize("idle", [1], indirect=True)
+
+
+def ok(done):
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def issue_ids(client, run):
+    """A revision and a task id. Every kind of id that is derived from a revision must still work."""
+    task = ok(run("task", "submit", "--", "echo", "hello")).stdout.strip()
+    ok(run("task", "wait", task))
+    assert "hello" in ok(run("task", "logs", task)).stdout
+    client.files.put("/new", content := os.urandom(100_000))
+    assert client.files.cat("/new") == content
+    return client.kv.put("key", "value").revision, int(task)
+
+
+@one_member
+def test_ids_rise_over_two_restores_of_one_backup(cluster, tmp_path, monkeypatch):
+    target = tmp_path / "target"
+    with cluster.client() as client:
+        client.backup.create(target)
+        before = issue_ids(client, Growing(cluster).run)
+    for name in ("first", "second"):
+        with other_home(cluster, tmp_path / name, monkeypatch) as run:
+            assert "revoked" in ok(run("backup", "restore", target, "--detach")).stderr
+            with Client() as client:
+                with pytest.raises(Compacted), client.events(since=before[0]) as events:
+                    next(events)
+                after = issue_ids(client, run)
+                assert min(after) > max(before)
+                before = after
+                if name == "second":
+                    settle(client, client.services.run("web", WEB, **QUICK))
+                    assert client.services.call("web")
+                    client.chat.create("room")
+                    ok(run("chat", "send", "room", "a needle"))
+                    assert "needle" in ok(run("chat", "search", "needle")).stdout
+                    client.backup.create(target)
+                assert not client.status().alarms
+    with other_home(cluster, tmp_path / "third", monkeypatch) as run:
+        assert "2 clusters" in ok(run("backup", "restore", target, "--state-file", tmp_path / "state")).stderr
+        assert run("backup", "get", target, "/new", tmp_path / "got").returncode == InvalidInput.exit_code
+
+
+def test_ids_rise_after_recovery(cluster):
+    growing, survivor = Growing(cluster), cluster.followers()[0]
+    cluster.settle()
+    cluster.kill(survivor)
+    with cluster.client() as client:
+        before = max(client.kv.put("lost", "x").revision for _ in range(200))
+    cluster.kill(*cluster.members)
+    growing.ok("dev", "recover", survivor.name, "--yes", "dev")
+    with cluster.client(growing.member(survivor.name)) as client:
+        with pytest.raises(Compacted), client.events(since=before) as events:
+            next(events)
+        assert client.kv.put("key", "x").revision > before
+
+
+@one_member
+def test_restore_repeats_no_schedule_expires_tokens_and_can_pause(cluster, tmp_path, monkeypatch):
+    growing, target = Growing(cluster), tmp_path / "target"
+    cluster.settle()
+    command = ("sh", "-c", "echo $RAFTOS_TRIGGER_TIME")
+    growing.ok("trigger", "add", "tick", "--cron", "* * * * * *", "--catch-up", "all", "--", *command)
+    growing.ok("token", "create", "--role", "admin", "--ttl", "20s")
+    with cluster.client() as client:
+        client.backup.create(target)
+    cluster.stop()
+    time.sleep(20)
+    restored_ms = time.time() * 1000
+    with other_home(cluster, tmp_path / "new", monkeypatch) as run:
+        ok(run("backup", "restore", target, "--detach", "--nodes", "1", "--paused"))
+        with Client() as client:
+            assert not [each for each in client.access.tokens() if each.expires_ms]
+            runs = client.triggers.show("tick").runs
+            time.sleep(2)
+            assert client.triggers.show("tick").runs == runs
+            ok(run("quota", "set", "tasks.scheduling", "1"))
+            wait_until("the trigger fires", lambda: client.triggers.show("tick").runs != runs)
+            known = {each.task for each in runs}
+            new = [each for each in client.triggers.show("tick").runs if each.task not in known]
+            assert min(each.time_ms for each in new) > restored_ms
+
+
+def test_stale_backup_needs_no_quorum(cluster, tmp_path):
+    survivor = cluster.members[0]
+    with cluster.client() as client:
+        client.files.put("/d/file", content := os.urandom(3_000_000))
+        client.secrets.set("name", b"value")
+        wait_until("all members have the file", lambda: cluster.cli("fs", "fsck").exit_code == 0)
+    cluster.kill(*cluster.members[1:])
+    wait_until("the quorum is lost", lambda: not cluster.is_ready(survivor))
+    with cluster.client(survivor, timeout_s=3) as client:
+        assert client.backup.create(tmp_path / "target", stale=True, passphrase="p").complete
+        cluster.kill(survivor)
+        assert client.backup.get(tmp_path / "target", "/d", tmp_path / "got", passphrase="p").files == 1
+    assert (tmp_path / "got" / "file").read_bytes() == content
+
+
+@one_member
+def test_prune_reads_the_newer_backup_before_deleting_the_older(cluster, tmp_path):
+    target = tmp_path / "target"
+    with cluster.client() as client:
+        good = client.backup.create(target)
+        client.files.put("/big", os.urandom(3_000_000))
+        client.backup.create(target)
+        pack = max((target / "packs").iterdir(), key=lambda file: file.stat().st_size)
+        pack.write_bytes(pack.read_bytes()[:-8] + bytes(8))
+        assert good.id in client.backup.prune(target, keep=1).kept
+
+
+def test_damaged_state_of_an_old_member_is_fetched_from_another(tmp_path, monkeypatch):
+    old, home = build("69f7414", tmp_path / "release"), tmp_path / "home"
+    monkeypatch.setenv("RAFTOS_HOME", str(home))
+    try:
+        old.cli("dev", "start", "--detach", home=home)
+        with Client() as client:
+            client.chat.create("room")
+            endpoints = [node.endpoint for node in sorted(client.status().nodes, key=lambda node: node.name)]
+        old.cli("dev", "stop", home=home)
+        [state] = home.glob("dev/data/n1/data/state/*.sqlite3")
+        with closing(sqlite3.connect(state)) as db:
+            [(page,)] = db.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'ledger_entries'")
+        with state.open("r+b") as file:
+            file.seek((page - 1) * 4096)
+            file.write(bytes(4096))
+        old.cli("dev", "start", "--detach", home=home)
+        with Client(endpoints[:1]) as alone, pytest.raises(DamagedBackup):
+            alone.backup.create(tmp_path / "target")
+        with Client(endpoints) as client:
+            assert client.snapshot.save(tmp_path / "snapshot").endpoint != endpoints[0]
+        with Client(endpoints) as client:
+            made = client.backup.create(tmp_path / "target")
+            assert client.backup.verify(tmp_path / "target").restorable == [made.id]
+    finally:
+        old.cli("dev", "stop", home=home, check=False)

@@ -1,0 +1,114 @@
+"""Tasks and services with `--image`, on real podman with a store of its own."""
+
+import os
+import shutil
+import tempfile
+import urllib.request
+from functools import partial
+from pathlib import Path
+
+import psutil
+import pytest
+
+from raftos.errors import Denied, InvalidInput
+from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
+from tests.cluster.harness.daemons import wait_until
+from tests.deploy.containers import SETTINGS, STORE
+from tests.deploy.tools import output, program
+
+pytestmark = pytest.mark.timeout(180)
+IMAGE = "localhost/busybox:test"
+SERVE = 'CMD ["/busybox", "sh", "-c", "exec /busybox httpd -f -p 127.0.0.1:$PORT -h /"]'
+
+
+@pytest.fixture(scope="module")
+def podman(node):
+    with tempfile.TemporaryDirectory() as name:  # podman limits the length of its paths.
+        folder = Path(name)
+        (folder / "containers.conf").write_text(SETTINGS.format(folder))
+        (folder / "storage.conf").write_text(STORE.format(folder).replace("overlay", "vfs"))
+        variables = {
+            "CONTAINERS_CONF": f"{name}/containers.conf",
+            "CONTAINERS_STORAGE_CONF": f"{name}/storage.conf",
+        }
+        run = partial(output, program("podman", "podman"), environment=os.environ | variables)
+        shutil.copy(program("busybox", "busybox-static"), folder)
+        (folder / "index.html").write_text("hello")
+        output("tar", "-C", folder, "-cf", folder / "image.tar", "busybox", "index.html")
+        run("import", "--change", SERVE, folder / "image.tar", IMAGE)
+        with isolated_agent(node, folder / "agent", RAFTOS_CONTAINERS="true", **variables):
+            yield run
+        run("rm", "--all", "--force", "--time=0")
+
+
+def test_only_an_admins_login_can_use_an_image(node):
+    with node.client() as admin:
+        for token in (new_token(node, "ops", "operator"), admin.access.jwt().jwt):
+            with client_of_token(node, token) as client:
+                for create in (
+                    partial(client.tasks.submit, []),
+                    partial(client.services.run, "web"),
+                    partial(client.triggers.add, "web", cron="@daily"),
+                ):
+                    with pytest.raises(Denied):
+                        create(image=IMAGE)
+        for image in ("", "--privileged", "a b", "a\n"):
+            with pytest.raises(InvalidInput):
+                admin.tasks.submit([], image=image)
+
+
+@pytest.mark.nightly
+@needs_root
+@pytest.mark.usefixtures("podman")
+def test_task_gets_its_environment_and_returns_a_result(node):
+    script = 'echo "$ONE|$LINES"; echo 7 >$RAFTOS_RESULT'
+    with node.client() as client:
+        task = client.tasks.submit(
+            ["/busybox", "sh", "-c", script],
+            image=IMAGE,
+            env={"ONE": ' "a" #b ', "LINES": "c\nd"},
+            needs={"memory": 64 << 20},
+        )
+        done = client.tasks.wait(task.id)
+        assert done.result == 7, done.reason
+        assert node.cli("task", "logs", task.id).stdout == ' "a" #b |c\nd\n'
+
+
+@pytest.mark.nightly
+@needs_root
+def test_service_serves_and_leaves_nothing(node, podman):
+    ran = node.cli("service", "run", "web", "--image", IMAGE, "--port", "http", "--check", "http:/")
+    assert ran.exit_code == 0, ran.output
+    with node.client() as client:
+        wait_until("it is healthy", lambda: client.services.show("web").state == "healthy", 60)
+        [task] = client.tasks.list(state="running")
+        with urllib.request.urlopen(f"http://127.0.0.1:{client.tasks.show(task.id).ports['http']}/") as reply:
+            assert reply.read() == b"hello"
+        pid, parent = podman(
+            "inspect", "--latest", "--format", "{{.State.Pid}} {{.HostConfig.CgroupParent}}"
+        ).split()
+        client.services.remove("web")
+        client.tasks.wait(task.id)
+    wait_until("its record is gone", lambda: not podman("ps", "--all", "--quiet").strip(), 60)
+    assert not psutil.pid_exists(int(pid))
+    wait_until("its cgroups are gone", lambda: not list(Path("/sys/fs/cgroup").glob(f"**{parent}")))
+
+
+@pytest.mark.nightly
+@needs_root
+@pytest.mark.usefixtures("podman")
+def test_demoted_admin_launches_no_container(node):
+    with node.client() as admin:
+        admin.access.put_user("boss", "admin", password="a long password")
+        admin.machines.drain("agent")
+        with (
+            node.client() as other,
+            client_of_token(node, other.access.login("boss", "a long password").token) as boss,
+        ):
+            task = boss.tasks.submit([], image=IMAGE).id
+            boss.services.run("later", image=IMAGE)
+            boss.triggers.add("later", image=IMAGE, cron="@yearly")
+        admin.access.put_user("boss", "operator")
+        admin.machines.undrain("agent")
+        assert "must be an admin" in admin.tasks.wait(task).reason
+        assert admin.services.show("later").state == admin.triggers.show("later").state == "suspended"

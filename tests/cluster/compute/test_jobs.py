@@ -1,0 +1,187 @@
+"""`raftos run` and `client.jobs` on real daemons."""
+
+import hashlib
+import json
+import os
+import shlex
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from raftos.client.jobs import store
+from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.trees import read, write
+from tools.markdown import ROOT, blocks
+
+pytestmark = [pytest.mark.timeout(240), pytest.mark.usefixtures("project")]
+nightly = pytest.mark.nightly
+
+UPPER = 'tr a-z A-Z < "$1" > "$RAFTOS_OUTPUT/${1##*/}"\n'
+
+
+def each(cluster, items, *arguments):
+    return cluster.cli("run", "job.sh", "--each", "-", *arguments, stdin="\n".join(items).encode())
+
+
+def test_each_task_gets_its_own_input_and_outputs_are_fetched(node):
+    write({"job.sh": f"echo in/*\n{UPPER}".replace("\n", "\r\n"), "in/a": "x", "in/b $é": "", "in/z": "z"})
+    ran = each(node, ["in/a", "./in/b $é"], "--input", "in", "--output-dir", "out", "--", "{}")
+    assert (ran.exit_code, ran.stdout) == (0, "in/a in/z\nin/b $é in/z\n"), ran.stderr
+    assert read("out") == {"a": "X", "b $é": ""}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "named"),
+    [
+        ("missing.sh", "missing.sh"),
+        ("job.sh --input missing", "missing"),
+        ("job.sh --output-dir job.sh/out", "job.sh/out"),
+        ("job.sh --count 2 --need 3", "need"),
+        ("job.sh --cwd /", "--cwd"),
+        ("job.sh --detach --output-dir out", "--attach"),
+        ("analytics.forecast", "FILE.csv"),
+    ],
+)
+def test_bad_input_submits_nothing(node, arguments, named):
+    write({"job.sh": ""})
+    before = node.cli("task", "ls", "-o", "name").stdout
+    ran = node.cli("run", *arguments.split())
+    assert (ran.exit_code, named in ran.stderr) == (2, True), ran.stderr
+    assert node.cli("task", "ls", "-o", "name").stdout == before
+
+
+@nightly
+def test_python_imports_its_inputs_and_keeps_exit_code_and_logs(node):
+    write({"src/job.py": "import sys, lib; print(lib.X, sys.argv[1]); sys.exit(7)", "src/lib.py": "X = 5"})
+    ran = node.cli("run", "src/job.py", "--input", "src", "--keep-logs", "-o", "json", "--", "{}")
+    job = json.loads(ran.stdout)["id"]
+    assert ran.exit_code == 7
+    with node.client() as client:
+        assert client.files.cat(f"{client.jobs.folder(job)}/{job}/1/stdout") == b"5 {}\n"
+
+
+@nightly
+def test_absolute_items_and_placeholders(node, tmp_path):
+    write({"job.sh": 'cp "$1" "$RAFTOS_OUTPUT/$2"', "../data/a.txt": "x" * 9_000_000})
+    options = ("--input", "../data", "--output-dir", "out", "--placeholders", "--", "{}", "{/.}")
+    assert each(node, [f"{tmp_path}/data/a.txt"], *options).exit_code == 0
+    assert read("out") == {"a": "x" * 9_000_000}
+
+
+@nightly
+def test_failed_item_is_named_and_other_outputs_are_fetched(node):
+    write({"job.sh": 'touch $RAFTOS_OUTPUT/$1; [ $1 = good ] || { echo "no luck" >&2; exit 3; }'})
+    ran = each(node, ["good", "bad"], "--output-dir", "out", "--", "{}")
+    assert (ran.exit_code, read("out")) == (1, {"good": ""})
+    assert "(bad): failed: no luck" in ran.stderr
+
+
+@nightly
+def test_only_the_accepted_attempt_is_fetched_after_detach(node):
+    write({"job.sh": "echo $RAFTOS_TASK_ATTEMPT > $RAFTOS_OUTPUT/n; [ $RAFTOS_TASK_ATTEMPT = 2 ]"})
+    job = node.cli("run", "job.sh", "--retries", "1", "--detach").stdout.strip()
+    with node.client() as client:
+        client.files.put(f"{client.jobs.folder(job)}/{job}/1/output/stale", b"")
+    assert node.cli("run", "--attach", job, "--output-dir", "out").exit_code == 0
+    assert read("out") == {"n": "2\n"}
+
+
+@nightly
+def test_equal_output_names_are_an_error_and_both_are_kept(node):
+    write({"job.sh": "echo $1 > $RAFTOS_OUTPUT/same"})
+    ran = each(node, "ab", "--output-dir", "out", "--", "{}")
+    assert (ran.exit_code, sorted(read("out").values())) == (125, ["a\n", "b\n"])
+
+
+@nightly
+@pytest.mark.parametrize("script", ["mkfifo $RAFTOS_OUTPUT/odd", "seq 2000000 > $RAFTOS_OUTPUT/'odd\n'"])
+def test_output_that_cannot_be_stored_fails_the_task(node, script):
+    write({"job.sh": script})
+    with node.client() as client:
+        done = client.jobs.run("job.sh")
+    assert (done.exit_code, "odd" in done.reason, "failed for" in done.reason) == (125, True, False)
+
+
+@nightly
+@pytest.mark.parametrize(
+    ("items", "options", "code", "printed"),
+    [
+        ("123", "--merge sum", 0, "6\n"),
+        ("12", "--merge object", 0, '{"1":1,"2":2}\n'),
+        ("717", "--agree", 0, "7\n"),
+        ("123", "--agree", 1, ""),
+        ("1x2", "--need most", 0, "[1,2]\n"),
+        ("1x", "--merge list", 1, ""),
+        ("1s", "--need 1", 0, "[1]\n"),
+    ],
+)
+def test_fan_out(node, items, options, code, printed):
+    write({"job.sh": "case $1 in x) exit 1;; s) sleep 999;; *) echo $1 > $RAFTOS_RESULT;; esac"})
+    ran = each(node, items, *options.split(), "--", "{}")
+    assert (ran.exit_code, ran.stdout) == (code, printed), ran.stderr
+    with node.client() as client:
+        wait_until("the rest is cancelled", lambda: not list(client.tasks.list(state="running")))
+
+
+@nightly
+def test_changed_staged_script_is_not_run_and_is_replaced(node):
+    write({"job.sh": "echo mine"})
+    with node.client() as client:
+        spec = client.jobs.stage("job.sh")
+        client.files.put(f"/.jobs/admin/staged/{hashlib.sha256(b'echo mine').hexdigest()}", b"echo other")
+        done = client.tasks.wait(client.tasks.submit(spec.argv, access="user").id)
+    assert (done.exit_code, "job.sh was changed" in done.reason) == (125, True)
+    assert node.cli("run", "job.sh").stdout == "mine\n"
+
+
+@nightly
+def test_unchanged_files_are_refreshed_without_an_upload(node, monkeypatch):
+    write({"job.sh": "", "data": "unchanged"})
+    with node.client() as client:
+        client.jobs.stage("job.sh", inputs=["data"])
+        sent = []
+        monkeypatch.setattr(store, "DAY_MS", 0)
+        staged = client.jobs.stage("job.sh", inputs=["data"], progress=lambda *n: sent.append(n)).argv[1]
+        assert (sent, client.files.version(staged)) == ([], 2)
+        assert "/pinned-" in client.jobs.stage("job.sh", expires=False).argv[1]
+
+
+@nightly
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to run tasks as another user")
+@pytest.mark.parametrize(("tls", "uid_base", "policy"), [("", 0, ()), ("1", 200_000, ("--policy", "jobs"))])
+def test_user_runs_jobs_and_flows_on_an_isolated_node(tmp_path, monkeypatch, tls, uid_base, policy):
+    monkeypatch.setenv("RAFTOS_DEV_TLS", tls)
+    write({"job.sh": f"id -u; echo $INDEX; {UPPER}", "a": "x"})
+    with running_cluster(tmp_path, 1) as made:
+        made.configure(made.members[0], task_user="nobody", task_uid_base=uid_base, task_env={"INDEX": "i"})
+        made.start()
+        made.settle()
+        [grants] = [each.text for each in blocks(ROOT / "docs/howto/jobs.md", "sh") if "policy" in each.text]
+        assert made.cli(*shlex.split(grants.replace("\\\n", ""))[1:]).exit_code == 0
+        token = made.cli("token", "create", "--role", "user", "--name", "ann", *policy).stdout.strip()
+        monkeypatch.setenv("RAFTOS_TOKEN", token)
+        ran = made.cli("run", "job.sh", "a", "--input", "a", "--output-dir", "out")
+        assert (ran.exit_code, read("out")) == (0, {"a": "X"}), ran.stderr
+        assert made.cli("fs", "ls", "/.jobs/ann/runs").exit_code == 0
+        [flow] = blocks(ROOT / "docs/howto/flows.md", "toml")
+        write({"flow.toml": flow.text, "texts/a.txt": "a " * 99_999, "texts/b.txt": ""})
+        run = made.cli("flow", "run", "flow.toml", "--detach").stdout.strip()
+        resumed = made.cli("flow", "resume", run, "--output-dir", "flow")
+        assert read("flow") == {"report/words.json": "[99999, 0]"}, resumed.stderr
+    uid, index = ran.stdout.split()
+    assert (int(uid) >= max(uid_base, 1), index) == (True, "i")
+
+
+@nightly
+@pytest.mark.timeout(500)
+def test_500_outputs_are_correct_while_a_node_is_killed(cluster):
+    inputs = {f"in/{number}": f"text {number}" for number in range(500)}
+    write({"job.sh": UPPER, **inputs})
+    cluster.settle()
+    with cluster.client() as client, ThreadPoolExecutor() as pool:
+        running = pool.submit(each, cluster, inputs, "--input", "in", "--output-dir", "out", "--", "{}")
+        wait_until("some have ended", lambda: len(list(client.tasks.list(state="succeeded"))) > 30, 120)
+        cluster.kill(cluster.leader())
+        ran = running.result()
+    assert ran.exit_code == 0, ran.stderr
+    assert read("out") == {str(number): f"TEXT {number}" for number in range(500)}

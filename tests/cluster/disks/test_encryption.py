@@ -1,0 +1,316 @@
+"""Encryption at rest with real daemons, on loop-mounted ext4 images."""
+
+import asyncio
+import json
+import os
+import random
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+
+import psutil
+import pytest
+from click.testing import CliRunner
+
+from raftos.backup import rejoin
+from raftos.client import AsyncClient
+from raftos.encryption import fscrypt, tree
+from raftos.state.domains import etcd
+from raftos_cli.common.member_dir import Home
+from raftos_cli.common.ports import LOOPBACK
+from raftos_cli.main import root
+from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.disks import Image, fill
+
+pytestmark = [pytest.mark.root, pytest.mark.nightly]
+
+KINDS = ("key", "value", "chat", "path", "small", "large", "argv", "output", "work", "user", "etcd")
+MARKERS = {kind: f"marker-{kind}-5f1c9e" for kind in KINDS}
+KILLED_AT = """
+import importlib, os, sys
+from raftos_cli.main import root
+setattr(importlib.import_module(sys.argv[1]), sys.argv[2], lambda *_: os.kill(os.getpid(), 9))
+root.main(sys.argv[3:])
+"""
+
+
+@pytest.fixture
+def image(monkeypatch):
+    with tempfile.TemporaryDirectory() as name, Image(Path(name) / "disk") as made:
+        Path(name).chmod(0o711)
+        monkeypatch.setenv("RAFTOS_TASK_DIR", str(made.folder))
+        monkeypatch.setenv("RAFTOS_HOME", str(made.folder / "home"))
+        yield made
+
+
+def key_file(folder, digit="1"):
+    file = folder / f"key-{digit}"
+    file.touch(0o600)
+    file.write_text(digit * 64)
+    return file
+
+
+def cli(*arguments, code=0):
+    result = CliRunner().invoke(root, list(map(str, arguments)))
+    assert result.exit_code == code, result.output
+    return result.output.strip()
+
+
+def free_port_pair():
+    while True:
+        with socket.create_server((LOOPBACK, 0)) as first, socket.socket() as second:
+            port = first.getsockname()[1]
+            try:
+                second.bind((LOOPBACK, port + 1))
+            except OSError:
+                continue
+        return port
+
+
+def init(code=0):
+    return cli("init", "--prepare", "--advertise", LOOPBACK, "--port", free_port_pair(), code=code)
+
+
+@pytest.fixture
+def node(image):
+    """A stopped, unencrypted member with some data."""
+    init()
+    home = Home(image.folder / "home" / "member")
+    (home.data / "journal").mkdir(parents=True)
+    (home.data / "journal" / "log").write_text("entries")
+    return home
+
+
+def refused_start(home):
+    command = [sys.executable, "-m", "raftos", "--config", home.config_file]
+    done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 1
+    assert "Traceback" not in done.stderr
+    return done.stderr
+
+
+@contextmanager
+def started(folder, *options):
+    command = [Path(sys.executable).with_name("raftos"), "start", "--data-dir", folder, *options]
+    with subprocess.Popen(command) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+            process.wait(30)
+            if supervisor := Home(folder).keeper():
+                supervisor.terminate()
+                psutil.wait_procs([supervisor], 10)
+
+
+def wait_ready():
+    wait_until("it serves", lambda: CliRunner().invoke(root, ["fs", "ls", "/"]).exit_code == 0)
+
+
+def store_markers():
+    async def store():
+        async with AsyncClient(timeout_s=30) as client:
+            await client.kv.put(MARKERS["key"], MARKERS["value"])
+            await client.chat.create("room")
+            await client.chat.send("room", MARKERS["chat"])
+            await client.access.create_token("viewer", name=MARKERS["user"])
+            await client.files.put(f"/{MARKERS['path']}", MARKERS["small"].encode())
+            await client.files.put("/large", MARKERS["large"].encode() + random.Random(1).randbytes(2**21))
+            branch = etcd.Branch(success=(etcd.Put(MARKERS["etcd"].encode()),))
+            await client._core.command(etcd.Txn((branch,)), bytes)
+
+    asyncio.run(store())
+    script = "printf marker-%s-5f1c9e output; printf marker-%s-5f1c9e work | tee f $HOME/f >/dev/null; sync"
+    cli("task", "submit", "--wait", "--", "sh", "-c", script, MARKERS["argv"])
+
+
+@pytest.mark.parametrize("encrypted", [True, False])
+def test_raw_image_has_markers_only_without_encryption(image, tmp_path, monkeypatch, encrypted):
+    with monkeypatch.context() as patch:
+        if encrypted:
+            patch.setenv("RAFTOS_ENCRYPTION_KEY_COMMAND", f"cat {key_file(tmp_path)}")
+        init()
+    home = Home(image.folder / "home" / "member")
+    with started(home.folder):
+        wait_ready()
+        store_markers()
+        markers = MARKERS | {"secret": home.secret_file.read_text().strip(), "token": cli("token", "show")}
+    assert image.find(markers) == (set() if encrypted else set(markers))
+    assert cli("encryption", "status", "--local") == ("locked" if encrypted else "unencrypted")
+    if encrypted:
+        assert "locked" in cli("status", code=2)
+        with started(home.folder):
+            wait_ready()
+            assert cli("kv", "get", MARKERS["key"]) == MARKERS["value"]
+            assert cli("fs", "cat", f"/{MARKERS['path']}") == MARKERS["small"]
+
+
+def test_converted_member_rejoins_and_rotates_while_running(image, tmp_path):
+    old, new = key_file(tmp_path), key_file(tmp_path, "2")
+    with running_cluster(image.folder, 3) as cluster:
+        cluster.start()
+        first = cluster.members[0]
+        where = ("--data-dir", cluster.dev.home(first).folder)
+        cli("kv", "put", "before", "1")
+        cli("encryption", "enable", "--key-file", old, *where, code=4)
+        cluster.stop(first)
+        cli("encryption", "enable", "--key-file", old, *where)
+        cluster.start(first)
+        cli("encryption", "rotate", "--new-key-file", new, *where)
+        old.unlink()
+        cluster.stop()
+        image.reboot()
+        cluster.start()
+        assert [each["encrypted"] for each in cluster.settle()["nodes"]] == [True, False, False]
+        assert "ENCRYPTED" in cli("status")
+        assert cli("kv", "get", "before", "--endpoint", first.endpoint) == "1"
+        cluster.stop()
+
+
+@pytest.mark.parametrize("idle", [1], indirect=True)
+def test_agent_is_encrypted_with_its_token(cluster, image, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTOS_TOKEN", cluster.dev.context().token)
+    monkeypatch.setenv("RAFTOS_ENDPOINTS", cluster.members[0].endpoint)
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+    home = Home(image.folder / "agent")
+    cli("start", "--agent", "--prepare", "--name", "a1", "--data-dir", home.folder)
+    markers = {"token": home.agent().token, "output": MARKERS["output"]}
+    image.reboot()
+    expected = {"name": "a1", "role": "agent", "encrypted": True}
+    with started(home.folder):
+        wait_until("it joins", lambda: expected in json.loads(cli("encryption", "status", "-ojson"))["items"])
+        script = f"echo {markers['output']} | tee f; sync"
+        cli("task", "submit", "--wait", "--label", "disk_encrypted=yes", "--", "sh", "-c", script)
+    assert not image.find(markers)
+
+
+def test_member_with_seeds_keeps_its_data_after_a_reboot(image, tmp_path, monkeypatch):
+    for name in ("SEEDS", "LISTEN", "ADVERTISE"):
+        monkeypatch.setenv(f"RAFTOS_{name}", os.environ.get("RAFTOS_SEEDS", f"{LOOPBACK}:{free_port_pair()}"))
+    monkeypatch.setenv("RAFTOS_SECRET_FILE", str(key_file(tmp_path, "2")))
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+    with started(image.folder / "member"):
+        wait_ready()
+        cli("kv", "put", "key", MARKERS["value"])
+    assert not image.find(MARKERS)
+    with started(image.folder / "member"):
+        wait_ready()
+        assert cli("kv", "get", "key") == MARKERS["value"]
+
+
+def test_conversion_needs_no_root(node, image):
+    subprocess.run(["chown", "-R", "1234", image.folder], check=True)
+    enable = ["encryption", "enable", "--key-command", f"echo {'1' * 64}"]
+    assert "daemon's user" in cli(*enable, code=1)
+    script = (  # That user may be unable to read the modules.
+        "import os, raftos_cli.encryption, raftos_cli.main, cryptography.hazmat.primitives.ciphers.aead\n"
+        "import cryptography.exceptions, locale; os.setuid(1234); raftos_cli.main.main()"
+    )
+    subprocess.run([sys.executable, "-c", script, *enable], check=True)
+    assert cli("encryption", "status", "--local") == "unlocked"
+
+
+def test_sqlite_temporary_files_are_redirected(tmp_path):
+    script = """
+import pathlib, sqlite3, sys
+from raftos.node.encryption import _redirect_sqlite_temporaries
+db = sqlite3.connect(":memory:")
+_redirect_sqlite_temporaries(pathlib.Path(sys.argv[1]))
+db.execute("CREATE TEMP TABLE large AS SELECT randomblob(9000000)")
+print([each.resolve() for each in pathlib.Path("/proc/self/fd").iterdir()])
+"""
+    assert f"{tmp_path}/etilqs" in subprocess.check_output(
+        [sys.executable, "-c", script, tmp_path], text=True
+    )
+
+
+def test_start_is_refused_without_the_right_key(node, image, tmp_path, monkeypatch):
+    key = key_file(tmp_path)
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key))
+    assert "raftos encryption enable" in refused_start(node)
+    cli("encryption", "enable")
+    image.reboot()
+    key.write_text("2" * 64)
+    assert "wrong key" in refused_start(node)
+    assert "wrong key" in cli("recover", "--config", node.config_file, "--yes", "main", code=1)
+    key.unlink()
+    assert "cannot read the key file" in refused_start(node)
+    monkeypatch.delenv("RAFTOS_ENCRYPTION_KEY_FILE")
+    (node.folder / "data.keyring").unlink()
+    assert "data.keyring is missing" in refused_start(node)
+    assert "data.keyring is missing" in cli("start", "--prepare", code=1)
+
+
+def test_rejoin_keeps_chunks_and_sets_the_rest_aside_encrypted(node, image, tmp_path):
+    (node.data / "files").mkdir()
+    (node.data / "files" / "chunk").write_text("contents")
+    cli("encryption", "enable", "--key-file", key_file(tmp_path))
+    rejoin.set_aside(node.data, "old")
+    image.reboot()
+    node.unlock()
+    assert fscrypt.key_id_of(former := node.folder / "data.was-old") == fscrypt.key_id_of(node.data)
+    assert (former / "journal" / "log").read_text() == "entries"
+    assert (node.data / "files" / "chunk").read_text() == "contents"
+
+
+def test_unsupported_filesystem_names_the_remedy(tmp_path, monkeypatch):
+    with Image(tmp_path / "disk", encrypt=False) as plain:
+        monkeypatch.setenv("RAFTOS_HOME", str(plain.folder))
+        monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+        assert "tune2fs -O encrypt" in init(code=1)
+        monkeypatch.delenv("RAFTOS_ENCRYPTION_KEY_FILE")
+        init()
+
+
+@pytest.mark.parametrize("again", [False, True])
+@pytest.mark.parametrize("step", ["tree._copy_attributes", "tree.swap", "tree.delete"])
+def test_killed_conversion_resumes(node, image, tmp_path, step, again):
+    secret = node.secret_file.read_text()
+    enable = ["encryption", "enable", "--key-file", key_file(tmp_path)]
+    if again:
+        cli(*enable)
+        enable.append("--new-data-key")
+    before = fscrypt.key_id_of(node.data)
+    command = [sys.executable, "-c", KILLED_AT, *f"raftos.encryption.{step}".rsplit(".", 1), *enable]
+    assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
+    image.reboot()
+    assert "not finished" in cli("start", "--prepare", code=1)
+    cli(*enable)
+    image.reboot()
+    node.unlock()
+    assert fscrypt.key_id_of(node.data) not in {None, before}
+    assert (node.data / "journal" / "log").read_text() == "entries"
+    assert node.secret_file.read_text() == secret
+    assert not list(node.folder.glob("*.converting"))
+
+
+def test_conversion_without_space_or_a_stable_key_changes_nothing(node, image, tmp_path):
+    command = "head -c 32 /dev/urandom | base64"
+    assert "different key" in cli("encryption", "enable", "--key-command", command, code=1)
+    assert "inside" in cli("encryption", "enable", "--key-file", key_file(node.data), code=1)
+    once = f"test ! -e {node.folder}/data.converting && cat {key_file(tmp_path)}"
+    assert "exited with code 1" in cli("encryption", "enable", "--key-command", once, code=1)
+    assert (node.data / "journal" / "log").read_text() == "entries"
+    fill(image.folder / "ballast")
+    assert "are free" in cli("encryption", "enable", "--key-file", key_file(tmp_path), code=1)
+    assert cli("encryption", "status", "--local") == "unencrypted"
+
+
+def test_copy_keeps_owners_and_links_and_damage_is_detected(tmp_path):
+    source, target = tmp_path / "source", tmp_path / "target"
+    source.mkdir()
+    (source / "file").write_text("right")
+    os.chown(source / "file", 1234, 1234)
+    (source / "hard").hardlink_to(source / "file")
+    (source / "soft").symlink_to("missing")
+    tree.copy(source, target)
+    tree.verify(source, target)
+    assert (target / "hard").samefile(target / "file")
+    assert (target / "file").stat().st_uid == 1234
+    (target / "file").write_text("wrong")
+    with pytest.raises(OSError, match="differs"):
+        tree.verify(source, target)

@@ -1,0 +1,37 @@
+"""`fs sync` compared with rsync."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from raftos.client.files.excludes import Excludes
+from raftos.client.files.trees import scan_local
+from tests.deploy.tools import output, program
+from tests.trees import write
+from tools.markdown import ROOT
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
+
+PATTERNS = r"""
+*.o /*.o b b/ /b a/b /a/b/ a/* /a/*.o a/** a/*** **/b /**/b a/**/x.o a**o ?.o [ab] [!a] [^a-b].o
+*[[:digit:]]* r\[1] r[1] r[[]1[]] * */ .* / a?b [+-] b/***
+"""
+
+
+def test_source_tree_survives_a_round_trip(node, tmp_path):
+    source = shutil.copytree(ROOT / "raftos", tmp_path / "source")
+    (source / "empty").mkdir(0o750)
+    for arguments in ((str(source), "/source"), ("--down", "/source", f"{tmp_path}/back")):
+        assert node.cli("fs", "sync", *arguments).exit_code == 0
+    rsync = program("rsync", "rsync")
+    assert output(rsync, "-rptn", "--checksum", "--delete", "-i", f"{source}/", f"{tmp_path}/back/") == ""
+
+
+@pytest.mark.parametrize("pattern", PATTERNS.split())
+def test_exclude_matches_rsync(tmp_path, monkeypatch, pattern):
+    monkeypatch.chdir(tmp_path)
+    write(dict.fromkeys(["x.o", "b", "a/x.o", "a/b/x.o", "c/a/b", "r[1]", "r1", ".git/x", "-"], ""))
+    listed = output(program("rsync", "rsync"), "-rn", "--out-format=/%f", "--exclude", pattern, "./", "copy")
+    expected = {line for line in listed.splitlines() if line.startswith("/")} - {"/."}
+    assert scan_local(Path(), Excludes([pattern]), follow=True).nodes.keys() - {""} == expected

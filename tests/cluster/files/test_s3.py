@@ -1,0 +1,150 @@
+"""Programs that speak S3, while a member dies under them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from io import BytesIO
+from pathlib import Path
+from threading import Timer
+
+import boto3
+import pytest
+from boto3.s3.transfer import TransferConfig
+
+from raftos_cli.dev.cluster import Member
+from tests.cluster.harness.daemons import Cluster
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
+
+MIB = 1024 * 1024
+
+
+@pytest.fixture
+def keys(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Member:
+    """The keys of the administrator in the environment; the member that is spoken to, which is a follower."""
+    member = cluster.followers()[0]
+    with cluster.client(member) as client:
+        found = client.access.s3_keys()
+        authority = client.access.authority()
+    monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)
+    if authority:
+        bundle = tmp_path / "authority.pem"
+        bundle.write_text(authority)
+        monkeypatch.setenv("AWS_CA_BUNDLE", str(bundle))
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", found.access_key)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", found.secret_key)
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", found.endpoint)
+    return member
+
+
+def test_an_upload_in_parts_outlives_the_leader(cluster: Cluster, keys: Member) -> None:
+    """And another member has it."""
+    body = os.urandom(60 * MIB)
+    s3 = boto3.client("s3")
+    s3.create_bucket(Bucket="docs")
+    kill = Timer(0.3, cluster.kill, [cluster.leader()])
+    kill.start()
+    s3.upload_fileobj(BytesIO(body), "docs", "big", Config=TransferConfig(multipart_chunksize=8 * MIB))
+    kill.join()
+    other = next(each for each in cluster.members if each is not keys and cluster.is_running(each))
+    with cluster.client(other) as client:
+        assert client.files.cat("/docs/big") == body
+
+
+def test_fsspec_keeps_tables_and_trees(keys: Member) -> None:
+    """s3fs writes in parts, reads by ranges, appends, copies, and leaves nothing behind."""
+    s3fs = pytest.importorskip("s3fs", reason="`tox -e s3` has it")
+    space = s3fs.S3FileSystem()
+    body = os.urandom(11 * MIB)
+    space.mkdir("lake")
+    with space.open("lake/big", "wb", block_size=5 * MIB) as file:
+        file.write(body)
+    with space.open("lake/big", "rb", block_size=MIB) as file:
+        file.seek(-10, os.SEEK_END)
+        assert file.read() == body[-10:]
+        file.seek(6 * MIB - 1)
+        assert file.read(2) == body[6 * MIB - 1 : 6 * MIB + 1]
+    with space.open("lake/big", "ab") as file:  # The old bytes become a part without travelling.
+        file.write(b"tail")
+    space.pipe({f"lake/a/{number}": b"%d" % number for number in range(20)})
+    assert space.cat("lake/big") == body + b"tail"
+    assert len(space.find("lake")) == 21
+    with pytest.raises(OSError, match="exists"):
+        space.pipe_file("lake/a/1", b"other", mode="create")
+    space.mv("lake/a/1", "lake/b/1")
+    assert (space.exists("lake/a/1"), space.cat("lake/b/1")) == (False, b"1")
+    space.rm("lake", recursive=True)
+    assert not space.exists("lake")
+
+
+@pytest.mark.skipif(not shutil.which("s3cmd"), reason="needs s3cmd")
+def test_s3cmd_syncs_there_and_back(keys: Member, tmp_path: Path) -> None:
+    """With a file that goes in parts; a bucket that is not empty stays."""
+    _, _, host = os.environ["AWS_ENDPOINT_URL_S3"].partition("://")
+    authority = os.environ.get("AWS_CA_BUNDLE")
+    tree = tmp_path / "tree"
+    (tree / "below").mkdir(parents=True)
+    (tree / "below" / "small ü").write_bytes(b"small")
+    (tree / "big").write_bytes(os.urandom(16 * MIB))
+
+    def run(*arguments: str) -> subprocess.CompletedProcess[str]:
+        options = ["--config", os.devnull, f"--host={host}", f"--host-bucket={host}"]
+        options += ["--ssl", f"--ca-certs={authority}"] if authority else ["--no-ssl"]
+        return subprocess.run(
+            ["s3cmd", *options, *arguments], capture_output=True, text=True, check=False, cwd=tmp_path
+        )
+
+    assert run("mb", "s3://cmd").returncode == 0
+    there = run("sync", "tree/", "s3://cmd/tree/")
+    assert there.returncode == 0, there.stderr
+    assert "upload" not in run("sync", "tree/", "s3://cmd/tree/").stdout
+    assert run("sync", "s3://cmd/tree/", "back/").returncode == 0
+    subprocess.run(["diff", "-r", "tree", "back"], check=True, cwd=tmp_path)
+    assert "BucketNotEmpty" in run("rb", "s3://cmd").stderr
+    assert run("del", "--recursive", "--force", "s3://cmd/").returncode == 0
+    assert run("rb", "s3://cmd").returncode == 0
+
+
+@pytest.mark.skipif(
+    not shutil.which("restic") or not shutil.which("rclone"), reason="needs rclone and restic"
+)
+def test_rclone_and_restic_go_on_without_a_member(cluster: Cluster, keys: Member, tmp_path: Path) -> None:
+    """A second sync copies nothing, and what is restored is what was backed up."""
+    tree = tmp_path / "tree"
+    shutil.copytree(Path(__file__).parents[2] / "unit", tree, ignore=shutil.ignore_patterns("__pycache__"))
+    endpoint = os.environ["AWS_ENDPOINT_URL_S3"]
+    settings = {"TYPE": "s3", "PROVIDER": "Other", "ENV_AUTH": "true", "ENDPOINT": endpoint}
+    environment = os.environ | {f"RCLONE_CONFIG_R_{name}": value for name, value in settings.items()}
+    environment |= {
+        "RESTIC_PASSWORD": "x",
+        "RESTIC_REPOSITORY": f"s3:{endpoint}/backups",
+        "HOME": str(tmp_path),
+    }
+    authority = environment.pop("AWS_CA_BUNDLE", None)  # It stops some versions of rclone.
+    believing = {"rclone": ["--ca-cert", authority], "restic": ["--cacert", authority]} if authority else {}
+
+    def run(*command: str) -> str:
+        done = subprocess.run(
+            [*command, *believing.get(command[0], [])],
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
+            cwd=tmp_path,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout + done.stderr
+
+    run("restic", "init")
+    kill = Timer(0.5, cluster.kill, [next(each for each in cluster.members if each is not keys)])
+    kill.start()
+    run("rclone", "sync", "tree", "r:docs/tree")
+    run("restic", "backup", "tree")
+    kill.join()
+    assert "nothing to transfer" in run("rclone", "sync", "-v", "tree", "r:docs/tree")
+    assert "no errors" in run("restic", "check", "--read-data")
+    run("restic", "restore", "latest", "--target", "back")
+    run("diff", "-r", "tree", "back/tree")

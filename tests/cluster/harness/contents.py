@@ -1,0 +1,163 @@
+"""Writers of files against real daemons, and the reckoning: all that was acknowledged is there, everywhere.
+
+Each writer has paths of its own and takes one step after the other, so it is known what may be at each: the
+last acknowledged content, or one of those whose outcome is not known. All share a few contents, which are
+deleted and stored again all the time.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import json
+import random
+import threading
+import time
+from pathlib import Path
+from typing import Any, Self
+
+from raftos_cli.dev.cluster import Member
+from tests.cluster.harness.daemons import Cluster, wait_until
+
+URL = "/v1/files/content"
+SIZES = (0, 900, 70_000, 5_000_000)
+GONE = "gone"
+"""In the place of a hash: there is no such file."""
+CLEAN_S = 60.0
+
+
+def content_of(seed: int, size: int) -> bytes:
+    return random.Random(seed).randbytes(size)
+
+
+def put(cluster: Cluster, member: Member, path: str, content: bytes) -> dict[str, Any]:
+    """Make a file; fails if it is not acknowledged."""
+    answer = cluster.request(member, URL + path, content, method="PUT")
+    assert answer.status == 200, answer.body
+    found: dict[str, Any] = answer.json
+    return found
+
+
+def look(cluster: Cluster, member: Member, path: str) -> str:
+    """The SHA-256 of a file as one member sends it, or GONE."""
+    answer = cluster.request(member, URL + path)
+    if answer.status == 404:
+        return GONE
+    assert answer.status == 200, answer.body
+    return hashlib.sha256(answer.body).hexdigest()
+
+
+def report(cluster: Cluster, member: Member) -> dict[str, Any]:
+    """The answer of `fs fsck`; empty if there is none yet."""
+    answer = cluster.request(member, "/v1/files/check", b"{}")
+    found: dict[str, Any] = answer.json if answer.status == 200 else {}
+    return found
+
+
+def wait_clean(cluster: Cluster, member: Member, limit_s: float = CLEAN_S) -> None:
+    """Wait until every file has all its copies."""
+    last: dict[str, Any] = {}
+
+    def is_clean() -> bool:
+        last.update(report(cluster, member))
+        time.sleep(0.2)
+        return last.get("clean", False) is True
+
+    try:
+        wait_until("all copies are there", is_clean, limit_s)
+    except AssertionError as error:
+        raise AssertionError(f"{error}: {last}") from None
+
+
+def folder_of(cluster: Cluster, member: Member) -> Path:
+    """The chunks of a member."""
+    return cluster.dev.home(member).data / "files"
+
+
+def flip(file: Path, at: int) -> None:
+    """Turn one bit of a file over."""
+    with file.open("r+b") as opened:
+        opened.seek(at)
+        [byte] = opened.read(1)
+        opened.seek(at)
+        opened.write(bytes([byte ^ 1]))
+
+
+class FileWriters:
+    """`with FileWriters(cluster, seed) as writers:`; they write until the block ends."""
+
+    def __init__(self, cluster: Cluster, seed: int, writers: int = 3) -> None:
+        self._cluster = cluster
+        self._stopping = threading.Event()
+        self._contents = [content_of(number, size) for number, size in enumerate(SIZES * 2)]
+        self._wrong: list[str] = []
+        self.possible: dict[str, set[str]] = {}
+        """By path, the hashes of all that may be there."""
+        self.acknowledged = 0
+        self._threads = [
+            threading.Thread(target=self._write, args=(number, random.Random(f"{seed} {number}")))
+            for number in range(writers)
+        ]
+
+    def __enter__(self) -> Self:
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopping.set()
+        for thread in self._threads:
+            thread.join()
+
+    def progress(self, steps: int) -> None:
+        """Wait until so many more changes are acknowledged."""
+        goal = self.acknowledged + steps
+        wait_until("files are written", lambda: self.acknowledged >= goal)
+
+    def _write(self, number: int, dice: random.Random) -> None:
+        while not self._stopping.is_set():
+            path = f"/w{number}/{dice.randrange(4)}"
+            if dice.random() < 0.2:
+                self._move(path, f"/w{number}/{dice.randrange(4)}", dice.choice(self._cluster.members))
+                continue
+            content = dice.choice([None, *self._contents])
+            wanted = GONE if content is None else hashlib.sha256(content).hexdigest()
+            self.possible.setdefault(path, {GONE}).add(wanted)
+            member = dice.choice(self._cluster.members)
+            method = "DELETE" if content is None else "PUT"
+            try:
+                answer = self._cluster.request(member, URL + path, content, method=method)
+            except (OSError, http.client.HTTPException):
+                continue
+            if answer.status == 200 or (content is None and answer.status == 404):
+                self.possible[path] = {wanted}
+                self.acknowledged += 1
+            elif answer.status not in {503, 504}:
+                self._wrong.append(f"{method} {path}: {answer.status} {answer.body.decode()}")
+
+    def _move(self, path: str, to: str, member: Member) -> None:
+        """Rename a file over another one."""
+        if path == to:
+            return
+        before, after = self.possible.setdefault(path, {GONE}), self.possible.setdefault(to, {GONE})
+        self.possible[path], self.possible[to] = before | {GONE}, before | after
+        body = json.dumps({"path": path, "to": to, "replace": True}).encode()
+        try:
+            answer = self._cluster.request(member, "/v1/files/move", body)
+        except (OSError, http.client.HTTPException):
+            return
+        if answer.status == 200:
+            self.possible[path], self.possible[to] = {GONE}, before - {GONE}
+            self.acknowledged += 1
+        elif answer.status == 404:
+            self.possible[path], self.possible[to] = {GONE}, after
+        elif answer.status not in {503, 504}:
+            self._wrong.append(f"move {path} {to}: {answer.status} {answer.body.decode()}")
+
+    def check(self, *members: Member) -> None:
+        """Every path has a content that it may have, and the same one at each member."""
+        assert not self._wrong
+        for path, possible in self.possible.items():
+            found = {look(self._cluster, member, path) for member in members or self._cluster.members}
+            assert len(found) == 1, (path, found)
+            assert found <= possible, path

@@ -1,0 +1,93 @@
+"""Members that are started with `raftos start` on loopback, each in its own directory."""
+
+import os
+import secrets
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from raftos.client import Client
+from raftos.errors import RaftosError
+from raftos.security import keys
+from raftos.security.certificates import Authority
+from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.gateway import free_port
+
+RAFTOS = Path(sys.executable).with_name("raftos")
+
+
+def free_pair():
+    """A port, with the next one free for peers."""
+    while True:
+        with suppress(OSError), socket.socket() as probe:
+            probe.bind(("127.0.0.1", (port := free_port()) + 1))
+            return port
+
+
+class Hosts:
+    """The first three are the seeds. Without `seeds` they only bootstrap, and are then ordinary members."""
+
+    def __init__(self, folder, count):
+        self.folder, self.processes = folder, {}
+        self.addresses = [f"127.0.0.1:{free_pair()}" for _ in range(count)]
+        self.seeds = self.addresses[:3]
+        folder.mkdir(exist_ok=True)
+        (folder / "secret").touch(0o600)
+        (folder / "secret").write_text((secret := secrets.token_bytes(32)).hex())
+        self.token = str(keys.administrator(secret, keys.pin_of(Authority(secret).pem)))
+        clean = {name: value for name, value in os.environ.items() if not name.startswith("RAFTOS_")}
+        self.environment = clean | {
+            "RAFTOS_HOME": str(folder / "home"),
+            "RAFTOS_TOKEN": self.token,
+            "RAFTOS_TASKS": "false",
+        }
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.kill(*self.processes)
+
+    def directory(self, number):
+        return self.folder / f"n{number}"
+
+    def url(self, number):
+        return f"https://{self.addresses[number]}"
+
+    def start(self, number, *options, seeds=True):
+        address = self.addresses[number]
+        if seeds:
+            options += ("--seeds", ",".join(self.seeds), "--secret-file", self.folder / "secret")
+            options += ("--listen", address, "--advertise", address, "--name", f"n{number}")
+        with ExitStack() as stack:
+            self.processes[number] = subprocess.Popen(
+                [RAFTOS, "start", "--data-dir", self.directory(number), *options],
+                env=self.environment,
+                stdout=subprocess.DEVNULL,
+                stderr=stack.enter_context((self.folder / f"n{number}.log").open("ab")),
+            )
+
+    def kill(self, *numbers):
+        for number in numbers:
+            with self.processes.pop(number) as process:
+                process.kill()
+
+    def run(self, *arguments, through=0, stdin=""):
+        environment = self.environment | {"RAFTOS_ENDPOINTS": self.url(through)}
+        return subprocess.run(
+            [RAFTOS, *arguments], env=environment, input=stdin, capture_output=True, text=True, check=False
+        )
+
+    def client(self, number=0):
+        return Client([self.url(number)], token=self.token, timeout_s=20)
+
+    def wait_for_voters(self, count, through=0):
+        def have_joined():
+            with suppress(RaftosError), self.client(through) as client:
+                known = client.members.show().items
+                return [(each.role, each.state) for each in known] == [("voter", "alive")] * count
+            return False
+
+        wait_until(f"{count} members vote", have_joined, 90)
