@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterable
 
 from raftos.state.storage import is_damage
+
+_UNCHECKED = "attempt to write a readonly database"
+"""SQLite 3.44.0 to 3.45.0 cannot check a search index on a read-only connection, and lists that as a fault."""
 
 
 def find_damage(db: sqlite3.Connection) -> str | None:
     """The first structural fault of a database, or None. Raises sqlite3.Error if it cannot be read now."""
     try:
-        [(verdict,)] = db.execute("PRAGMA integrity_check(1)")
+        verdicts = [str(verdict) for (verdict,) in db.execute("PRAGMA integrity_check(2)")]
     except sqlite3.DatabaseError as error:
         if not is_damage(error):
             raise
         return str(error)
-    return None if verdict == "ok" else str(verdict).splitlines()[-1]
+    return first_fault(verdicts)
+
+
+def first_fault(verdicts: Iterable[str]) -> str | None:
+    """The first result of `PRAGMA integrity_check` that means damage."""
+    faults = (each for each in verdicts if each != "ok" and not each.endswith(_UNCHECKED))
+    return next((each.splitlines()[-1] for each in faults), None)

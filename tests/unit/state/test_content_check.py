@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from raftos.state import db_files, digest, storage
+from raftos.state import db_files, digest, integrity, storage
 from raftos.state.domains import chat, kv
 from raftos.state.machine import CannotApply
 
@@ -95,3 +95,13 @@ def test_checkpoint_moves_nothing_if_the_log_restarts_as_it_begins(feeder, monke
     feeder.machine.checkpoint()
     [(frames, moved)] = moves
     assert (frames > 0, moved) == (True, 0)
+
+
+@pytest.mark.parametrize("faults", [[], ["row 1 missing from index"]])
+def test_search_index_that_sqlite_3_44_cannot_check_is_not_damage(faults):
+    """That version's verdict on every intact state that is opened read-only."""
+    unchecked = (
+        "unable to validate the inverted index for FTS5 table main.chat_search: "
+        "attempt to write a readonly database"
+    )
+    assert integrity.first_fault([unchecked, *faults]) == next(iter(faults), None)
