@@ -18,6 +18,7 @@ from raftos.levels import RECOVERY_SINCE
 from raftos.state.command import encode_entry
 from raftos.state.domain import Context
 from raftos.state.domains import access, etcd
+from raftos.state.domains.access import principals
 from raftos.state.domains.triggers import records
 from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, ROW_BYTES, STATE_BYTES
 
@@ -30,6 +31,8 @@ MAX_FLOOR = 2**43 - 2**39
 """A task's key is `revision << 20`, in 63 bits. The clock reaches this in 2077."""
 SKIPPED = 1_000_000_000
 """The step if the clock is wrong, as etcd's documentation advises: a week of 1,600 writes per second."""
+SKIPPED_PRINCIPALS = 10_000
+"""A principal's number selects a uid, and that range is too small to follow the clock."""
 
 
 def recovery_entry(wall_ms: int) -> bytes:
@@ -51,6 +54,7 @@ def apply_recovery(db: sqlite3.Connection, context: Context, time_ms: int, wall_
     if context.level < RECOVERY_SINCE:  # The only voter runs this version; older ones must not follow it.
         context.enable(RECOVERY_SINCE)
     _raise_revisions(db, context, wall_ms)
+    context.counts[principals.ISSUED] += SKIPPED_PRINCIPALS
     if is_restore:
         context.counts[RESTORED] = 0
         _age_tokens(db, context, wall_ms - max(time_ms, context.time_ms) - context.counts[CLOCK_AHEAD])

@@ -237,11 +237,22 @@ def account_of(order: Order) -> User:
     if order.uid is None or order.home is None:
         return user(order.user)
     account = User(order.user or str(order.uid), order.uid, order.uid, [], order.home)
-    try:
+    with suppress(FileExistsError):
         make_scratch(order.home, account)
-    except FileExistsError:
-        os.chown(order.home, order.uid, order.uid, follow_symlinks=False)
+    os.chown(order.home, order.uid, order.uid, follow_symlinks=False)
+    _lock_other_homes(order.home, order.uid)
     return account
+
+
+def _lock_other_homes(home: str, uid: int) -> None:
+    """A restored cluster can issue a uid again. The previous principal's home then goes to root."""
+    homes, name = os.path.split(home)
+    prefix = f"{name.partition('-')[0]}-"
+    for other in os.listdir(homes):
+        path = os.path.join(homes, other)
+        if other != name and other.startswith(prefix) and os.lstat(path).st_uid == uid:
+            os.chown(path, 0, 0, follow_symlinks=False)
+            os.chmod(path, 0o700)
 
 
 def make_scratch(folder: str, of: User) -> None:

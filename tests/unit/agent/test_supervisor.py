@@ -93,6 +93,24 @@ async def test_a_command_works_only_where_its_user_may_get_to(tmp_path: Path) ->
         assert machine.printed(run) == b"/usr/bin\n"
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")
+async def test_reissued_uid_cannot_read_the_home_of_its_previous_principal(tmp_path: Path) -> None:
+    with TemporaryDirectory(dir="/tmp") as homes:
+        Path(homes).chmod(0o711)
+        ann, bob = f"{homes}/7-aaaa", f"{homes}/7-bbbb"
+        async with kept(tmp_path) as machine:
+
+            async def succeeds(home: str, script: str) -> bool:
+                run = machine.start("sh", "-c", script, uid=60_007, home=home, folder="/")
+                return (await machine.end(run)).exit_code == 0
+
+            assert await succeeds(ann, f"echo a >{ann}/file; chmod 755 {ann}")
+            assert await succeeds(bob, f"echo b >{bob}/file")
+            assert not await succeeds(bob, f"cat {ann}/file")
+            assert await succeeds(ann, f"cat {ann}/file")
+            assert not await succeeds(ann, f"cat {bob}/file")
+
+
 def _made(folder: Path) -> Path:
     folder.mkdir()
     return folder

@@ -4,6 +4,7 @@ import pytest
 
 from raftos.state import recovery
 from raftos.state.domains import etcd, kv, tasks
+from raftos.state.domains.access import Origin, PutUser, principals
 from raftos.state.limits import MAX_INTEGER
 from tests.unit.enabling import enabled
 
@@ -20,3 +21,15 @@ def test_ids_rise_and_stay_in_range_whatever_the_clock_shows(feeder, years):
     assert before + recovery.SKIPPED < revision < MAX_INTEGER >> 8
     assert feeder.ok(write)["revision"] > etcd_before + recovery.SKIPPED
     assert int(feeder.ok(tasks.Submit(tasks.Spec(("true",))))["id"]) == revision + 2
+
+
+def test_new_principal_skips_the_numbers_of_the_lost_history(feeder):
+    def number_of(name):
+        feeder.ok(PutUser(name, "admin"))
+        feeder.ok(tasks.Submit(tasks.Spec(("true",)), origin=Origin(f"user:{name}")))
+        return principals.number_of(feeder.machine._db, f"user:{name}")
+
+    enabled(feeder.machine)
+    assert number_of("ann") == 1
+    feeder.apply(recovery.recovery_entry(recovery.EPOCH_MS + YEAR_MS))
+    assert (number_of("ann"), number_of("bob")) == (1, 10_002)
