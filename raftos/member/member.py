@@ -103,6 +103,7 @@ class Member:
         )
         self.submit, self.submit_own = writes.submit, writes.submit_own
         self.report_store: Callable[[], StoreReport | None] = lambda: None
+        self.restore_problem: Callable[[], str | None] = lambda: None
         """Says how the chunks do that this member keeps."""
         self.beacons = beacons.Beacons(config.member_id, consensus)
         self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus, config.cluster_id)
@@ -210,6 +211,7 @@ class Member:
             stamps=list(self.machine.stamps),
             lagging=dict(self.monitor.heard.lagging),
             store=self.report_store(),
+            restore_problem=self.restore_problem(),
             machines=self.agent_relay.machines(),
             secret_key=self._secret_key_problem(),
             digests=list(self.content_check.digests),

@@ -134,19 +134,17 @@ def _find_and_serve(start: Start) -> None:
     user_of(preview)  # Reject an unknown user before joining a cluster.
     configure_logs(preview.log_level, start.name)
     with closing(Port(start.listen)) as port:
-        config = uvloop.run(find_cluster(start, port))
+        config = uvloop.run(find_cluster(start, folder, port))
         if config is not None:
-            _serve(folder.config_file, folder.effective(config), key, port, folder.belongs)
+            _serve(folder.config_file, folder.effective(config), key, port, folder)
 
 
-def _serve(
-    file: Path, config: Config, key: bytes | None, port: Port, belongs: Callable[[], None] | None = None
-) -> None:
+def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Folder | None = None) -> None:
     configure_logs(config.log_level, config.name)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_many_connections()
     with protected(file, config, key):
-        uvloop.run(run(config, JournalMarker(file, config), port, belongs, key))
+        uvloop.run(run(config, JournalMarker(file, config), port, folder, key))
 
 
 def _allow_many_connections() -> None:
@@ -159,13 +157,12 @@ async def run(
     config: Config,
     begun: JournalMarker,
     port: Port,
-    belongs: Callable[[], None] | None = None,
+    folder: Folder | None = None,
     key: bytes | None = None,
 ) -> None:
     """Serve until SIGTERM or SIGINT. Raises StartupError, or Fault when this member may not go on.
 
-    `belongs()` is called once the cluster has taken this member for one of its own. `key` is the data
-    key of an encrypted node.
+    `folder` is that of a member with seeds. `key` is the data key of an encrypted node.
     """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -174,10 +171,10 @@ async def run(
     user_of(config)  # It may refuse the configuration, and nothing has been written yet.
     with DataDirectory(config) as directory, port.take() as listener:
         directory.claim()
-        async with running(config, secrets, directory, listener, begun, key) as driver:
+        async with running(config, secrets, directory, listener, begun, key, folder) as driver:
             gc.freeze()  # What the start made stays; the collector need not look at it again.
             _log.info("serving", api=config.api_address, peers=config.peer_address)
-            belonging = asyncio.create_task(_note_belonging(driver, belongs)) if belongs else None
+            belonging = asyncio.create_task(_note_belonging(driver, folder.belongs)) if folder else None
             try:
                 await _until(stop, driver.failed)
             except Expelled as removed:
@@ -206,6 +203,7 @@ async def running(
     listener: socket.socket,
     begun: JournalMarker,
     key: bytes | None = None,
+    folder: Folder | None = None,
 ) -> AsyncIterator[Driver]:
     """All parts of one member, started in order and stopped in reverse."""
     path, (host, port) = directory.path, listener.getsockname()[:2]
@@ -238,6 +236,7 @@ async def running(
             credentials=Credentials(secrets, accept_secret=not config.tls),
         )
         stack.callback(member.close)
+        member.restore_problem = lambda: folder.restore_problem if folder else None
         renew, audit = certificates.renew if certificates else None, Audit(member, refusals.counts)
         background = Background(member, probe, renew, audit, Scanner(member, opened))
         await driver.start()
@@ -250,16 +249,13 @@ async def running(
         files = _open_files(member, path / "files", access, key)
         s3 = Gateway(member, files, refusals)
         app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)
-        server = Server(app, listener, certificates.api if certificates else None)
+        api_tls = certificates.api if certificates else None
+        server = Server(app, listener, api_tls)
         server.start()
         stack.push_async_callback(server.close)
         files.start()
         stack.push_async_callback(files.stop)
-        await stack.enter_async_context(
-            etcd.served(
-                member, foreign, refusals, pin_of(authority), certificates.api if certificates else None
-            )
-        )
+        await stack.enter_async_context(etcd.served(member, foreign, refusals, pin_of(authority), api_tls))
         await stack.enter_async_context(_dns(member))
         background.start()
         stack.push_async_callback(background.stop)

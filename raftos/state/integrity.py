@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from raftos.state.storage import is_damage
 
 _UNCHECKED = "attempt to write a readonly database"
-"""SQLite 3.44.0 to 3.45.0 cannot check a search index on a read-only connection, and lists that as a fault."""
+"""SQLite 3.44.0 to 3.45.0 cannot check a search index on a read-only connection, and calls that a fault."""
 
 
 def find_damage(db: sqlite3.Connection) -> str | None:

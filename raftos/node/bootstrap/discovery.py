@@ -63,13 +63,12 @@ STRANGERS_S = 3.0
 _log = structlog.get_logger(__name__)
 
 
-async def find_cluster(start: Start, port: Port) -> Config | None:
+async def find_cluster(start: Start, folder: Folder, port: Port) -> Config | None:
     """The configuration of the member to run; None if it was told to stop. Raises StartupError."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     secrets = read_secrets(Path(start.secret_file))
-    folder = Folder(start)
     with folder.exclusively():
         search = asyncio.create_task(_search(start, secrets, folder, port))
         stopped = asyncio.create_task(stop.wait())

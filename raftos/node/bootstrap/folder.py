@@ -49,6 +49,8 @@ class Folder:
         self.data = self._path / "data"
         self.config_file = self._path / "member.json"
         self._restore_file = self._path / "restore.json"
+        self.restore_problem: str | None = None
+        """Why the last attempt to restore the file contents failed."""
 
     @contextmanager
     def exclusively(self) -> Iterator[None]:

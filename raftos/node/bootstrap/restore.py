@@ -7,6 +7,7 @@ contents. `restore.json` exists from before the first step until after the last,
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import tempfile
 import threading
 import time
@@ -29,6 +30,7 @@ from raftos.rpc.cluster import MEMBERS, ShowMembers
 
 CALL_S = 60.0
 FIRST_RETRY_S, MAX_RETRY_S = 0.5, 300.0
+_NOT_JOINED = "some seeds have not joined yet"
 
 _log = structlog.get_logger(__name__)
 
@@ -56,10 +58,11 @@ def start_sending_contents(restore: Restore, folder: Folder, access: Target, see
         pause_s = FIRST_RETRY_S
         while True:
             try:
-                asyncio.run(_send(restore, access, seeds))
+                asyncio.run(_send(restore, folder, access, seeds))
                 folder.end_restore()
-            except RaftosError as error:
-                _log.warning("the restore is not finished, and is retried", reason=error.message)
+            except (RaftosError, OSError, sqlite3.Error) as error:
+                folder.restore_problem = str(error)
+                _log.warning("the restore is not finished, and is retried", reason=str(error))
                 time.sleep(pause_s)
                 pause_s = min(2 * pause_s, MAX_RETRY_S)
             except RuntimeError:  # No new thread can be started while the process exits.
@@ -67,18 +70,21 @@ def start_sending_contents(restore: Restore, folder: Folder, access: Target, see
                     raise
                 return
             else:
+                folder.restore_problem = None
                 _log.info("the restore is finished", paused=restore.paused)
                 return
 
     threading.Thread(target=run, name="raftos-restore", daemon=True).start()
 
 
-async def _send(restore: Restore, access: Target, seeds: int) -> None:
+async def _send(restore: Restore, folder: Folder, access: Target, seeds: int) -> None:
     core = Core(access, timeout_s=CALL_S, attempt_timeout_s=CALL_S)
     try:
         known = (await core.ask(MEMBERS, ShowMembers())).items
         if sum(each.role == "voter" for each in known) < seeds:
-            raise NotReady("some seeds have not joined yet")
+            raise NotReady(_NOT_JOINED)
+        if folder.restore_problem == _NOT_JOINED:
+            folder.restore_problem = None
         await AsyncBackup(core).restore_contents(
             restore.target, passphrase=read_passphrase(restore.passphrase_file), paused=restore.paused
         )

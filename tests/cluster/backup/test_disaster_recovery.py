@@ -133,3 +133,28 @@ def test_empty_seeds_restore_in_one_step_through_kills_and_only_once(tmp_path):
         hosts.wait_for_voters(3)
         with hosts.client() as client:
             assert client.kv.get("key").value == b"newer"
+
+
+def test_restore_that_cannot_send_the_contents_raises_an_alarm_until_it_can(tmp_path):
+    target = tmp_path / "target"
+    with Hosts(tmp_path, 1) as hosts:
+        hosts.start(0)
+        hosts.wait_for_voters(1)
+        with hosts.client() as client:
+            client.files.put("/file", os.urandom(100_000))
+            client.backup.create(target)
+        hosts.kill(0)
+        shutil.rmtree(hosts.directory(0))
+        hosts.start(0, "--restore-from", target)
+        wait_until("the state is restored", (hosts.directory(0) / "restore.json").exists, 60)
+        target.rename(tmp_path / "unmounted")
+        hosts.wait_for_voters(1)
+        with hosts.client() as client:
+
+            def is_raised():
+                return any("the restore is not finished" in str(each) for each in client.status().alarms)
+
+            wait_until("the alarm is raised", is_raised, 20)
+            (tmp_path / "unmounted").rename(target)
+            wait_until("the alarm ends", lambda: not is_raised(), 90)
+            assert len(client.files.cat("/file")) == 100_000

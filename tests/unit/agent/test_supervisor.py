@@ -96,7 +96,7 @@ async def test_a_command_works_only_where_its_user_may_get_to(tmp_path: Path) ->
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")
 async def test_reissued_uid_cannot_read_the_home_of_its_previous_principal(tmp_path: Path) -> None:
     with TemporaryDirectory(dir="/tmp") as homes:
-        Path(homes).chmod(0o711)
+        await asyncio.to_thread(os.chmod, homes, 0o711)
         ann, bob = f"{homes}/7-aaaa", f"{homes}/7-bbbb"
         async with kept(tmp_path) as machine:
 
