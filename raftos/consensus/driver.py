@@ -377,12 +377,12 @@ class Driver:
             self._apply()
 
     def _tell_role(self) -> None:
-        present = (self._replica.role, self._replica.core.term)
-        if present != self._last_role:
-            log.info("role changed", role=str(present[0]), term=present[1], leader=self._replica.core.leader)
-            self._last_role = present
+        role, term = self._replica.role, self._replica.core.term
+        if (role, term) != self._last_role:
+            log.info("role changed", role=str(role), term=term, leader=self._replica.core.leader)
+            self._last_role = role, term
             for listener in self._role_listeners:
-                listener(*present)
+                listener(role, term)
 
     def _fail(self, failure: Exception) -> None:
         log.critical("this member stops: going on could lose data", reason=str(failure), exc_info=failure)

@@ -25,6 +25,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from itertools import islice
 from math import log
+from typing import NamedTuple
 
 from raftos.control.view import View
 from raftos.levels import FILES_SINCE
@@ -50,8 +51,13 @@ MOST_PLACED = 4 * MAX_PLACED
 MOST_MOVING = 64
 """Groups that are exchanged at a time although nobody is missing."""
 
-Standing = tuple[str, str, int]
-"""A member, its zone and its capacity."""
+
+class Candidate(NamedTuple):
+    """A member that can hold replicas."""
+
+    member: str
+    zone: str
+    capacity_bytes: int
 
 
 @dataclass(frozen=True)
@@ -170,7 +176,7 @@ class _Round:
         self._silent = situation.silent
         self._ranks = _ranked(
             tuple(
-                (store.member, store.zone, store.capacity_bytes)
+                Candidate(store.member, store.zone, store.capacity_bytes)
                 for store in situation.stores
                 if not store.leaving and store.member not in self._silent
             )
@@ -271,17 +277,17 @@ class _Round:
 
 
 @lru_cache(maxsize=4)
-def _ranked(members: tuple[Standing, ...]) -> list[tuple[str, ...]]:
+def _ranked(members: tuple[Candidate, ...]) -> list[tuple[str, ...]]:
     """By group, all members: those that are to hold it first."""
     return [_rank(group, members) for group in range(GROUPS)]
 
 
-def _rank(group: int, members: tuple[Standing, ...]) -> tuple[str, ...]:
-    rest = sorted(members, key=lambda each: (_distance(group, each[0], each[2]), each[0]))
-    ranked: list[Standing] = []
+def _rank(group: int, members: tuple[Candidate, ...]) -> tuple[str, ...]:
+    rest = sorted(members, key=lambda each: (_distance(group, each.member, each.capacity_bytes), each.member))
+    ranked: list[Candidate] = []
     while rest:
         zones = {zone for _, zone, _ in ranked}
-        chosen = next((each for each in rest if each[1] not in zones), rest[0])
+        chosen = next((each for each in rest if each.zone not in zones), rest[0])
         rest.remove(chosen)
         ranked.append(chosen)
     return tuple(member for member, _, _ in ranked)

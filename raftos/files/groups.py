@@ -96,10 +96,11 @@ class Groups:
     async def ask_cached(self, query: Query) -> Any:
         """As `ask`. Reuses the last answer if neither the query nor the state has changed since."""
         key = self._member.machine.applied_index, query
-        last = self._last_answers.get(type(query))
-        if last is None or last[0] != key:
-            last = self._last_answers[type(query)] = key, await self.ask(query)
-        return last[1]
+        last_key, result = self._last_answers.get(type(query), (None, None))
+        if last_key != key:
+            result = await self.ask(query)
+            self._last_answers[type(query)] = key, result
+        return result
 
     def only_chunk(self, piece: files.Piece) -> bytes | None:
         """The name of a segment's chunk, if it has exactly one. Raises NotReady."""

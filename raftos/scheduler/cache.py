@@ -14,7 +14,7 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -39,6 +39,15 @@ LOAD_STEPS = 10
 """Live load counts in tenths, so that a node does not change its rank with every report."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
+
+
+class Ranked(NamedTuple):
+    """An entry in the heap of nodes, least used first. It is outdated once the node has another `rank`."""
+
+    used: float
+    load: int
+    name: str
+    rank: int
 
 
 class TaskLocation(msgspec.Struct, gc=False):
@@ -163,7 +172,7 @@ class SchedulerCache:
         """A heap of times and tasks that are not placed before; some have moved on since."""
         self.asleep: set[int] = set()
         """The tasks that still rest."""
-        self.ranking: list[tuple[float, int, str, int]] = []
+        self.ranking: list[Ranked] = []
         self._used: dict[str, None] = {}
         self.changes = 0
         """Grows with whatever may give a planner something to do."""
@@ -502,9 +511,9 @@ class SchedulerCache:
         """Give a node its place in the ranking, after it changed."""
         node.rank += 1
         if node.alive and not node.draining:
-            heapq.heappush(self.ranking, (node.used(node.free), node.load, node.name, node.rank))
+            heapq.heappush(self.ranking, Ranked(node.used(node.free), node.load, node.name, node.rank))
         if len(self.ranking) > 4 * len(self.nodes) + 16:
-            self.ranking = [entry for entry in self.ranking if self.nodes[entry[2]].rank == entry[3]]
+            self.ranking = [entry for entry in self.ranking if self.nodes[entry.name].rank == entry.rank]
             heapq.heapify(self.ranking)
 
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -63,7 +63,15 @@ MAX_DEPTH = 100
 MAX_REASON_CHARACTERS = 1_000
 
 Item = TypeVar("Item")
-Key = tuple[int, int]
+
+
+class Key(NamedTuple):
+    """Identifies an attempt."""
+
+    task: int
+    attempt: int
+
+
 """A task and its attempt."""
 
 
@@ -119,7 +127,7 @@ class HeartbeatTracker:
             if sync.about is not None:
                 commands += self._register(sync.agent, sync.about)
             # By its id: whoever had its name before is somebody else.
-            held = {(task_of(each.task), each.attempt) for each in sync.held}
+            held = {Key(task_of(each.task), each.attempt) for each in sync.held}
             last = self._heard.get(sync.agent)
             if last is not None and _health(sync) != _health(last.sync):
                 self.on_health_change()
@@ -202,10 +210,12 @@ class HeartbeatTracker:
         heard = self._heard.get(sync.agent)
         is_latest = heard is not None and heard.sync is sync
         held = (
-            heard.held if heard and is_latest else {(task_of(each.task), each.attempt) for each in sync.held}
+            heard.held
+            if heard and is_latest
+            else {Key(task_of(each.task), each.attempt) for each in sync.held}
         )
-        ended = {(task_of(each.task), each.attempt) for each in sync.ends}
-        wanted = {(task_of(each.task), each.attempt) for each in sync.starts}
+        ended = {Key(task_of(each.task), each.attempt) for each in sync.ends}
+        wanted = {Key(task_of(each.task), each.attempt) for each in sync.starts}
         told = self._news(self.cache.nodes[name], held | wanted, ended)
         told = msgspec.structs.replace(
             told,
@@ -276,15 +286,15 @@ class HeartbeatTracker:
         return found
 
     def _may_run(self, name: str, key: Key) -> bool:
-        place = self.cache.places.get(key[0])
+        place = self.cache.places.get(key.task)
         return (
-            place is not None and (place.node, place.attempt, place.state) == (name, key[1], RUNNING)
+            place is not None and (place.node, place.attempt, place.state) == (name, key.attempt, RUNNING)
             and key not in self._given_up
         )  # fmt: skip
 
     def _own(self, node: Node) -> set[Key]:
         """The attempts that are the node's."""
-        return {(task, self.cache.places[task].attempt) for task in node.tasks} - self._given_up
+        return {Key(task, self.cache.places[task].attempt) for task in node.tasks} - self._given_up
 
     def _news(self, node: Node, held: set[Key], ended: set[Key]) -> Told:
         """Everything that an agent which holds these attempts, and saw those end, does not know yet."""
@@ -292,11 +302,11 @@ class HeartbeatTracker:
         stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
         new: list[Key] = []
         for key in sorted(
-            [key for key in own - ended if key not in held or places[key[0]].state == STOPPING]
+            [key for key in own - ended if key not in held or places[key.task].state == STOPPING]
         ):
-            if places[key[0]].state == STOPPING:
-                stop.append(Stop(name_of(key[0]), key[1], cancelled=True))
-            elif key not in held and self._can_send(node, key[0]):
+            if places[key.task].state == STOPPING:
+                stop.append(Stop(name_of(key.task), key.attempt, cancelled=True))
+            elif key not in held and self._can_send(node, key.task):
                 self._withheld.pop(key, None)
                 new.append(key)
         return Told(assigned=tuple(self._assigned(new, node.level)), stop=tuple(stop))
@@ -368,10 +378,10 @@ class HeartbeatTracker:
             and node.agent
             and (heard := self._heard.get(node.agent.id))
             for key in self._own(node) - heard.held
-            if not self._can_send(node, key[0])
+            if not self._can_send(node, key.task)
         }
         for key, since_s in self._withheld.items():
-            if (listened_s - since_s) * 1000 >= self._patience_ms(key[0], self.cache.places[key[0]]):
+            if (listened_s - since_s) * 1000 >= self._patience_ms(key.task, self.cache.places[key.task]):
                 self._given_up.add(key)
 
     def _listen(self, now_s: float) -> float:
@@ -381,8 +391,8 @@ class HeartbeatTracker:
         return self._listened_s
 
     def _is_open(self, key: Key) -> bool:
-        place = self.cache.places.get(key[0])
-        return place is not None and place.attempt == key[1]
+        place = self.cache.places.get(key.task)
+        return place is not None and place.attempt == key.attempt
 
     def _give_up(self, node: Node, silent_ms: float) -> None:
         for task in node.tasks:
@@ -394,7 +404,7 @@ class HeartbeatTracker:
         """Have agreed on what is given up, until it is: its agent may be back, and was told to stop it."""
         lost: defaultdict[str, list[Key]] = defaultdict(list)
         for key in sorted(self._given_up):
-            lost[self.cache.places[key[0]].node].append(key)
+            lost[self.cache.places[key.task].node].append(key)
         return [
             tasks.Lose(self._term, name, tuple(part)) for name, keys in lost.items() for part in _parts(keys)
         ]
@@ -412,7 +422,7 @@ def _health(sync: Sync) -> list[tuple[str, bool]]:
 
 
 def _attempt(key: Key) -> Attempt:
-    return Attempt(name_of(key[0]), key[1])
+    return Attempt(name_of(key.task), key.attempt)
 
 
 def _ending(node: str, ended: Ended) -> Ending:

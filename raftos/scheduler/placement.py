@@ -28,7 +28,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from itertools import chain, groupby, islice
 
-from raftos.scheduler.cache import NUMBER_BITS, LineKey, Node, Queue, SchedulerCache
+from raftos.scheduler.cache import NUMBER_BITS, LineKey, Node, Queue, Ranked, SchedulerCache
 from raftos.state.domains.tasks import Assignment, Demand, amount_of
 
 MOST_PLACED = 1_000
@@ -148,7 +148,10 @@ class _Round:
             heapq.heappush(self._heads, (-urgency, number))
 
     def next_queue(self) -> Queue | None:
-        return self._cache.queues[heapq.heappop(self._heads)[1]] if self._heads else None
+        if not self._heads:
+            return None
+        _, number = heapq.heappop(self._heads)
+        return self._cache.queues[number]
 
     def most(self, queue: Queue) -> int:
         """How many of a submission may be placed in this round."""
@@ -180,7 +183,7 @@ class _Round:
 
     def place(self, queue: Queue, count: int) -> tuple[int, bool]:
         """Place up to `count` tasks of a submission; how many found room, and whether others found none."""
-        aside: list[tuple[float, int, str, int]] = []
+        aside: list[Ranked] = []
         if (queue.demand.together or 1) == 1:
             placed, is_short = self._place_shares(queue, count, aside)
         else:
@@ -194,9 +197,7 @@ class _Round:
             heapq.heappush(self._ranking, entry)
         return placed, is_short
 
-    def _place_shares(
-        self, queue: Queue, count: int, aside: list[tuple[float, int, str, int]]
-    ) -> tuple[int, bool]:
+    def _place_shares(self, queue: Queue, count: int, aside: list[Ranked]) -> tuple[int, bool]:
         """Place up to `count` tasks, on each node its share at once: it takes one message to tell it."""
         demand, avoid, placed = queue.demand, self._cache.avoid, 0
         tasks = list(islice(self._waiting(queue), count))
@@ -263,7 +264,7 @@ class _Round:
             )
         )
 
-    def _place_all(self, tasks: list[int], demand: Demand, aside: list[tuple[float, int, str, int]]) -> bool:
+    def _place_all(self, tasks: list[int], demand: Demand, aside: list[Ranked]) -> bool:
         chosen: list[tuple[int, str]] = []
         for task in tasks:
             name = self._node_for(task, demand, aside)
@@ -277,19 +278,19 @@ class _Round:
             self._placed[name, not demand.ports].append(task)
         return True
 
-    def _node_for(self, task: int, demand: Demand, aside: list[tuple[float, int, str, int]]) -> str | None:
+    def _node_for(self, task: int, demand: Demand, aside: list[Ranked]) -> str | None:
         """The best node with room, or `WAITS`, or None.
 
         Those without room go `aside`: no task of the same submission fits there.
         """
         avoided = self._cache.avoid.get(task)
-        spared: tuple[float, int, str, int] | None = None
+        spared: Ranked | None = None
         found = None
         while self._ranking and found is None:
             entry = heapq.heappop(self._ranking)
-            name = entry[2]
+            name = entry.name
             node = self._cache.nodes[name]
-            if entry[3] != self._ranks.get(name, node.rank) or name in self._reserved:
+            if entry.rank != self._ranks.get(name, node.rank) or name in self._reserved:
                 continue
             if (
                 node.rests_until_ms > self._now_ms
@@ -304,9 +305,9 @@ class _Round:
                 found = name
         if spared is not None:
             # It is not worth waiting for another one, unless this one could not even start it.
-            can_start = not self._cache.nodes[spared[2]].failed_starts
-            if found is None and (can_start or not self._is_elsewhere(spared[2], demand)):
-                return spared[2]
+            can_start = not self._cache.nodes[spared.name].failed_starts
+            if found is None and (can_start or not self._is_elsewhere(spared.name, demand)):
+                return spared.name
             heapq.heappush(self._ranking, spared)
             return found or WAITS
         return found
@@ -329,7 +330,7 @@ class _Round:
         self._given[name] += times
         # A number of its own, so that the entry of before is skipped wherever it is.
         rank = self._ranks[name] = self._ranks.get(name, node.rank) + 1
-        heapq.heappush(self._ranking, (node.used(free), node.load, name, rank))
+        heapq.heappush(self._ranking, Ranked(node.used(free), node.load, name, rank))
 
     def reserve(self, demand: Demand) -> None:
         """Keep nodes free that lack least for this demand, as many as it needs, for the rest of the round."""

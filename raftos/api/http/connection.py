@@ -18,7 +18,7 @@ from contextlib import closing, suppress
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
-from typing import Protocol, cast
+from typing import NamedTuple, Protocol, cast
 
 import httptools
 import msgspec
@@ -39,6 +39,13 @@ HEAD_S, BODY_S, IDLE_S = 10.0, 30.0, 75.0
 """For how long a head or a body may be on its way, and a connection may be silent between two requests."""
 MAX_QUEUED_REQUESTS = 16
 """Pipelined requests that may wait on one connection before it is read no further."""
+
+
+class _Unchanged(NamedTuple):
+    """A measure of a connection's progress, and since when it has had this value."""
+
+    value: int
+    since_s: float
 
 
 class Request(msgspec.Struct):
@@ -113,9 +120,9 @@ class Connection(asyncio.Protocol):
         """The body that the parser is in, if its handler reads it."""
         self._steps = 0
         """Grows with every head and every body that begins or ends: whoever drips bytes makes no steps."""
-        self._stood = (-1, 0.0)
+        self._stood = _Unchanged(-1, 0.0)
         """The steps there were at the last look, and since when. At a new connection nobody has looked."""
-        self._unsent: tuple[int, float] | None = None
+        self._unsent: _Unchanged | None = None
         """The buffered bytes of plain responses, and since when. None if there are none, or in a stream."""
         self._writable = asyncio.Event()
         self._writable.set()
@@ -189,7 +196,7 @@ class Connection(asyncio.Protocol):
         if self._transport.is_closing():
             return
         self._transport.write(render(answer, last=self._ending, with_body=True))
-        self._unsent = (0, 0.0)
+        self._unsent = _Unchanged(0, 0.0)
         if self._ending:
             self._transport.close()
         elif self._held:
@@ -302,17 +309,17 @@ class Connection(asyncio.Protocol):
     @property
     def stands_since_s(self) -> float:
         """When the last of its requests began or ended, as far as anybody looked."""
-        return self._stood[1]
+        return self._stood.since_s
 
     def look(self, now_s: float) -> None:
         """End the connection if what it waits for takes too long. To be called every second or so."""
         if self._is_unread(now_s):
             self._transport.abort()  # `close` would wait for the client.
             return
-        if self._waiter is None or self._taken or self._ending or self._steps != self._stood[0]:
-            self._stood = (self._steps, now_s)
+        if self._waiter is None or self._taken or self._ending or self._steps != self._stood.value:
+            self._stood = _Unchanged(self._steps, now_s)
             return
-        stood_s = now_s - self._stood[1]
+        stood_s = now_s - self._stood.since_s
         if not self._parsing:
             if stood_s > IDLE_S:
                 self._transport.close()
@@ -324,8 +331,8 @@ class Connection(asyncio.Protocol):
         if self._unsent is None:
             return False
         size_bytes = self._transport.get_write_buffer_size()
-        since_s = self._unsent[1] if size_bytes == self._unsent[0] else now_s
-        self._unsent = (size_bytes, since_s) if size_bytes else None
+        since_s = self._unsent.since_s if size_bytes == self._unsent.value else now_s
+        self._unsent = _Unchanged(size_bytes, since_s) if size_bytes else None
         return size_bytes > 0 and now_s - since_s > IDLE_S
 
     # Serving.
@@ -373,7 +380,7 @@ class Connection(asyncio.Protocol):
                     await self._stream(answer, answer.size_bytes)
             else:
                 self._transport.write(render(answer, last=not goes_on, with_body=request.method != "HEAD"))
-                self._unsent = (0, 0.0)
+                self._unsent = _Unchanged(0, 0.0)
             if not self._writable.is_set():
                 await self._writable.wait()
             if request.intake is not None and not self._transport.is_closing():

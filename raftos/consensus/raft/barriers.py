@@ -16,6 +16,7 @@ import heapq
 import math
 from collections.abc import Hashable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.messages import BarrierAnswered, BarrierAsked, Confirm, Confirmed
@@ -43,6 +44,23 @@ class _Round:
     sent_at: float
 
 
+@dataclass
+class _IndexRequest:
+    """A follower's request for a read index, and the local reads that share it."""
+
+    id: int
+    leader: str
+    reads: list[_Read]
+
+
+class _AwaitingApply(NamedTuple):
+    """A read whose index is known, but not applied yet. `sequence` keeps the heap in arrival order."""
+
+    read_index: int
+    sequence: int
+    read: _Read
+
+
 class Barriers:
     """The reads that wait on one member."""
 
@@ -51,8 +69,8 @@ class Barriers:
         self._waiting: list[_Read] = []
         self._round: _Round | None = None
         self._round_id = 0
-        self._asked: tuple[int, str, list[_Read]] | None = None
-        self._behind: list[tuple[int, int, _Read]] = []
+        self._asked: _IndexRequest | None = None
+        self._behind: list[_AwaitingApply] = []
         self._sequence = 0
         self.applied_index = 0
 
@@ -71,8 +89,8 @@ class Barriers:
         """Begin, repeat or abandon what the present role allows."""
         if self._round is not None and (not self._core.is_leader or self._round.term != self._core.term):
             self._abandon_round()
-        if self._asked is not None and self._core.leader != self._asked[1]:
-            self._waiting = self._asked[2] + self._waiting
+        if self._asked is not None and self._core.leader != self._asked.leader:
+            self._waiting = self._asked.reads + self._waiting
             self._asked = None
         if self._core.is_leader:
             self._pump_leader()
@@ -143,14 +161,14 @@ class Barriers:
             self._waiting = [read for read in self._waiting if read.token is not None]
         if self._waiting and self._asked is None and core.leader is not None:
             self._round_id += 1
-            self._asked = (self._round_id, core.leader, self._waiting)
+            self._asked = _IndexRequest(self._round_id, core.leader, self._waiting)
             self._waiting = []
             core.send(core.leader, BarrierAsked(self._round_id))
 
     def answered(self, peer: str, message: BarrierAnswered) -> None:
-        if self._asked is None or self._asked[:2] != (message.id, peer):
+        if self._asked is None or (self._asked.id, self._asked.leader) != (message.id, peer):
             return
-        reads, self._asked = self._asked[2], None
+        reads, self._asked = self._asked.reads, None
         if message.index == 0:
             self._waiting = reads + self._waiting
             return
@@ -164,19 +182,19 @@ class Barriers:
             self._core.finish(read.token, index)
         else:
             self._sequence += 1
-            heapq.heappush(self._behind, (index, self._sequence, read))
+            heapq.heappush(self._behind, _AwaitingApply(index, self._sequence, read))
 
     def applied(self, index: int) -> None:
         self.applied_index = index
-        while self._behind and self._behind[0][0] <= index:
+        while self._behind and self._behind[0].read_index <= index:
             wanted, _, read = heapq.heappop(self._behind)
             self._core.finish(read.token, wanted)
 
     def forget_question(self, peer: str) -> None:
         """The link to `peer` closed: its questions and our question to it are void."""
         self._waiting = [read for read in self._waiting if read.peer != peer]
-        if self._asked is not None and self._asked[1] == peer:
-            self._waiting = self._asked[2] + self._waiting
+        if self._asked is not None and self._asked.leader == peer:
+            self._waiting = self._asked.reads + self._waiting
             self._asked = None
 
     def expire(self) -> None:
@@ -186,12 +204,12 @@ class Barriers:
         if self._round is not None:
             self._round.reads = self._keep(self._round.reads, now)
         if self._asked is not None:
-            self._asked = (*self._asked[:2], self._keep(self._asked[2], now))
-        late = [item for item in self._behind if item[2].deadline <= now]
+            self._asked.reads = self._keep(self._asked.reads, now)
+        late = [item for item in self._behind if item.read.deadline <= now]
         if late:
-            self._behind = [item for item in self._behind if item[2].deadline > now]
+            self._behind = [item for item in self._behind if item.read.deadline > now]
             heapq.heapify(self._behind)
-            self._keep([item[2] for item in late], now)
+            self._keep([item.read for item in late], now)
 
     def _keep(self, reads: list[_Read], now: float) -> list[_Read]:
         if all(read.deadline > now for read in reads):

@@ -120,7 +120,9 @@ def admit_append(log: Log, commit_index: int, append: Append, rules: Rules) -> A
     if entries:
         if index < commit_index:
             raise SafetyViolation(f"an append of term {append.term} replaces committed entry {index + 1}")
-        prev_term = append.entries[held - 1][2] if held else append.prev_term
+        prev_term = append.prev_term
+        if held:
+            _, _, prev_term = append.entries[held - 1]
         return Admitted(_moved(append, index, prev_term, entries, append.commit_index))
     last = log.last_index
     if index == last:
@@ -134,7 +136,8 @@ def _admit_above_base(log: Log, commit_index: int, append: Append, rules: Rules)
     base = log.first_index - 1
     skipped = base - append.prev_index
     if len(append.entries) > skipped:
-        if append.entries[skipped - 1][2] != log.term_at(base):
+        _, _, base_term = append.entries[skipped - 1]
+        if base_term != log.term_at(base):
             raise SafetyViolation(
                 f"an append of term {append.term} has another entry {base} than the snapshot"
             )

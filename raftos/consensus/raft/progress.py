@@ -66,7 +66,8 @@ class FollowerProgress:
         index = message.next_index - 1
         self.matched = max(self.matched, index)
         while self._under_way and self._under_way[0][0] <= index:
-            self._under_way_bytes -= self._under_way.popleft()[1]
+            _, size_bytes = self._under_way.popleft()
+            self._under_way_bytes -= size_bytes
             self._probing = False
 
 

@@ -343,8 +343,9 @@ class Replica:
             start = self._handed_over + 1
             stop = min(self.core.commit_index + 1, start + MAX_APPLY_ENTRIES)
             entries = self._journal.entries(start, stop, MAX_APPLY_BYTES)
-            self.core.output.committed.extend((entry[1], entry_payload(entry[0])) for entry in entries)
-            self._handed_over, self._handed_over_at = entries[-1][1], self.core.now
+            self.core.output.committed.extend((index, entry_payload(data)) for data, index, _ in entries)
+            _, self._handed_over, _ = entries[-1]
+            self._handed_over_at = self.core.now
 
     def _is_apply_due(self) -> bool:
         """In a stream of writes, a follower without clients acknowledges first, and applies in batches."""

@@ -91,7 +91,8 @@ class Replication:
         append, size_bytes = made[start]
         follower.sent(core.now, append, size_bytes)
         if append.entries:
-            engine.sent(peer, append.entries[-1][1])
+            _, last_index, _ = append.entries[-1]
+            engine.sent(peer, last_index)
         core.send(peer, append)
 
     def _append(self, start: int) -> tuple[Append, int]:

@@ -433,6 +433,7 @@ class SnapshotManager:
     @property
     def trouble(self) -> str | None:
         """Why this member cannot catch up, or None. It says nothing about what it has applied so far."""
-        if self._not_installed is None or not self._replica.wants_snapshot(self._not_installed[0]):
+        if self._not_installed is None:
             return None
-        return self._not_installed[1]
+        index, reason = self._not_installed
+        return reason if self._replica.wants_snapshot(index) else None

@@ -73,6 +73,7 @@ class _Round:
         self._tracker = tracker
         self._capacity = capacity
         self._now_ms = now_ms
+        self._term = term
         self._head = (record.name, term, record.revision)
         """The first fields of every step."""
         self._eligible = capacity.eligible(service.footprint)
@@ -138,9 +139,7 @@ class _Round:
                 or self._tracker.silent_ms(instance.node) >= settings.replace_after_ms
             )
             if is_due and settings.mode != "singleton":  # Only the end of its lease may lose a singleton.
-                self._commands.append(
-                    Lose(self._head[1], instance.node, ((instance.task, instance.attempt),))
-                )
+                self._commands.append(Lose(self._term, instance.node, ((instance.task, instance.attempt),)))
         elif instance.phase == "draining":
             if age_ms >= settings.drain_ms:
                 self._retire(instance)
