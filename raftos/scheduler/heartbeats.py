@@ -161,7 +161,7 @@ class HeartbeatTracker:
         """
         if item.started or not item.reason or self._is_unstarted_of_group(item):
             return item
-        if self._is_open((item.task, item.attempt)):
+        if self._is_open(Key(item.task, item.attempt)):
             self.cache.places[item.task].node_fault = True
         return msgspec.structs.replace(item, reason="")
 
@@ -398,7 +398,7 @@ class HeartbeatTracker:
         for task in node.tasks:
             place = self.cache.places[task]
             if silent_ms >= self._patience_ms(task, place):
-                self._given_up.add((task, place.attempt))
+                self._given_up.add(Key(task, place.attempt))
 
     def _lose(self) -> list[Command]:
         """Have agreed on what is given up, until it is: its agent may be back, and was told to stop it."""
