@@ -6,7 +6,8 @@ timing, and the loop that sends appends (`replication.py`). It reads no clock (t
 time it is), does no I/O, and never sees an exception from an apply: its one replicated method does
 nothing, because the replica hands committed entries over from the journal.
 
-Seams, all in one place and each checked by a test (`PRIVATE_NAMES`, `MODULE_NAMES`):
+Seams, all in one place and each checked by a test (`PRIVATE_NAMES`, `MODULE_NAMES`). The findings
+are listed in docs/decisions/pysyncobj.md.
 
     pysyncobj.syncobj.createJournal, .Serializer, .pickle, .monotonicTime, .random,
     .PIPE_NOTIFIER_ENABLED          looked up in the module when used, so replaceable here
