@@ -12,7 +12,7 @@ from raftos.errors import InvalidInput
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.names import quotas
 from raftos_cli.common.output import Column, print_table
-from raftos_cli.common.sizes import readable_size, size_from
+from raftos_cli.common.sizes import readable_size
 
 MOST = 2**53 - 1
 
@@ -29,6 +29,8 @@ quota = Group(
 
 def amount_from(name: str, text: str) -> int:
     """The number that a person wrote for the quota `name`. Raises InvalidInput."""
+    from raftos.client.options.values import size_from
+
     amount = size_from(text)
     if amount is None or amount > MOST:
         raise InvalidInput(f"{text!r} is not a valid amount; use a number, or a size like 512MiB or 100GB")

@@ -6,24 +6,23 @@ client.tasks.wait(client.triggers.fire("report").id)
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypedDict, Unpack
+from typing import Any, Unpack
 
 import msgspec
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
-from raftos.client.machines import absolute_cwd
-from raftos.client.secrets import secret_variables
+from raftos.client.options.spec import TaskOptions, build_spec, given_options
 from raftos.common.cron import Schedule
 from raftos.errors import InvalidInput
 from raftos.rpc.definitions import Difference
 from raftos.state.domains import triggers
-from raftos.state.domains.tasks import Access, Spec, Submitted
+from raftos.state.domains.tasks import Spec, Submitted
 from raftos.state.domains.triggers import (
     CatchUp,
     Overlap,
@@ -43,7 +42,7 @@ _decode_triggers = msgspec.msgpack.Decoder(triggers.Triggers).decode
 _decode_submitted = msgspec.msgpack.Decoder(Submitted).decode
 
 
-class TriggerOptions(TypedDict, total=False):
+class TriggerOptions(TaskOptions, total=False):
     """The options of a trigger; docs/howto/triggers.md gives their meanings and defaults."""
 
     cron: str
@@ -58,37 +57,20 @@ class TriggerOptions(TypedDict, total=False):
     keep_logs: bool
     count: int
     priority: int
-    env: Mapping[str, str]
-    secrets: Sequence[str]
-    needs: Mapping[str, int]
-    where: Mapping[str, str]
-    cwd: str
-    access: Access
-    image: str
     retries: int
     losses: int
-    time_limit_s: float
-    lost_after_s: float
-    output_limit_bytes: int
 
 
 def _definition(
     name: str, argv: Sequence[str], options: TriggerOptions, if_revision: int | None
 ) -> PutTrigger:
-    if unknown := options.keys() - TriggerOptions.__annotations__.keys():
-        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-    if isinstance(argv, str):
-        raise InvalidInput("pass the command as a list of arguments, not as one string")
-    given: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
-    given |= {f"{key[:-2]}_ms": round(value * 1000) for key, value in given.items() if key.endswith("_s")}
+    given = given_options(TriggerOptions, argv, options)
     given.update(
         name=name,
-        argv=tuple(argv),
+        spec=msgspec.structs.asdict(build_spec("trigger", Spec(tuple(argv)), given)),
         if_revision=if_revision,
         cron=" ".join(given.get("cron", "").split()),
         alarm=given.get("alarm", "").upper(),
-        cwd=absolute_cwd(given.get("cwd")),
-        secrets=secret_variables(given.get("secrets", ())),
     )
 
     def fields(kind: type[msgspec.Struct]) -> dict[str, Any]:
@@ -96,7 +78,7 @@ def _definition(
 
     if given["cron"]:
         Schedule(given["cron"], given.get("zone", "UTC"))
-    given.update(spec=fields(Spec), source=fields(TriggerSource))
+    given["source"] = fields(TriggerSource)
     try:
         return msgspec.convert(fields(PutTrigger), PutTrigger)
     except msgspec.ValidationError as error:

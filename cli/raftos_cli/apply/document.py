@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +10,7 @@ from typing import Any, NamedTuple
 import click
 
 from raftos.errors import InvalidInput, RaftosError
+from raftos_cli.common.base import expand_options
 from raftos_cli.service.options import service_arguments, service_options
 from raftos_cli.trigger.options import trigger_arguments, trigger_options
 
@@ -52,6 +52,7 @@ def parse(text: str) -> list[Definition]:
         add_options, arguments_of = _KINDS[kind]
         parser = click.Command(kind)
         add_options(parser)
+        parser.params = expand_options(parser.params)
         for name, table in tables.items():
             with located(f"{kind}.{name}"):
                 if not isinstance(table, dict):
@@ -76,6 +77,8 @@ def _argv(table: dict[str, Any]) -> list[str]:
 
 def _words(parser: click.Command, table: dict[str, Any]) -> Iterator[str]:
     """The command line that a table stands for."""
+    from raftos.client.options.keys import match_keys
+
     options = {
         flag[2:]: each
         for each in parser.params
@@ -83,16 +86,11 @@ def _words(parser: click.Command, table: dict[str, Any]) -> Iterator[str]:
         for flag in each.opts
         if flag.startswith("--")
     }
-    options |= {f"{key}s": each for key, each in options.items() if each.multiple}
-    seen: dict[click.Option, str] = {}
-    for key, value in table.items():
-        if key in {"command", "args"}:
+    repeatable = [name for name, each in options.items() if each.multiple]
+    for name, key in match_keys(table, [*options, "command", "args"], repeatable, {}).items():
+        if (option := options.get(name)) is None:
             continue
-        if (option := options.get(key.replace("_", "-"))) is None:
-            close = difflib.get_close_matches(key.lower(), [*options, "command", "args"], 1)
-            raise InvalidInput(f"unknown key {key!r}" + (f"; did you mean {close[0]!r}?" if close else ""))
-        if seen.setdefault(option, key) != key:
-            raise InvalidInput(f"`{seen[option]}` and `{key}` are the same key; keep one")
+        value = table[key]
         flag = max(option.opts, key=len)
         if not option.is_flag:
             yield from (f"{flag}={each}" for each in _values(option, key, value))
@@ -103,21 +101,10 @@ def _words(parser: click.Command, table: dict[str, Any]) -> Iterator[str]:
 
 
 def _values(option: click.Option, key: str, value: Any) -> list[str]:
+    from raftos.client.options.keys import pairs_of, texts_of
+
     if isinstance(value, dict) and "=" in (option.metavar or ""):
         if any(not name or "=" in name for name in value):
             raise InvalidInput(f"a name in `{key}` is empty or contains `=`")
-        # A float would not keep its spelling: 1.10 would become 1.1.
-        values = [f"{name}={_text(f'{key}.{name}', each, (str, int))}" for name, each in value.items()]
-    else:
-        values = [
-            _text(key, each, (str, int, float)) for each in (value if isinstance(value, list) else [value])
-        ]
-    if len(values) != 1 and not option.multiple:
-        raise InvalidInput(f"`{key}` takes one value")
-    return values
-
-
-def _text(key: str, value: Any, types: tuple[type, ...]) -> str:
-    if type(value) not in types or "\0" in str(value):
-        raise InvalidInput(f"write `{key}` as a string in quotes, without NUL characters")
-    return str(value)
+        value = [f"{name}={text}" for name, text in pairs_of(key, value)]
+    return texts_of(key, value, repeatable=option.multiple)

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import importlib
 import math
-import re
 import time
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from inspect import cleandoc
 from keyword import iskeyword
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -97,64 +97,43 @@ stale_option = click.option(
 )
 
 
-UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0}
-_SPELLINGS_S = {
-    **UNITS_S,
-    **dict.fromkeys(("sec", "secs", "second", "seconds"), UNITS_S["s"]),
-    **dict.fromkeys(("min", "mins", "minute", "minutes"), UNITS_S["m"]),
-    **dict.fromkeys(("hr", "hrs", "hour", "hours"), UNITS_S["h"]),
-    **dict.fromkeys(("day", "days"), UNITS_S["d"]),
-    **dict.fromkeys(("w", "week", "weeks"), 7 * UNITS_S["d"]),
-}
-_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?([a-z]+) ?")
-_DURATION = re.compile(f"(?:{_PART.pattern})+")
-_CLOCK = re.compile("(?:([0-9]+)-)?([0-9]+):([0-5][0-9]):([0-5][0-9])")
-"""[DAYS-]HH:MM:SS. `01:30` is rejected, since it could mean hours or minutes."""
-_MAX_DURATION_S = 1e15
-"""In milliseconds, this still fits a 64-bit integer."""
+class Parsed(click.ParamType[Any]):
+    """A value that a function reads from its text, raising ValueError if it is invalid."""
+
+    name = "value"
+
+    def __init__(self, parse: Callable[[str], Any]) -> None:
+        self._parse = parse
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            return self._parse(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
-class Duration(click.ParamType[float]):
-    """A duration in seconds, above zero; with `or_none`, zero as well.
+def parsers() -> ModuleType:
+    """The parsers of option values, imported at first use to keep the start of a command fast."""
+    from raftos.client.options import values
 
-    Written as a number of seconds (`5`, `0.5`), with units (`1h30m`, `5min`, `1w`), or as `01:30:00`.
-    """
+    return values
+
+
+class Duration(Parsed):
+    """A duration in seconds, above zero; with `or_none`, zero as well."""
 
     name = "duration"
 
     def __init__(self, *, or_none: bool = False) -> None:
-        self.or_none = or_none
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        seconds = _seconds_of(str(value))
-        if not (0 < seconds < _MAX_DURATION_S or (self.or_none and seconds == 0)):
-            allowed = "a duration" if self.or_none else "a duration above zero"
-            self.fail(
-                f"{str(value)!r} is not {allowed}; write it like 30s, 5m or 24h; a bare number is seconds",
-                param,
-                ctx,
-            )
-        return seconds
+        super().__init__(lambda text: parsers().parse_duration(text, allow_zero=or_none))
 
 
 def duration_text(time_ms: int) -> str:
-    """The same as somebody would type it, in the largest unit that is exact: 7d, 90m."""
+    """Format a duration in the largest unit that is exact: 7d, 90m."""
+    from raftos.client.options.values import UNITS_S
+
     unit = next((unit for unit in reversed(UNITS_S) if time_ms % round(UNITS_S[unit] * 1000) == 0), "ms")
     return f"{time_ms // round(UNITS_S[unit] * 1000)}{unit}"
-
-
-def _seconds_of(text: str) -> float:
-    """The seconds that a text stands for; not a number if it stands for none."""
-    if _DURATION.fullmatch(text):
-        return sum(float(number) * _SPELLINGS_S.get(unit, math.nan) for number, unit in _PART.findall(text))
-    if clock := _CLOCK.fullmatch(text):
-        return sum(
-            float(number) * UNITS_S[unit] for number, unit in zip(clock.groups("0"), "dhms", strict=True)
-        )
-    try:
-        return float(text)
-    except ValueError:
-        return math.nan
 
 
 class Moment(click.ParamType[int]):
@@ -171,9 +150,11 @@ class Moment(click.ParamType[int]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         from datetime import datetime
 
+        from raftos.client.options.values import DURATION, seconds_of
+
         text = str(value)
-        is_duration = _DURATION.fullmatch(text) or (self.bare_seconds and ":" not in text)
-        if is_duration and 0 < (seconds := _seconds_of(text)) < math.inf:
+        is_duration = DURATION.fullmatch(text) or (self.bare_seconds and ":" not in text)
+        if is_duration and 0 < (seconds := seconds_of(text)) < math.inf:
             return int(max(0, time.time() - seconds) * 1000)
         try:
             return max(0, int(datetime.fromisoformat(text).timestamp() * 1000))
@@ -185,40 +166,22 @@ class Moment(click.ParamType[int]):
             )
 
 
-class Pair(click.ParamType[tuple[str, str]]):
+class Pair(Parsed):
     """`NAME=VALUE`."""
 
     name = "pair"
 
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> tuple[str, str]:
-        if isinstance(value, tuple):
-            return value
-        name, sign, text = str(value).partition("=")
-        if not (name and sign):
-            self.fail(f"{value!r} is not NAME=VALUE", param, ctx)
-        return name, text
+    def __init__(self) -> None:
+        super().__init__(lambda text: parsers().parse_pair(text))
 
 
-class WholeNumber(click.ParamType[int]):
+class WholeNumber(Parsed):
     """A whole number from `least` to `most`."""
 
     name = "number"
 
     def __init__(self, least: int, most: int | None = None) -> None:
-        self.least = least
-        self.most = most
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        text = str(value)
-        number = int(text) if text.isascii() and text.isdigit() and len(text) < 20 else -1
-        if number < self.least or (self.most is not None and number > self.most):
-            allowed = (
-                f"of at least {self.least}" if self.most is None else f"from {self.least} to {self.most}"
-            )
-            self.fail(f"{text!r} is not a whole number {allowed}", param, ctx)
-        return number
+        super().__init__(lambda text: parsers().whole_number(least, most)(text))  # noqa: PLW0108 - defers the import
 
 
 class Text(click.ParamType[str]):
@@ -284,8 +247,33 @@ def common_options() -> list[click.Option]:
     ]
 
 
+class DeferredOptions(click.Option):
+    """A placeholder for options that are built at first use, because `raftos --help` loads every command."""
+
+    def __init__(self, flags: Sequence[str], build: Callable[[], Sequence[click.Parameter]]) -> None:
+        super().__init__(flags)
+        self.build = build
+
+
+def expand_options(params: Sequence[click.Parameter]) -> list[click.Parameter]:
+    return [
+        each
+        for param in params
+        for each in (param.build() if isinstance(param, DeferredOptions) else [param])
+    ]
+
+
 class Command(click.Command):
     """A command with the common options and an Examples section."""
+
+    @property
+    def params(self) -> list[click.Parameter]:
+        self._params[:] = expand_options(self._params)
+        return self._params
+
+    @params.setter
+    def params(self, params: list[click.Parameter]) -> None:
+        self._params = params
 
     def __init__(self, *args: Any, examples: str = "", **settings: Any) -> None:
         settings.setdefault("context_settings", {}).setdefault("help_option_names", ["-h", "--help"])

@@ -15,7 +15,7 @@ from raftos_cli.common.sizes import progress_bar
 from raftos_cli.common.streams import FAILED
 from raftos_cli.job.options import fan_out_of, fan_out_options, job_options, output_dir_option
 from raftos_cli.task.items import placeholder_warnings
-from raftos_cli.task.options import submit_arguments, submit_options
+from raftos_cli.task.options import submit_arguments, task_options
 from raftos_cli.task.submit import wait_for_task
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class ScriptCommand(Wrapping):
 @click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
 @click.option("--list", is_flag=True, help="List the bundled jobs.")
 @fan_out_options
-@submit_options
+@task_options("task")
 @pass_invocation
 @click.pass_context
 def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], **options: Any) -> int:
@@ -78,7 +78,7 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
                 invocation.output.data(job, lambda: job.id)
                 return 0
             invocation.output.remark(f"Submitted job {job.id}.")
-            return _follow(invocation, client, job.id, rule, output_dir, may_retry=options["retries"] > 0)
+            return _follow(invocation, client, job.id, rule, output_dir, may_retry=bool(options["retries"]))
     except RaftosError as error:
         # A plain RaftosError says that the tasks gave no answer, which is not a failure of raftos.
         if options["detach"] or isinstance(error, InvalidInput) or (rule and type(error) is RaftosError):
@@ -90,7 +90,7 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
 def _job_arguments(invocation: Invocation, words: list[str], options: dict[str, Any]) -> dict[str, Any]:
     arguments = submit_arguments(options)
     if rule := fan_out_of(options):
-        rule.required(len(arguments["items"] or ()) or arguments["count"] or arguments["together"] or 1)
+        rule.required(len(arguments["items"] or ()) or options["count"] or options["together"] or 1)
     if arguments["items"] and not options["placeholders"]:
         for warning in placeholder_warnings(words, options["replace"]):
             invocation.output.warn(warning)

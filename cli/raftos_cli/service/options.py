@@ -10,7 +10,7 @@ import click
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Duration, Pair, Text, WholeNumber
 from raftos_cli.job.options import job_options
-from raftos_cli.task.options import SDK_NAMES, Cores, demands, task_options
+from raftos_cli.task.options import task_arguments, task_options
 
 Callback = Callable[..., Any]
 
@@ -65,22 +65,7 @@ _OPTIONS = (
         "--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."
     ),
     job_options,
-    click.option("--cpu", type=Cores(), metavar="N", help="CPU cores to reserve.  [default: 0.1]"),
-    task_options(
-        "memory",
-        "gpu",
-        "resource",
-        "label",
-        "node",
-        "env",
-        "secret",
-        "access",
-        "image",
-        "cwd",
-        "output_limit",
-        "time_limit",
-        "lost_after",
-    ),
+    task_options("service", cpu="CPU cores to reserve.  [default: 0.1]"),
 )
 
 
@@ -95,9 +80,8 @@ def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
     """The keyword arguments for the options that were given. Raises InvalidInput."""
     from raftos.client.services.definition import ServiceOptions
 
-    given = {SDK_NAMES.get(name, name): value for name, value in options.items() if value not in (None, ())}
-    given["needs"], given["where"] = demands(options)
-    given["env"] = dict(options["env"])
+    given = {name: value for name, value in options.items() if value not in (None, ())}
+    given |= task_arguments("service", options)
     for name in given.keys() & {"routes", "inputs"}:
         given[name] = list(filter(None, given[name]))
     if given.get("keep_logs") is False:  # The flag was not given.

@@ -15,7 +15,7 @@ from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumbe
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sizes import readable_size
-from raftos_cli.task.options import demands, task_options
+from raftos_cli.task.options import task_arguments, task_options
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -44,7 +44,7 @@ browser_option = click.option("--no-browser", is_flag=True, help="Only print the
 
 
 @session.command("open", examples="raftos session open --app jupyter --gpu 1 --idle 30m")
-@task_options("cpu", "memory", "gpu", "resource", "label", "node", "port", "env")
+@task_options("session")
 @click.option(
     "--for",
     "duration_s",
@@ -65,16 +65,12 @@ browser_option = click.option("--no-browser", is_flag=True, help="Only print the
 @pass_invocation
 def open_session(run: Invocation, /, **options: Any) -> None:
     """Open a session and attach to it. It has one core and 1 GiB by default."""
-    needs, where = demands(options)
     with run.client() as client:
         unenforced = options["unenforced"]
         if not unenforced and (unenforced := _is_dev_without_limits(run, client)):
             run.output.warn("this development cluster cannot enforce the session's limits")
         opened = client.sessions.open(
-            needs=needs,
-            where=where,
-            env=dict(options["env"]),
-            ports=options["port"],
+            **task_arguments("session", options),
             app=options["app"] or "shell",
             duration_s=options["duration_s"],
             idle_s=options["idle"] or 0,

@@ -14,7 +14,7 @@ from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.stdin import unread_bytes
 from raftos_cli.common.streams import FAILED
 from raftos_cli.task.items import placeholder_warnings
-from raftos_cli.task.options import TEMPLATE_OPTIONS, submit_arguments, submit_options
+from raftos_cli.task.options import TEMPLATE_OPTIONS, submit_arguments, task_options
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -33,7 +33,7 @@ COMPARED_ITEMS = 1_000
         raftos task submit --after 812 --wait -- /opt/report.sh
     """,
 )
-@submit_options
+@task_options("task")
 @click.option("--wait", is_flag=True, help="Wait for the task, print its output and exit with its exit code.")
 @pass_invocation
 @click.pass_context
@@ -59,7 +59,7 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
                     "command or different items; nothing new was submitted"
                 )
             if wait:
-                return wait_for_task(run, client, submitted.id, may_retry=options["retries"] > 0)
+                return wait_for_task(run, client, submitted.id, may_retry=bool(options["retries"]))
             run.output.data(submitted, lambda: submitted.id)
             return 0
     except RaftosError as error:
@@ -75,7 +75,8 @@ def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str,
 
     stored, items = client.tasks.show(id), arguments["items"]
     if not items:
-        return (stored.argv, stored.count) != (tuple(words), arguments["count"] or arguments["together"] or 1)
+        count = arguments.get("count") or arguments.get("together", 1)
+        return (stored.argv, stored.count) != (tuple(words), count)
     argv = compile_command(words, items, **{name: arguments[name] for name in TEMPLATE_OPTIONS})
     if (stored.argv, stored.count) != (argv, len(items)) or not stored.states:
         return True

@@ -9,7 +9,7 @@ import click
 
 from raftos_cli.common.base import Text
 from raftos_cli.job.options import job_options
-from raftos_cli.task.options import SDK_NAMES, demands, task_options
+from raftos_cli.task.options import task_arguments, task_options
 
 zone_option = click.option(
     "--zone", type=Text(), default="UTC", metavar="ZONE", help="Time zone of the schedule.  [default: UTC]"
@@ -32,8 +32,7 @@ _OPTIONS = (
         "--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."
     ),
     job_options,
-    task_options("count", "priority", "cpu", "memory", "gpu", "resource", "label", "node", "env", "secret"),
-    task_options("access", "image", "cwd", "output_limit", "time_limit", "retries", "losses", "lost_after"),
+    task_options("trigger"),
 )
 
 
@@ -48,7 +47,5 @@ def trigger_arguments(options: dict[str, Any]) -> dict[str, Any]:
     """The keyword arguments for the options. Raises InvalidInput."""
     from raftos.client.triggers import TriggerOptions
 
-    given = {SDK_NAMES.get(name, name): value for name, value in options.items()}
-    given["needs"], given["where"] = demands(options)
-    given["env"] = dict(options["env"])
-    return {name: value for name, value in given.items() if name in TriggerOptions.__annotations__}
+    given = {name: value for name, value in options.items() if name in TriggerOptions.__annotations__}
+    return given | task_arguments("trigger", options)

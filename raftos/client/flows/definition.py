@@ -17,7 +17,9 @@ from msgspec import Meta
 from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.submission import task_arguments
-from raftos.client.secrets import secret_variables
+from raftos.client.options.keys import match_keys, parse_value
+from raftos.client.options.spec import build_spec
+from raftos.client.options.table import options_of, to_arguments
 from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput
 from raftos.launcher.layout import STEPS_FOLDER
@@ -27,12 +29,14 @@ from raftos.state.domains.tasks.types import Submit
 MAX_STEPS = 1_000
 MAX_FILE_BYTES = 4 << 20
 
-Count = Annotated[int, Meta(ge=1, le=spec.MAX_ARRAY)]
-Retries = Annotated[int, Meta(ge=0, le=spec.MAX_RETRIES)]
 Seconds = Annotated[float, Meta(ge=0.001, le=spec.MAX_TIME_MS // 1000)]
-_SAME_AS_TASK_OPTIONS = (
-    "count parallel together env secrets ports retries losses priority time_limit_s lost_after_s"
-)
+_OPTIONS = {option.name: option for option in options_of("flow")}
+_NUMERIC_KEYS: dict[str, tuple[str, Any, str]] = {
+    "memory-mib": ("memory", int, "MiB"),
+    "time-limit-s": ("time-limit", Seconds, ""),
+    "lost-after-s": ("lost-after", Seconds, ""),
+}
+"""Keys of flows only, with the unit in their name: the option, the type, and the unit to append."""
 
 
 class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -45,22 +49,8 @@ class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     inputs: tuple[str, ...] = ()
     keep_logs: bool = False
     each: Annotated[tuple[str, ...], Meta(min_length=1, max_length=spec.MAX_ARRAY)] | None = None
-    count: Count | None = None
-    parallel: Count | None = None
-    together: Count | None = None
-    cpu: Annotated[float, Meta(ge=0.001, le=1e6)] = 1.0
-    memory_mib: int = 0
-    gpu: int = 0
-    resources: dict[str, int] = {}
-    labels: dict[str, str] = {}
-    env: dict[str, str] = {}
-    secrets: tuple[str, ...] = ()
-    ports: tuple[str, ...] = ()
-    priority: int = 50
-    retries: Retries = 0
-    losses: Retries | None = None
-    time_limit_s: Seconds | None = None
-    lost_after_s: Seconds | None = None
+    options: dict[str, Any] = {}
+    """The task options, as arguments of `tasks.submit`."""
 
 
 class _Document(msgspec.Struct, forbid_unknown_fields=True):
@@ -88,7 +78,7 @@ def plan_flow(file: Path, folder: str) -> tuple[Manifest, dict[str, bytes | Path
         for name, step in _ordered_steps(document.steps).items():
             with _prefixed(f"step {name}"):
                 package = _package(step, file.parent)
-                arguments = task_arguments(package, folder, _options(step))
+                arguments = task_arguments(package, folder, step.options)
                 planned.append(PlannedStep(name, step.after, _checked_count(arguments), arguments))
                 contents.update(package.contents)
     return Manifest(document.name or file.stem, os.urandom(16).hex(), planned), contents
@@ -102,7 +92,7 @@ def _ordered_steps(tables: dict[str, Any]) -> dict[str, Step]:
         with _prefixed(f"step {name}"):
             if not re.match(STEP_NAME, name):
                 raise InvalidInput("a name has 1 to 40 letters, digits, `_` and `-`")
-            steps[name] = msgspec.convert(table, Step)
+            steps[name] = _read_step(msgspec.convert(table, dict[str, Any]))
             if unknown := [each for each in steps[name].after if each not in tables]:
                 raise InvalidInput(f"`after` names {unknown[0]!r}, which is not a step")
     sorter = graphlib.TopologicalSorter({name: step.after for name, step in steps.items()})
@@ -110,6 +100,29 @@ def _ordered_steps(tables: dict[str, Any]) -> dict[str, Step]:
         return {name: steps[name] for name in sorter.static_order()}
     except graphlib.CycleError as error:
         raise InvalidInput(f"the steps form a cycle: {' -> '.join(error.args[1])}") from error
+
+
+def _read_step(table: dict[str, Any]) -> Step:
+    own = {field.replace("_", "-"): field for field in Step.__struct_fields__ if field != "options"}
+    repeatable = [name for name, option in _OPTIONS.items() if option.shape != "one"]
+    aliases = {"input": "inputs", **{key: name for key, (name, _, _) in _NUMERIC_KEYS.items()}}
+    fields, values = {}, {}
+    for name, key in match_keys(table, [*own, *_OPTIONS], repeatable, aliases).items():
+        value = table[key]
+        if name in own:
+            fields[own[name]] = [value] if name == "inputs" and isinstance(value, str) else value
+            continue
+        if numeric := _NUMERIC_KEYS.get(key.replace("_", "-")):
+            with _prefixed(f"`{key}`"):
+                value = f"{msgspec.convert(value, numeric[1])}{numeric[2]}"
+        if (name, value) != ("gpu", 0):
+            values[name] = parse_value(_OPTIONS[name], key, value)
+    if values.setdefault("cpu", spec.CORE) == 0:
+        raise InvalidInput("`cpu` must be at least 0.001")
+    resources = dict(values.pop("resource", ()))  # In a flow, these override `cpu`, `memory` and `gpu`.
+    options = to_arguments({_OPTIONS[name]: value for name, value in values.items()})
+    options["needs"] = {name: amount for name, amount in (options["needs"] | resources).items() if amount}
+    return msgspec.convert({**fields, "options": {**options, "quote": "always"}}, Step)
 
 
 def _package(step: Step, directory: Path) -> Package:
@@ -132,16 +145,6 @@ def _package(step: Step, directory: Path) -> Package:
     return package
 
 
-def _options(step: Step) -> dict[str, Any]:
-    needs = {"cpu": round(step.cpu * spec.CORE), "memory": step.memory_mib << 20, "gpu": step.gpu}
-    return {
-        **{name: getattr(step, name) for name in _SAME_AS_TASK_OPTIONS.split()},
-        "needs": {name: amount for name, amount in {**needs, **step.resources}.items() if amount},
-        "where": step.labels,
-        "quote": "always",
-    }
-
-
 def _checked_count(arguments: dict[str, Any]) -> int | None:
     """The size of a step's array. Applies the cluster's checks now, before an earlier step is submitted."""
     items, together = arguments.get("items", ()), arguments.get("together", 1)
@@ -152,14 +155,12 @@ def _checked_count(arguments: dict[str, Any]) -> int | None:
         raise InvalidInput(f"the number of tasks must be a multiple of `together`, {together}")
     for item in items:
         spec.check_argument_size(item)
+    if max(count or 1, arguments.get("parallel", 1)) > spec.MAX_ARRAY:
+        raise InvalidInput(f"`count`, `together` and `parallel` are at most {spec.MAX_ARRAY:,}")
     Submit(
-        spec.Spec(
-            **{name: arguments[name] for name in ("argv", "env", "needs", "where", "ports")},
-            secrets=secret_variables(arguments["secrets"]),
-        ),
+        build_spec("flow", spec.Spec(arguments["argv"]), arguments),
         count=together,
         together=together,
         parallel=arguments.get("parallel"),
-        priority=arguments["priority"],
     ).validate()
     return count

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftos.client.jobs.package import Package
+from raftos.client.options.spec import build_spec
 from raftos.client.tasks.template import compile_command
 from raftos.errors import InvalidInput
 from raftos.state.domains.tasks.spec import Spec
@@ -16,14 +17,7 @@ def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) ->
     """All arguments of `tasks.submit` for a job staged in `folder`. Raises InvalidInput."""
     given = {name: value for name, value in options.items() if value is not None}
     template = {name: given.pop(name) for name in ("quote", "placeholders", "replace") if name in given}
-    base = Spec(
-        (),
-        cwd=given.get("cwd"),
-        where=dict(given.get("where", {})),
-        access=given.get("access"),
-        image=given.get("image"),
-    )
-    spec = package.spec(folder, base)
+    spec = package.spec(folder, build_spec("task", Spec(()), given))
     launcher, command = spec.argv[:2], spec.argv[2:]
     if package.items is not None:
         # Compiled here, because a shell that expands placeholders must run inside the launcher.

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from raftos.client.machines import absolute_cwd
-from raftos.client.secrets import secret_variables
+from raftos.client.options.spec import TaskOptions, build_spec, given_options
 from raftos.errors import InvalidInput
 from raftos.launcher import layout
 from raftos.state.domains.services import (
@@ -22,10 +21,10 @@ from raftos.state.domains.services import (
     ServiceSettings,
     TlsOptions,
 )
-from raftos.state.domains.tasks import Access, Spec
+from raftos.state.domains.tasks import Spec
 
 
-class ServiceOptions(TypedDict, total=False):
+class ServiceOptions(TaskOptions, total=False):
     """The options of a service; docs/howto/services.md gives their meanings and defaults."""
 
     script: str | Path
@@ -52,18 +51,8 @@ class ServiceOptions(TypedDict, total=False):
     drain_s: float
     min_healthy_s: float
     healthy_deadline_s: float
-    env: Mapping[str, str]
-    secrets: Sequence[str]
     unset_env: Sequence[str]
-    needs: Mapping[str, int]
-    where: Mapping[str, str]
     unset_labels: Sequence[str]
-    cwd: str
-    access: Access
-    image: str
-    time_limit_s: float
-    lost_after_s: float
-    output_limit_bytes: int
 
 
 _AUTOSCALE = {
@@ -103,11 +92,7 @@ def definition_of(service: ServiceDetail) -> PutService:
 
 def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions) -> PutService:
     """`base`, changed by the given options. Mappings are merged, lists replaced. Raises InvalidInput."""
-    if unknown := options.keys() - ServiceOptions.__annotations__.keys():
-        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-    if isinstance(argv, str):
-        raise InvalidInput("pass the command as a list of arguments, not as one string")
-    given: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
+    given = given_options(ServiceOptions, argv, options)
     given |= {f"{name[:-2]}_ms": round(value * 1000) for name, value in given.items() if name.endswith("_s")}
     spec, fixed_ports = base.spec, base.fixed_ports
     if "ports" in given:
@@ -115,20 +100,12 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
         spec = replace(spec, ports=names)
     if argv or "script" in given:
         spec = replace(_without_launcher(spec), argv=tuple(argv))
-    env, secrets = dict(given.get("env", {})), secret_variables(given.get("secrets", ()))
-    replaced = {*given.get("unset_env", ()), *env, *secrets}
-    where = {
-        label: value for label, value in spec.where.items() if label not in given.get("unset_labels", ())
-    }
-    spec = replace(
-        spec,
-        env=env,
-        secrets={name: secret for name, secret in spec.secrets.items() if name not in replaced} | secrets,
-        needs={**spec.needs, **given.get("needs", {})},
-        where={**where, **given.get("where", {})},
-        cwd=absolute_cwd(given.get("cwd")) or spec.cwd,
-        **_among(given, "access", "image", "time_limit_ms", "lost_after_ms", "output_limit_bytes"),
-    )
+    given["cwd"] = given.get("cwd") or None
+    added = build_spec("service", Spec(()), given)
+    replaced = {*given.get("unset_env", ()), *added.env, *added.secrets}
+    secrets = {name: secret for name, secret in spec.secrets.items() if name not in replaced}
+    where = {name: value for name, value in spec.where.items() if name not in given.get("unset_labels", ())}
+    spec = build_spec("service", replace(spec, env={}, secrets=secrets, where=where), given)
     return replace(
         base,
         spec=spec,

@@ -21,8 +21,7 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark
-from raftos.client.machines import absolute_cwd
-from raftos.client.secrets import secret_variables
+from raftos.client.options.spec import build_spec
 from raftos.client.tasks.output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
 from raftos.client.tasks.template import Quote, compile_command
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, RaftosError
@@ -112,17 +111,13 @@ class AsyncTasks:
         `placeholders` adds `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`; `replace` is used instead of `{}`. All
         items are validated before any is sent. Raises InvalidInput, NotFound (`after`), LimitReached.
         """
+        arguments = dict(locals())
         if count is None and items is None and (together or 1) > 1:
             count = together
         _check_array(count, items, together)
         if items is not None:
             argv = compile_command(argv, items, quote=quote, placeholders=placeholders, replace=replace)
-        spec = Spec(
-            tuple(argv), env=dict(env or {}), secrets=secret_variables(secrets), access=access,
-            cwd=absolute_cwd(cwd), needs=dict(needs or {}), where=dict(where or {}), ports=tuple(ports),
-            time_limit_ms=_ms(time_limit_s), retries=retries, losses=losses, lost_after_ms=_ms(lost_after_s),
-            output_limit_bytes=output_limit_bytes, large_output=large_output, image=image,
-        )  # fmt: skip
+        spec = build_spec("task", Spec(tuple(argv), large_output=large_output), arguments)
         parts = _parts(count, items, together or 1)
         command = Submit(spec, *parts[0], len(parts) > 1, key, priority, parallel, together, tuple(after))
         return await self._send(command, parts)
@@ -468,7 +463,3 @@ def _parts(count: int | None, items: Sequence[str] | None, together: int = 1) ->
 
 def _number(name: str) -> int:
     return int(name.partition(".")[2] or 0)
-
-
-def _ms(seconds: float | None) -> int | None:
-    return None if seconds is None else round(seconds * 1000)

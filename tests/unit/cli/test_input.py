@@ -6,25 +6,25 @@ from codecs import BOM_UTF8
 import pytest
 
 from raftos.client import Client, contexts
+from raftos.client.options.values import parse_cores, parse_duration, parse_memory
 from raftos.errors import InvalidInput
 from raftos.node.directory import read_secrets
-from raftos_cli.common.base import Duration, Invocation
-from raftos_cli.task.options import Cores, Memory
+from raftos_cli.common.base import Invocation
 
 
 @pytest.mark.parametrize(
-    ("kind", "text", "value"),
+    ("parse", "text", "value"),
     [
-        (Duration, "01:30:00", 5400),
-        (Duration, "1-00:00:01", 86_401),
-        (Duration, "5min", 300),
-        (Duration, "1w", 604_800),
-        (Cores, "500m", 500),
-        (Memory, "4G", 4 << 30),
+        (parse_duration, "01:30:00", 5400),
+        (parse_duration, "1-00:00:01", 86_401),
+        (parse_duration, "5min", 300),
+        (parse_duration, "1w", 604_800),
+        (parse_cores, "500m", 500),
+        (parse_memory, "4G", 4 << 30),
     ],
 )
-def test_typed_values(kind, text, value):
-    assert kind().convert(text, None, None) == value
+def test_typed_values(parse, text, value):
+    assert parse(text) == value
 
 
 @pytest.mark.parametrize(

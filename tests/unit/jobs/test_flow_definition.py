@@ -22,6 +22,25 @@ def test_steps_follow_their_dependencies():
 
 
 @pytest.mark.parametrize(
+    ("keys", "same"),
+    [
+        ('memory = "1GiB"', "memory_mib = 1024"),
+        ('time-limit = "5m"\nlost_after = "1.5s"', "time_limit_s = 300\nlost_after_s = 1.5"),
+        ('cpu = "500m"\nresource = ["x=2"]', "cpu = 0.5\nresources = { x = 2 }\ngpu = 0"),
+        ('label = "a=b"\nnode = "n"', 'labels = { a = "b", node = "n" }'),
+        ('secret = "s"\nport = "p"', 'secrets = ["s"]\nports = ["p"]'),
+        ('input = "steps"\nkeep-logs = true', 'inputs = ["steps"]\nkeep_logs = true'),
+    ],
+)
+def test_step_accepts_the_keys_of_apply(keys, same):
+    assert plan(A + keys) == plan(A + same) != plan(A)
+
+
+def test_step_has_an_output_limit():
+    assert plan(f'{A}output-limit = "1GiB"')[0].arguments["output_limit_bytes"] == 1 << 30
+
+
+@pytest.mark.parametrize(
     ("text", "cause"),
     [
         ("", "0 steps"),
@@ -33,6 +52,12 @@ def test_steps_follow_their_dependencies():
         (f'{A}script = "x"', "step a.*either"),
         (f"{A}{B}priority = 101", "step b.*priority"),
         (f"{A}cpu = nan", "cpu"),
+        (f"{A}cpu = 0.0001", "cpu"),
+        (f"{A}memory = 512", "`memory`.*add a unit"),
+        (f'{A}memory = "1GiB"\nmemory_mib = 5', "`memory` and `memory_mib`"),
+        (f'{A}time_limit_s = 5\ntime-limit = "5s"', "`time_limit_s` and `time-limit`"),
+        (f'{A}output-limit = "1MiB"', "output_limit_bytes"),
+        (f'{A}image = "redis"', "container"),
         (f"{A}count = 3\ntogether = 2", "multiple"),
         (f'{A}secrets = ["=x"]', "step a.*secret"),
         (f'{A}{B}after = ["a"]\ninputs = ["steps"]', "steps/a.json"),

@@ -1,0 +1,1 @@
+"""Task options: their table, their parsers, and their conversion into a `Spec`."""

@@ -1,0 +1,66 @@
+"""Builds a task's `Spec` from the keyword arguments of the SDK."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypedDict
+
+from msgspec.structs import replace
+
+from raftos.client.machines import absolute_cwd
+from raftos.client.options.table import Kind, options_of
+from raftos.client.secrets import secret_variables
+from raftos.errors import InvalidInput
+from raftos.state.domains.tasks.spec import Access, Spec
+
+_CONVERSIONS: Mapping[str, Callable[[Any], Any]] = {
+    "cwd": absolute_cwd,
+    "ports": tuple,
+    "secrets": secret_variables,
+}
+
+
+class TaskOptions(TypedDict, total=False):
+    """The options that everything with a command accepts; `tasks.submit` describes them."""
+
+    env: Mapping[str, str]
+    secrets: Sequence[str]
+    needs: Mapping[str, int]
+    where: Mapping[str, str]
+    cwd: str
+    access: Access
+    image: str
+    time_limit_s: float
+    lost_after_s: float
+    output_limit_bytes: int
+
+
+def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
+    """`base` with the arguments that apply to `kind` and are not None. Mappings are merged.
+
+    Raises InvalidInput, but leaves the validation of values to the command.
+    """
+    changes = {}
+    for option in options_of(kind):
+        if option.field is None or (value := arguments.get(option.argument)) is None:
+            continue
+        if option.field.endswith("_ms"):
+            value = round(value * 1000)
+        elif convert := _CONVERSIONS.get(option.field):
+            value = convert(value)
+        if isinstance(current := getattr(base, option.field), dict):
+            try:
+                value = current | dict(value)
+            except (TypeError, ValueError):
+                raise InvalidInput(f"`{option.argument}` must be a mapping of names to values") from None
+        changes[option.field] = value
+    return replace(base, **changes)
+
+
+def given_options(known: type, argv: Sequence[str], options: Mapping[str, Any]) -> dict[str, Any]:
+    """The options that are not None. Raises TypeError for one that the TypedDict `known` lacks."""
+    if unknown := options.keys() - known.__annotations__.keys():
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    if isinstance(argv, str):
+        raise InvalidInput("pass the command as a list of arguments, not as one string")
+    return {name: value for name, value in options.items() if value is not None}

@@ -1,0 +1,95 @@
+"""The options of a task, defined once for tasks, jobs, flows, services, triggers and sessions.
+
+The flags of the CLI, the keys of `apply` and of a flow's steps, and `build_spec` all derive from `OPTIONS`.
+The CLI imports this module for a command's help, so it must not import the client or the state's types.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Literal, NamedTuple
+
+from raftos.client.options.values import parse_cores, parse_duration, parse_memory, parse_size, whole_number
+
+Kind = Literal["task", "flow", "trigger", "service", "session"]
+"""What the options describe. A job has the options of a task."""
+
+_TASK: tuple[Kind, ...] = ("task",)
+_BATCH: tuple[Kind, ...] = (*_TASK, "flow")
+_FINITE: tuple[Kind, ...] = (*_BATCH, "trigger")
+_COMMANDS: tuple[Kind, ...] = (*_FINITE, "service")
+_ALL: tuple[Kind, ...] = (*_COMMANDS, "session")
+
+
+class Option(NamedTuple):
+    name: str
+    """The flag without its dashes, and the key in a file."""
+    parse: Callable[[str], Any] | tuple[str, ...]
+    """The parser of one value, or the permitted values."""
+    argument: str
+    """The keyword argument in the SDK. `needs.cpu` is the entry `cpu` of the argument `needs`."""
+    field: str | None
+    """The field of `Spec`, or None if the option describes the submission."""
+    kinds: tuple[Kind, ...]
+    metavar: str | None
+    help: str
+    shape: Literal["one", "list", "pairs"] = "one"
+    """A list or pairs can be repeated. A pair is `NAME=VALUE`, and `parse` reads its value."""
+
+
+OPTIONS = (
+    Option("count", whole_number(1), "count", None, _FINITE, "N", "Run it N times, as an array."),
+    Option("parallel", whole_number(1), "parallel", None, _BATCH, "N", "Run at most N tasks concurrently."),
+    Option("after", str, "after", None, _TASK,
+           "ID", "Start only after task ID succeeds; repeatable.", "list"),
+    Option("priority", whole_number(0, 100), "priority", None, _FINITE,
+           "0-100", "Higher priorities run first.  [default: 50]"),
+    Option("cpu", parse_cores, "needs.cpu", "needs", _ALL,
+           "N", "CPU cores to reserve, like 0.5 or 500m.  [default: 1]"),
+    Option("memory", parse_memory, "needs.memory", "needs", _ALL, "SIZE", "Memory to reserve, like 512MiB."),
+    Option("gpu", whole_number(1), "needs.gpu", "needs", _ALL, "N", "GPUs to reserve."),
+    Option("resource", whole_number(0), "needs", "needs", _ALL,
+           "NAME=N", "Custom resource to reserve.", "pairs"),
+    Option("label", str, "where", "where", _ALL, "K=V", "Only on nodes with this label.", "pairs"),
+    Option("node", str, "where.node", "where", _ALL, "NODE", "Only on this node."),
+    Option("key", str, "key", None, _TASK,
+           "K", "Idempotency key: resubmitting with it returns the same task."),
+    Option("port", str, "ports", "ports", (*_BATCH, "session"),
+           "NAME", "Allocate a port, passed as RAFTOS_TASK_PORT_NAME.", "list"),
+    Option("together", whole_number(1), "together", None, _BATCH,
+           "N", "Start tasks in placement groups of N: all together or none."),
+    Option("env", str, "env", "env", _ALL,
+           "K=V", "Set an environment variable; its value is never shown.", "pairs"),
+    Option("secret", str, "secrets", "secrets", _COMMANDS,
+           "NAME[=VARIABLE]", "Set a variable to a secret; db/password sets DB_PASSWORD by default.", "list"),
+    Option("access", ("viewer", "user"), "access", "access", _COMMANDS,
+           None, "Give the task a token with at most this role, in RAFTOS_TOKEN."),
+    Option("image", str, "image", "image", _COMMANDS, "IMAGE", "Run in a podman container; admins only."),
+    Option("cwd", str, "cwd", "cwd", _COMMANDS, "DIR", "Working directory.  [default: a private directory]"),
+    Option("output-limit", parse_size, "output_limit_bytes", "output_limit_bytes", _COMMANDS,
+           "SIZE", "Output to keep, up to 8GiB.  [default: 16MiB; 1GiB with --wait]"),
+    Option("time-limit", parse_duration, "time_limit_s", "time_limit_ms", _COMMANDS,
+           "DURATION", "Stop the task after this duration."),
+    Option("retries", whole_number(0), "retries", "retries", _FINITE,
+           "N", "Retry up to N times after a failure."),
+    Option("losses", whole_number(0), "losses", "losses", _FINITE,
+           "N", "Retry up to N times after losing the node.  [default: 3]"),
+    Option("lost-after", parse_duration, "lost_after_s", "lost_after_ms", _COMMANDS,
+           "DURATION", "How long the task may run while its node is disconnected."),
+)  # fmt: skip
+
+
+def options_of(kind: Kind) -> list[Option]:
+    return [option for option in OPTIONS if kind in option.kinds]
+
+
+def to_arguments(values: Mapping[Option, Any]) -> dict[str, Any]:
+    """The SDK's keyword arguments for parsed values. An entry such as `cpu` overrides the same pair."""
+    arguments: dict[str, Any] = {}
+    for option in sorted(values, key=lambda option: (option.shape != "pairs", OPTIONS.index(option))):
+        argument, _, entry = option.argument.partition(".")
+        if entry:
+            arguments.setdefault(argument, {})[entry] = values[option]
+        else:
+            arguments[argument] = dict(values[option]) if option.shape == "pairs" else values[option]
+    return arguments

@@ -1,0 +1,39 @@
+import inspect
+
+import pytest
+
+from raftos.client.options.spec import build_spec
+from raftos.client.options.table import OPTIONS, options_of
+from raftos.client.services.definition import ServiceOptions
+from raftos.client.sessions import AsyncSessions
+from raftos.client.tasks import AsyncTasks
+from raftos.client.triggers import TriggerOptions
+from raftos.state.domains.tasks import Spec
+
+DECLARED = {
+    "task": inspect.signature(AsyncTasks.submit).parameters,
+    "flow": inspect.signature(AsyncTasks.submit).parameters,
+    "session": inspect.signature(AsyncSessions.open).parameters,
+    "service": ServiceOptions.__annotations__,
+    "trigger": TriggerOptions.__annotations__,
+}
+
+
+@pytest.mark.parametrize("kind", DECLARED)
+def test_sdk_declares_every_option(kind):
+    assert {option.argument.partition(".")[0] for option in options_of(kind)} <= DECLARED[kind].keys()
+
+
+def test_every_spec_field_has_an_option():
+    assert {option.field for option in OPTIONS} - {None} == {*Spec.__struct_fields__} - {
+        "argv",
+        "large_output",
+    }
+
+
+def test_build_spec_merges_mappings_and_converts_units():
+    base = Spec(("true",), needs={"cpu": 1, "gpu": 1}, image="redis")
+    arguments = {"needs": {"cpu": 2}, "time_limit_s": 1.5, "image": None, "secrets": ["db/key"]}
+    assert build_spec("task", base, arguments) == Spec(
+        ("true",), needs={"cpu": 2, "gpu": 1}, image="redis", time_limit_ms=1500, secrets={"DB_KEY": "db/key"}
+    )
