@@ -44,7 +44,7 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
     """Print the keys of the client's own login, as lines that a shell takes."""
     from shlex import quote
 
-    from raftos.common.durable import write_file
+    from raftos.common.durable import make_folder, write_file
     from raftos.common.home import home
     from raftos.security.keys import pin_of
 
@@ -57,6 +57,7 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
     }
     if authority := client.access.authority():
         bundle = home() / f"authority-{pin_of(authority)}.pem"
+        make_folder(bundle.parent)
         write_file(bundle, authority.encode())
         shown["AWS_CA_BUNDLE"] = str(bundle)
     lines = [f"export {name}={quote(value)}" for name, value in shown.items()]

@@ -26,7 +26,7 @@ from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import chat, kv
 from raftos.state.machine import CannotApply
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.damage.mutations import CASES, damage
 
 KINDS = {
@@ -36,8 +36,14 @@ KINDS = {
     "snapshot": "snapshots/*.snapshot",
 }
 VALUES = {f"k{number}": random.Random(number).randbytes(20 + number % 7 * 300) for number in range(400)}
-MESSAGES = [f"message {number}" for number in range(50)]
+MESSAGES = [f"message {number}" for number in range(20)]
 NAMES_DAMAGE = re.compile(r"damaged|corrupt|missing|incomplete|checksum|differ|could not be checked")
+
+
+def put_all(client, values):
+    writes = [kv.TxnPut(key, value) for key, value in values.items()]
+    for start in range(0, len(writes), 40):
+        client.kv.txn(writes=writes[start : start + 40])
 
 
 @pytest.fixture(scope="module")
@@ -50,14 +56,13 @@ def killed(tmp_path_factory):
             client.chat.create("room")
             for text in MESSAGES:
                 client.chat.send("room", text)
-            for key in VALUES:
-                client.kv.put(key, b"old")
+            put_all(client, dict.fromkeys(VALUES, b"old"))
             client.snapshot.save(cluster.directory / "first")
             cluster.stop(member)
             cluster.start()
-            for key, value in VALUES.items():
-                client.kv.put(key, value)
-            wait_until("the state is saved", lambda: len(list(client.kv.list(stale=True))) == len(VALUES))
+            for part in range(10):  # A listing saves the state, so each part is one transaction in the log.
+                put_all(client, dict(list(VALUES.items())[part::10]))
+                assert len(list(client.kv.list())) == len(VALUES)
         home = cluster.dev.home(member)
         cluster.kill(member)
         yield home.data, load(home.config_file)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import socket
 from collections.abc import Iterator
@@ -10,12 +11,14 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
 from raftos.client import contexts
 from raftos.client.http import trust
 from raftos.security import keys
 from raftos.security.tls import believing_anybody
 from raftos_cli.dev.cluster import Member
+from raftos_cli.main import root
 from tests.cluster.harness.daemons import Cluster, running_cluster
 from tests.cluster.harness.writers import Writers
 
@@ -102,3 +105,14 @@ def test_the_secret_changes_in_three_rounds_of_restarts_and_nobody_notices(
     refused = cluster.cli("whoami", "--context", "away")
     assert refused.exit_code == 6
     assert "log in again" in refused.output
+
+
+@pytest.mark.nightly
+def test_s3_keys_are_printed_without_a_home_directory(cluster, tmp_path, monkeypatch):
+    context = cluster.dev.context()
+    monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "new" / "home"))
+    monkeypatch.setenv("RAFTOS_ENDPOINTS", context.endpoints[0])
+    monkeypatch.setenv("RAFTOS_TOKEN", context.token)
+    result = CliRunner().invoke(root, ["token", "create", "--role", "user", "--s3", "-o", "json"])
+    assert result.exit_code == 0, result.output
+    assert "BEGIN CERTIFICATE" in Path(json.loads(result.stdout)["AWS_CA_BUNDLE"]).read_text()
