@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -77,4 +76,4 @@ def _digest(machine: Machine) -> bytes:
     if not isinstance(view := views[0], StateView):
         raise view
     with closing(view):
-        return view.digest(threading.Event())
+        return view.digest()

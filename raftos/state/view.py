@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
@@ -43,12 +43,11 @@ class StateView:
             self._db.execute("SELECT 1 FROM machine").fetchone()
             self.close = stack.pop_all().close
 
-    def digest(self, cancelled: threading.Event) -> bytes:
-        """Hash the rows. Raises sqlite3.Error, and OSError if cancelled or before the log fills the disk."""
+    def digest(self, between_batches: Callable[[], None] = lambda: None) -> bytes:
+        """Hash the rows. Raises sqlite3.Error, and OSError before the log fills the disk."""
 
         def check() -> None:
-            if cancelled.is_set():
-                raise InterruptedError("the content check was cancelled")
+            between_batches()
             require_room(self._folder, 0)
 
         return digest_of(self._db, check)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-import threading
 from collections import deque
 from contextlib import closing
 
@@ -17,7 +16,7 @@ import structlog
 
 from raftos.consensus.base import Consensus
 from raftos.errors import InvalidInput, RaftosError
-from raftos.member.health.low_priority import run_in_background
+from raftos.member.health.low_priority import Pacer, run_in_background
 from raftos.state.machine import Machine
 from raftos.state.view import StateView, Viewed
 
@@ -38,7 +37,7 @@ class ContentCheck:
     def __init__(self, consensus: Consensus, machine: Machine) -> None:
         self._consensus = consensus
         self._machine = machine
-        self._cancelled = threading.Event()
+        self._pacer = Pacer(lambda: machine.applied_index)
         self._hashing: asyncio.Future[bytes] | None = None
         self.digests: deque[tuple[int, bytes]] = deque(maxlen=KEPT_DIGESTS)
         self.problem: str | None = None
@@ -86,12 +85,12 @@ class ContentCheck:
         if not isinstance(view, StateView):  # A state that cannot be saved or read has its own alarm.
             _log.warning("skipping a content check", reason=str(view))
             return
-        self._cancelled.set()
-        self._cancelled = cancelled = threading.Event()
+        self._pacer.cancelled.set()
+        self._pacer = pacer = Pacer(lambda: self._machine.applied_index)
 
         def digest() -> bytes:
             with closing(view):
-                return view.digest(cancelled)
+                return view.digest(pacer)
 
         self._hashing = run_in_background(digest)
         self._hashing.add_done_callback(lambda done: self._finish(index, done))
@@ -111,4 +110,4 @@ class ContentCheck:
         self.digests.append((index, digest))
 
     def close(self) -> None:
-        self._cancelled.set()
+        self._pacer.cancelled.set()

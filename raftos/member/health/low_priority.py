@@ -1,16 +1,20 @@
-"""Runs a long read of the state on a thread that yields the CPU and does not delay the process's exit."""
+"""Runs long reads of the state on threads that yield the CPU and do not delay the process's exit."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import TypeVar, TypeVarTuple
 
-LOWEST_PRIORITY = 19
+NICENESS = 10
+"""Not the lowest priority: on a busy host, the thread would be descheduled for long with the GIL held."""
+REST_SHARE = 19
+"""While the member serves writes, a paced thread rests this many times as long as it has worked."""
 
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
@@ -24,7 +28,7 @@ def run_in_background(
 
     def run() -> None:
         with suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), LOWEST_PRIORITY)
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
         try:
             future.set_result(function(*arguments))
         except BaseException as error:  # noqa: BLE001 - raised where the result is awaited
@@ -33,3 +37,21 @@ def run_in_background(
     future.set_running_or_notify_cancel()
     threading.Thread(target=run, name="scan", daemon=True).start()
     return asyncio.wrap_future(future)
+
+
+class Pacer:
+    """Called between the steps of a long read, on its thread. `position` changes while the member is busy."""
+
+    def __init__(self, position: Callable[[], int]) -> None:
+        self.cancelled = threading.Event()
+        self._position = position
+        self._seen = position()
+        self._worked_s = 0.0
+
+    def __call__(self) -> None:
+        """Raises InterruptedError once cancelled."""
+        position, self._seen = self._seen, self._position()
+        rest_s = REST_SHARE * (time.thread_time() - self._worked_s) if position != self._seen else 0.0
+        if self.cancelled.wait(rest_s):
+            raise InterruptedError("the read was cancelled")
+        self._worked_s = time.thread_time()

@@ -1,7 +1,6 @@
 """Digests of rows, views at an exact index, and copies of the state."""
 
 import sqlite3
-import threading
 from contextlib import closing
 
 import pytest
@@ -15,7 +14,7 @@ def digest_now(machine):
     views = []
     assert machine.request_view(machine.applied_index, views.append)
     with closing(views[0]) as view:
-        return view.digest(threading.Event())
+        return view.digest()
 
 
 def change(feeder, statement):
