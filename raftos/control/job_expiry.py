@@ -18,30 +18,23 @@ from raftos.errors import Conflict, NotFound
 from raftos.launcher.layout import JOBS_FOLDER
 from raftos.state.command import MAX_ROWS, Query
 from raftos.state.domains import files, tasks
-from raftos.state.domains.services.records import decode_template
-from raftos.state.domains.tasks.lifecycle import decode_kept
+from raftos.state.domains.services import queries as service_queries
+from raftos.state.domains.tasks import queries as task_queries
 from raftos.state.domains.tasks.summaries import ListSubmissions
-from raftos.state.domains.triggers.records import decode_spec
+from raftos.state.domains.triggers import queries as trigger_queries
 
 KEEP_MS = 7 * 86_400_000
 INTERVAL_S = 3_600.0
 _ROOT = re.compile(f"({re.escape(JOBS_FOLDER)}/[^/]+)/staged/")
 _PINNED = re.compile("pinned-[0-9a-f]{16}")
-_TRIGGERS = "SELECT spec FROM trigger_specs WHERE instr(spec, ?)"
-_VERSIONS = "SELECT template FROM service_versions WHERE instr(template, ?)"
-_SUBMISSIONS = "SELECT kept FROM submissions WHERE instr(kept, ?)"
 
 Read = Callable[[Query], Awaitable[Any]]
 
 
 def pinned_in_use(db: sqlite3.Connection) -> set[str]:
     """The folders that a trigger, a kept service version or a stored task refers to."""
-    needle = (b"/pinned-",)
-    specs = chain(
-        (decode_spec(blob) for (blob,) in db.execute(_TRIGGERS, needle)),
-        (decode_template(blob).spec for (blob,) in db.execute(_VERSIONS, needle)),
-        (decode_kept(blob).spec for (blob,) in db.execute(_SUBMISSIONS, needle)),
-    )
+    domains = (trigger_queries, service_queries, task_queries)
+    specs = chain.from_iterable(domain.specs_containing(db, b"/pinned-") for domain in domains)
     return {path.rpartition("/")[0] for spec in specs for path in spec.argv[1:2]}
 
 

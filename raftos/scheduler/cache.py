@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 import msgspec
@@ -22,14 +22,19 @@ from raftos.common.histogram import Histogram
 from raftos.levels import TASKS_SINCE
 from raftos.scheduler.forecast import Forecaster
 from raftos.state.domains.agents import Agent
-from raftos.state.domains.tasks import Demand, name_of, rank_of, task_of
+from raftos.state.domains.tasks import (
+    ASSIGNED,
+    NUMBER_BITS,
+    PENDING,
+    RUNNING,
+    STOPPING,
+    Demand,
+    rank_of,
+    task_of,
+)
 from raftos.state.domains.tasks.lifecycle import PARKED_MS
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from raftos.state.events import EventBatch
-
-PENDING, ASSIGNED, RUNNING, STOPPING = range(4)
-"""The states of open tasks, as in their table."""
-NUMBER_BITS = 20
 
 WAIT_BUCKETS_S = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 21600.0)
 FAILED_STARTS = 3
@@ -519,7 +524,3 @@ class SchedulerCache:
 
 def _demand(event: dict[str, Any]) -> Demand:
     return msgspec.convert(event, Demand)
-
-
-def names_of(tasks: Sequence[int]) -> list[str]:
-    return [name_of(task) for task in tasks]

@@ -27,19 +27,15 @@ import msgspec
 from raftos.errors import UNDECODABLE
 from raftos.levels import GROUPS_SINCE, LEVEL, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
-from raftos.scheduler.cache import (
-    ASSIGNED,
-    NUMBER_BITS,
-    RUNNING,
-    STOPPING,
-    Node,
-    SchedulerCache,
-    TaskLocation,
-)
+from raftos.scheduler.cache import Node, SchedulerCache, TaskLocation
 from raftos.state.command import Command
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.tasks import (
+    ASSIGNED,
+    NUMBER_BITS,
     RESULT_DROPPED,
+    RUNNING,
+    STOPPING,
     Ending,
     Starting,
     name_of,

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
 from raftos.rpc.agents import Load
-from raftos.scheduler.cache import NUMBER_BITS, SchedulerCache
-from raftos.state.domains.tasks import CORE
+from raftos.scheduler.cache import SchedulerCache
+from raftos.state.domains.tasks import CORE, NUMBER_BITS
 
 STANDARD_RESOURCES = ("cpu", "memory", "gpu")
 MAX_RESOURCES = 64

@@ -28,8 +28,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from itertools import chain, groupby, islice
 
-from raftos.scheduler.cache import NUMBER_BITS, LineKey, Node, Queue, Ranked, SchedulerCache
-from raftos.state.domains.tasks import Assignment, Demand, amount_of
+from raftos.scheduler.cache import LineKey, Node, Queue, Ranked, SchedulerCache
+from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand, amount_of
 
 MOST_PLACED = 1_000
 """Tasks in one round: more would make the others of that log entry wait."""

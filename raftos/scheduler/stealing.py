@@ -15,8 +15,9 @@ from __future__ import annotations
 
 import heapq
 
-from raftos.scheduler.cache import ASSIGNED, Node, SchedulerCache
+from raftos.scheduler.cache import Node, SchedulerCache
 from raftos.scheduler.placement import MOST_HELD, can_take, fits, matches
+from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS
 
 Attempt = tuple[int, int]
 
@@ -62,7 +63,7 @@ def _ahead(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
     for node in full:
         over = node.free.copy()
         for task, attempt in _not_started(cache, node):
-            demand = cache.queues[task >> 20].demand
+            demand = cache.queues[task >> NUMBER_BITS].demand
             if demand.together:
                 continue
             target = next(

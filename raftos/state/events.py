@@ -149,3 +149,15 @@ def check(db: sqlite3.Connection, revision: int) -> Iterator[str]:
         ):
             yield f"the events up to revision {last_revision} are out of order"
         before = last_revision
+
+
+def time_after(db: sqlite3.Connection, revision: int) -> int | None:
+    """The cluster time of the first stored batch that ends after `revision`."""
+    query = "SELECT time_ms FROM events WHERE last_revision > ? ORDER BY last_revision LIMIT 1"
+    row = db.execute(query, (revision,)).fetchone()
+    return row[0] if row else None
+
+
+def dropped_revision(db: sqlite3.Connection) -> int:
+    """The revision up to which events have expired."""
+    return int(db.execute("SELECT value FROM tallies WHERE name = ?", (EVENTS_DROPPED,)).fetchone()[0])

@@ -1,5 +1,7 @@
 """The statements that migrate the state from format 11 to 12 (feature level 4), by feature."""
 
+from raftos.state.domains.tasks import RUNNING, STOPPING
+
 # Principals
 
 PRINCIPALS = (
@@ -107,7 +109,7 @@ LEDGER = (
 
 USAGE = (
     "ALTER TABLE tasks ADD COLUMN metered_ms INTEGER NOT NULL DEFAULT 0",
-    "CREATE INDEX tasks_running ON tasks (id) WHERE state IN (2, 3)",
+    f"CREATE INDEX tasks_running ON tasks (id) WHERE state IN ({RUNNING}, {STOPPING})",
     """CREATE TABLE usage (
         day INTEGER NOT NULL, principal TEXT NOT NULL, owner TEXT NOT NULL, node TEXT NOT NULL,
         attempts INTEGER NOT NULL, cpu INTEGER NOT NULL, memory INTEGER NOT NULL, gpu INTEGER NOT NULL,

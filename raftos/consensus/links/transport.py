@@ -158,19 +158,10 @@ class Transport:
         link = self._links.standing(peer)
         return None if link is None else link.about.level
 
-    def build(self, peer: str) -> str | None:
-        """The peer's version as text, "" when it does not tell; None without a link."""
-        link = self._links.standing(peer)
-        return None if link is None else link.about.build
-
     def traffic(self, peer: str) -> Traffic | None:
         """The bytes that passed over the present link with a peer; None without one."""
         link = self._links.standing(peer)
         return None if link is None else link.traffic
-
-    def address_of(self, peer: str) -> str | None:
-        """Where this peer is dialled; None for who is not among the peers."""
-        return self._peers.get(peer)
 
     async def start(self) -> None:
         """Listen, and begin to dial. Raises StartupError when the address cannot be listened on."""

@@ -18,15 +18,10 @@ from raftos.rpc import services as rpc
 from raftos.rpc.base import Identity
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents.domain import found
-from raftos.state.domains.services import dns_name, records
+from raftos.state.domains.services import dns_name, queries, records
 
 if TYPE_CHECKING:
     from raftos.security.certificates import WorkloadAuthority
-
-_UNFINISHED = """
-SELECT service, instance.node FROM service_instances AS instance JOIN tasks ON tasks.id = task
-WHERE task = ? << 20 AND tls AND state <= 3
-"""
 
 
 class WorkloadSigner:
@@ -47,7 +42,7 @@ class WorkloadSigner:
         return self._sign(request.public_key, path, None)
 
     def _service_of(self, db: sqlite3.Connection, instance: int, who: Identity) -> str:
-        row = self._member.machine.level >= SERVICES_SINCE and db.execute(_UNFINISHED, (instance,)).fetchone()
+        row = self._member.machine.level >= SERVICES_SINCE and queries.tls_instance(db, instance)
         if not row or (record := records.load(db, row[0])) is None:
             raise NotFound(f"{instance} is not a running instance of a service with TLS")
         node = found(db, row[1])

@@ -15,8 +15,6 @@ from raftos.state.domains.tasks import queries, summaries
 from raftos.state.domains.tasks.spec import NUMBER_BITS, check_id
 from raftos.state.limits import MOST_COLUMN, shown
 
-_OWNER = "SELECT principal FROM submissions WHERE id = ?"
-
 
 def check_submitter(who: Identity, _request: object) -> None:
     who.grants.require("write", "tasks")
@@ -55,10 +53,10 @@ def summarize(db: sqlite3.Connection, who: Identity, query: summaries.Summarize)
 
 def owned(db: sqlite3.Connection, principal: str, ids: list[str]) -> list[bool]:
     """Whether each of these valid task ids belongs to the principal."""
-    own = (_number(db, principal),)
+    number = _number(db, principal)
     submissions = [min(tasks.task_of(each) >> NUMBER_BITS, MOST_COLUMN) for each in ids]
-    owners = {each: db.execute(_OWNER, (each,)).fetchone() for each in set(submissions)}
-    return [owners[each] == own for each in submissions]
+    is_own = {each: queries.is_owner(db, number, each) for each in set(submissions)}
+    return [is_own[each] for each in submissions]
 
 
 def _number(db: sqlite3.Connection, principal: str) -> int:

@@ -17,13 +17,13 @@ from raftos.errors import RaftosError
 from raftos.member.health.alarms import SUSPENDED
 from raftos.member.member import Member
 from raftos.rpc.cluster import Alarm
-from raftos.scheduler.cache import RUNNING
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.services.planner import ServicePlanner
 from raftos.scheduler.services.view import ServiceView, read_services
 from raftos.state.command import Command
 from raftos.state.domains.services import SERVICES, HealthCheck
 from raftos.state.domains.services.steps import MarkExternal
+from raftos.state.domains.tasks import RUNNING
 from raftos.state.tally import SCHEDULING
 
 TICK_S = 0.5

@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from raftos.rpc.agents import InstanceReport
-from raftos.scheduler.cache import NUMBER_BITS, PENDING, RUNNING, STOPPING, Node
+from raftos.scheduler.cache import Node
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.services.autoscaler import Autoscaler
 from raftos.scheduler.services.capacity import Capacity
@@ -26,7 +26,7 @@ from raftos.state.domains.services.steps import (
     Retire,
     SetStatus,
 )
-from raftos.state.domains.tasks import Lose
+from raftos.state.domains.tasks import NUMBER_BITS, PENDING, RUNNING, STOPPING, Lose
 
 MAX_BACKOFF_MS = 60_000
 MOVE_PENDING_AFTER_MS = 5_000

@@ -9,18 +9,12 @@ import msgspec
 
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
-from raftos.state.domains.services import HealthCheck, records
+from raftos.state.domains.services import HealthCheck, queries, records
 from raftos.state.domains.services.records import ServiceRecord
 from raftos.state.domains.tasks import Demand
 from raftos.state.domains.tasks.instance import InstanceOptions
-from raftos.state.domains.tasks.lifecycle import Kept, decode_kept, demand_of
-
-_INSTANCES = """
-SELECT service, task, version, instance.node, phase, detail,
-    max(instance.since_ms, ifnull(tasks.since_ms, 0)), ifnull(state, 6), ifnull(attempt, 0)
-FROM service_instances AS instance LEFT JOIN tasks ON tasks.id = task ORDER BY task
-"""
-_EXTERNALS = "SELECT address, port, phase, options FROM service_externals WHERE service = ?"
+from raftos.state.domains.tasks.lifecycle import Kept, demand_of
+from raftos.state.domains.tasks.queries import submission_of_task
 
 
 class Footprint(msgspec.Struct, frozen=True):
@@ -61,8 +55,8 @@ class ServiceView(msgspec.Struct):
 
 def read_services(db: sqlite3.Connection) -> list[ServiceView]:
     instances: defaultdict[str, list[Instance]] = defaultdict(list)
-    for name, *row in db.execute(_INSTANCES):
-        instances[name].append(Instance(*row))
+    for row in queries.all_instances(db):
+        instances[row[0]].append(Instance(*row[1:]))
     return [_view(db, record, instances[record.name]) for record in records.load_all(db)]
 
 
@@ -70,8 +64,8 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
     template = records.template_of(db, record.name, record.version)
     if template is None:
         externals = [
-            ExternalInstance((address, port), phase, records.decode_external(options).check)
-            for address, port, phase, options in db.execute(_EXTERNALS, (record.name,))
+            ExternalInstance((address, port), phase, options.check)
+            for address, port, phase, options in queries.externals_of(db, record.name)
         ]
         return ServiceView(record, externals=externals)
     spec = template.spec
@@ -81,8 +75,8 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
     footprints = {record.version: _footprint(Kept(spec, service=options))}
     for instance in instances:
         if instance.version not in footprints:
-            row = db.execute("SELECT kept FROM submissions WHERE id = ? >> 20", (instance.task,)).fetchone()
-            footprints[instance.version] = _footprint(decode_kept(row[0])) if row else Footprint()
+            kept = submission_of_task(db, instance.task)
+            footprints[instance.version] = _footprint(kept) if kept else Footprint()
         instance.footprint = footprints[instance.version]
     suspended = records.suspension(db, record, spec)
     return ServiceView(record, instances, footprint=footprints[record.version], suspended=suspended)

@@ -12,11 +12,11 @@ from raftos.common.cron import Schedule, next_occurrence, time_text
 from raftos.errors import InvalidInput
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.triggers.events import EventWindow
+from raftos.state import events
 from raftos.state.command import Command
-from raftos.state.domains.triggers import MAX_QUEUED, records
+from raftos.state.domains.triggers import MAX_QUEUED, queries, records
 from raftos.state.domains.triggers.records import Occurrence, TriggerRecord
 from raftos.state.domains.triggers.steps import Advance, Checkpoint
-from raftos.state.tally import EVENTS_DROPPED
 
 GRACE_MS = 10_000
 """An occurrence that is later than this is missed, and subject to `catch_up`."""
@@ -27,9 +27,6 @@ MAX_AHEAD_MS = 60_000
 CHECKPOINT_REVISIONS = 10_000
 CHECKPOINT_MS = 3_600_000
 MAX_ALARMS = 20
-
-_CHECKPOINT = "SELECT ifnull(max(revision), 0) FROM trigger_checkpoint"
-_TIME_AFTER = "SELECT time_ms FROM events WHERE last_revision > ? ORDER BY last_revision LIMIT 1"
 
 
 class TriggerPlanner:
@@ -59,8 +56,8 @@ class TriggerPlanner:
         self, db: sqlite3.Connection, now_ms: int, alarms: Sequence[Alarm], leading_ms: int
     ) -> list[Command]:
         """Sources are evaluated once per second. Further calls only start queued runs."""
-        rows = db.execute("SELECT record FROM triggers")
-        self._decoded = {blob: self._decoded.get(blob) or records.decode_record(blob) for (blob,) in rows}
+        rows = queries.encoded_records(db)
+        self._decoded = {blob: self._decoded.get(blob) or records.decode_record(blob) for blob in rows}
         is_tick, self._second = now_ms // 1000 != self._second, now_ms // 1000
         active = [each for each in self.triggers if not each.paused and (is_tick or each.queued)]
         self._read_to = self._handled_to
@@ -92,7 +89,7 @@ class TriggerPlanner:
     ) -> tuple[EventWindow | None, list[Command]]:
         if not (watching := [each for each in active if each.settings.source.event]):
             return None, []
-        stored = max(db.execute(_CHECKPOINT).fetchone()[0], min(each.cursor for each in watching))
+        stored = max(queries.checkpoint(db), min(each.cursor for each in watching))
         window = EventWindow(db, max(stored, self._handled_to), watching)
         self._read_to = window.end
         is_due = _needs_checkpoint(db, stored, self._handled_to)
@@ -103,11 +100,10 @@ def _needs_checkpoint(db: sqlite3.Connection, stored: int, handled: int) -> bool
     """Handled events must not expire beyond the stored position, or the next leader would report a gap."""
     if handled <= stored:
         return False
-    oldest, newest = (db.execute(_TIME_AFTER, (each,)).fetchone() for each in (stored, handled - 1))
-    [(dropped,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (EVENTS_DROPPED,))
-    return bool(
-        dropped > stored or handled - stored > CHECKPOINT_REVISIONS or newest[0] - oldest[0] > CHECKPOINT_MS
-    )
+    if events.dropped_revision(db) > stored or handled - stored > CHECKPOINT_REVISIONS:
+        return True
+    oldest_ms, newest_ms = events.time_after(db, stored), events.time_after(db, handled - 1)
+    return oldest_ms is not None and newest_ms is not None and newest_ms - oldest_ms > CHECKPOINT_MS
 
 
 def _on_schedule(idle: Advance, record: TriggerRecord, now_ms: int) -> Advance:

@@ -228,7 +228,7 @@ def test_a_peer_can_be_added_and_dropped(run: Run) -> None:
                 a.transport.set_peer("b", b.transport.address)
                 await b.until_told(3)
                 assert b.transport.connected == frozenset("a")
-                assert b.transport.address_of("a") is None
+                assert b.transport._peers.get("a") is None
 
     run(scenario())
 

@@ -65,7 +65,7 @@ def test_each_side_tells_where_it_is_to_be_dialled(run: Run) -> None:
     async def scenario() -> None:
         async with linked_pair() as (a, b):
             assert b.moves == [("a", a.transport.address)]
-            assert b.transport.address_of("a") == a.transport.address == a.transport.told_address
+            assert b.transport._peers.get("a") == a.transport.address == a.transport.told_address
             assert a.moves == [], "it was dialled where it says it is"
 
     run(scenario())
@@ -107,7 +107,7 @@ def test_a_member_that_came_back_elsewhere_is_found(run: Run, mover: str) -> Non
                 await until_settled(after, stayer)
                 assert after.transport.address != old_address
                 assert stayer.moves[-1] == (mover, after.transport.address)
-                assert stayer.transport.address_of(mover) == after.transport.address
+                assert stayer.transport._peers.get(mover) == after.transport.address
 
     run(scenario())
 
@@ -274,7 +274,7 @@ def test_a_member_nobody_has_heard_of_is_linked(run: Run) -> None:
                 await guest.until_told(1)
                 assert b.links == [("linked", "new", guest.generation)]
                 assert b.moves == [("new", guest.transport.address)]
-                assert b.transport.address_of("new") is None
+                assert b.transport._peers.get("new") is None
                 assert b.send(b"welcome")
                 assert guest.send(b"thanks")
                 await guest.until(lambda: guest.frames == [b"welcome"])
@@ -302,11 +302,13 @@ def test_both_sides_know_what_the_others_software_can_do(run: Run) -> None:
             async with started(a):
                 await a.until_told(1)
                 await b.until_told(1)
-                assert (a.transport.level("b"), a.transport.build("b")) == (9, "raftos 9.0")
-                assert (b.transport.level("a"), b.transport.build("a")) == (LEVEL, "")
+                assert (a.transport.level("b"), a.transport._links.standing("b").about.build) == (
+                    9,
+                    "raftos 9.0",
+                )
+                assert (b.transport.level("a"), b.transport._links.standing("a").about.build) == (LEVEL, "")
             await b.until_told(2)
             assert b.transport.level("a") is None
-            assert b.transport.build("a") is None
 
     run(scenario())
 
@@ -350,6 +352,6 @@ def test_a_replayed_move_moves_nobody(run: Run) -> None:
             thief.say(handshake.receive(await thief.hear()))
             assert await thief.is_closed()
             assert (b.moves, b.links) == ([], [])
-            assert b.transport.address_of("a") == NOWHERE
+            assert b.transport._peers.get("a") == NOWHERE
 
     run(scenario())

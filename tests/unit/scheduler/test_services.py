@@ -8,7 +8,7 @@ import pytest
 from raftos.common.health import Thresholds
 from raftos.rpc.agents import InstanceReport, Sync
 from raftos.scheduler import placement
-from raftos.scheduler.cache import ASSIGNED, STOPPING, SchedulerCache
+from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.loop import _read_all
 from raftos.scheduler.services.autoscaler import Autoscaler
@@ -17,6 +17,7 @@ from raftos.scheduler.services.view import read_services
 from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services import Autoscale, PutService, Route, ServiceSettings
+from raftos.state.domains.tasks import ASSIGNED, STOPPING
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
 from tests.unit.state.test_tasks import refusal

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
@@ -29,12 +30,14 @@ from raftos.state.domains.services.types import (
     ServiceVersion,
     ShowService,
 )
+from raftos.state.domains.tasks import CANCELLED, NUMBER_BITS, RUNNING, STOPPING
+from raftos.state.domains.tasks.spec import Spec
 
-_INSTANCES = """
-SELECT task >> 20, instance.node, instance.version, detail, tasks.ports, agents.more, tls, CASE
-    WHEN tasks.state < 2 THEN 'pending'
+_INSTANCES = f"""
+SELECT task >> {NUMBER_BITS}, instance.node, instance.version, detail, tasks.ports, agents.more, tls, CASE
+    WHEN tasks.state < {RUNNING} THEN 'pending'
     WHEN agents.state IS NOT 'alive' THEN 'unreachable'
-    WHEN tasks.state > 2 THEN 'stopping'
+    WHEN tasks.state > {RUNNING} THEN 'stopping'
     ELSE phase END
 FROM service_instances AS instance JOIN tasks ON tasks.id = task
     LEFT JOIN agents ON agents.name = instance.node
@@ -43,6 +46,17 @@ WHERE service = ? ORDER BY task
 _EXTERNALS = (
     "SELECT address, port, phase, detail, options FROM service_externals WHERE service = ? ORDER BY 1, 2"
 )
+_TLS_INSTANCE = f"""
+SELECT service, instance.node FROM service_instances AS instance JOIN tasks ON tasks.id = task
+WHERE task = ? << {NUMBER_BITS} AND tls AND state <= {STOPPING}
+"""
+_ALL_INSTANCES = f"""
+SELECT service, task, version, instance.node, phase, detail,
+    max(instance.since_ms, ifnull(tasks.since_ms, 0)), ifnull(state, {CANCELLED}), ifnull(attempt, 0)
+FROM service_instances AS instance LEFT JOIN tasks ON tasks.id = task ORDER BY task
+"""
+_EXTERNAL_OPTIONS = "SELECT address, port, phase, options FROM service_externals WHERE service = ?"
+_TEMPLATES_WITH = "SELECT template FROM service_versions WHERE instr(template, ?)"
 _VERSIONS = (
     "SELECT version, created_ms, template FROM service_versions WHERE service = ? ORDER BY version DESC"
 )
@@ -178,3 +192,25 @@ def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
             )
         )
     return ServiceDetail(**asdict(_summary(db, record, instances)), instances=instances, versions=versions)
+
+
+def tls_instance(db: sqlite3.Connection, instance: int) -> tuple[str, str] | None:
+    """The service and the node of an unfinished instance with TLS."""
+    row: tuple[str, str] | None = db.execute(_TLS_INSTANCE, (instance,)).fetchone()
+    return row
+
+
+def all_instances(db: sqlite3.Connection) -> Iterator[tuple[str, int, int, str, str, str, int, int, int]]:
+    """Rows of service, task, version, node, phase, detail, time of the last change, task state, attempt."""
+    return db.execute(_ALL_INSTANCES)
+
+
+def externals_of(db: sqlite3.Connection, name: str) -> Iterator[tuple[str, int, str, records.External]]:
+    """The address, port, phase and options of each external instance."""
+    for address, port, phase, options in db.execute(_EXTERNAL_OPTIONS, (name,)):
+        yield address, port, phase, records.decode_external(options)
+
+
+def specs_containing(db: sqlite3.Connection, needle: bytes) -> Iterator[Spec]:
+    """The specs of the stored service versions whose encoding contains `needle`."""
+    return (records.decode_template(blob).spec for (blob,) in db.execute(_TEMPLATES_WITH, (needle,)))

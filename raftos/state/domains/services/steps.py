@@ -16,10 +16,10 @@ from raftos.state.domain import Context, deposed
 from raftos.state.domains.services import records
 from raftos.state.domains.services.records import ServiceRecord
 from raftos.state.domains.services.types import InstanceFailure, Rollout, ServiceCommand
-from raftos.state.domains.tasks import MAX_TIME_MS, NUMBER_BITS, Submit, Term, name_of
+from raftos.state.domains.tasks import CANCELLED, MAX_TIME_MS, NUMBER_BITS, SUCCEEDED, Submit, Term, name_of
 from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions
-from raftos.state.domains.tasks.lifecycle import CANCELLED, SUCCEEDED, cancel_submission
+from raftos.state.domains.tasks.lifecycle import cancel_submission
 
 PRIORITY = 75
 """Above the default of tasks, so that a long queue does not starve services."""

@@ -18,10 +18,10 @@ from raftos.state.domains.sessions.types import (
     SessionState,
     ShowSession,
 )
-from raftos.state.domains.tasks import Show, metering
+from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS, PENDING, RUNNING, STOPPING, Show, metering
 from raftos.state.domains.tasks import queries as tasks
 from raftos.state.domains.tasks.instance import SessionOptions
-from raftos.state.domains.tasks.lifecycle import ASSIGNED, PENDING, RUNNING, STOPPING, decode_kept
+from raftos.state.domains.tasks.lifecycle import decode_kept
 from raftos.state.limits import MOST_COLUMN
 from raftos.state.tally import enabled_level
 
@@ -37,9 +37,9 @@ _STATES: dict[int, SessionState] = {
     RUNNING: "running",
     STOPPING: "closing",
 }
-_LOAD = """
+_LOAD = f"""
 SELECT kept, state, node, attempt, since_ms, session_ms, session_reason
-FROM submissions JOIN tasks ON tasks.id = submissions.id << 20
+FROM submissions JOIN tasks ON tasks.id = submissions.id << {NUMBER_BITS}
 WHERE submissions.id = ? AND session_ms IS NOT NULL
 """
 _LIST = """

@@ -19,10 +19,7 @@ from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
-    ASSIGNED,
     KEPT,
-    RUNNING,
-    SUCCEEDED,
     Ended,
     Kept,
     by_submission,
@@ -35,7 +32,16 @@ from raftos.state.domains.tasks.lifecycle import (
 )
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.owners import cancel_forbidden
-from raftos.state.domains.tasks.spec import MAX_ARRAY, NUMBER_BITS, RESULT_DROPPED, name_of
+from raftos.state.domains.tasks.spec import (
+    ASSIGNED,
+    MAX_ARRAY,
+    NUMBER_BITS,
+    PENDING,
+    RESULT_DROPPED,
+    RUNNING,
+    SUCCEEDED,
+    name_of,
+)
 from raftos.state.domains.tasks.types import (
     Assign,
     Done,
@@ -194,18 +200,18 @@ def _add_tasks(
 
 # Placing and starting
 
-_ASSIGN = """
+_ASSIGN = f"""
 UPDATE tasks SET state = ifnull(noted(id), ifnull(noted(attempt + 1), ?1)), attempt = attempt + 1,
     token = ?2, node = ?3, since_ms = ?4, exit_code = NULL, reason = NULL, ports = NULL, usage = NULL
-WHERE id = ?5 AND state = 0
+WHERE id = ?5 AND state = {PENDING}
 """
-_RECALL = """
-UPDATE tasks SET state = ifnull(noted(id), 0), since_ms = ?1, not_before_ms = 0
-WHERE id = ?2 AND attempt = ?3 AND state = 1
+_RECALL = f"""
+UPDATE tasks SET state = ifnull(noted(id), {PENDING}), since_ms = ?1, not_before_ms = 0
+WHERE id = ?2 AND attempt = ?3 AND state = {ASSIGNED}
 """
-_START = """
-UPDATE tasks SET state = ifnull(noted(id), 2), since_ms = ?1, ports = ?2
-WHERE id = ?3 AND attempt = ?4 AND node = ?5 AND state IN (1, 2)
+_START = f"""
+UPDATE tasks SET state = ifnull(noted(id), {RUNNING}), since_ms = ?1, ports = ?2
+WHERE id = ?3 AND attempt = ?4 AND node = ?5 AND state IN ({ASSIGNED}, {RUNNING})
 """
 
 
@@ -258,9 +264,9 @@ def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Res
 
 # Ending
 
-_SUCCEED = """
-UPDATE tasks SET state = ifnull(noted(id), 4), since_ms = ?1, exit_code = 0, usage = ?2, result = ?3
-WHERE id = ?4 AND attempt = ?5 AND node = ?6 AND state = 2
+_SUCCEED = f"""
+UPDATE tasks SET state = ifnull(noted(id), {SUCCEEDED}), since_ms = ?1, exit_code = 0, usage = ?2, result = ?3
+WHERE id = ?4 AND attempt = ?5 AND node = ?6 AND state = {RUNNING}
 """
 _SET_REASON = "UPDATE tasks SET reason = ? WHERE id = ?"
 

@@ -21,7 +21,7 @@ from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_retry, apply_settle, apply_trim
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
 from raftos.state.domains.tasks.queries import due, list_tasks, show
-from raftos.state.domains.tasks.spec import MAX_KEPT
+from raftos.state.domains.tasks.spec import FAILED, MAX_KEPT, NUMBER_BITS, NUMBER_MASK, SUCCEEDED
 from raftos.state.domains.tasks.summaries import (
     SUMMARY_ANSWERS,
     GetDefinition,
@@ -60,7 +60,7 @@ from raftos.state.domains.tasks.types import (
 )
 from raftos.state.tally import ROW_BYTES, Tally
 
-SCHEMA = """
+SCHEMA = f"""
 CREATE TABLE IF NOT EXISTS submissions (
     id INTEGER PRIMARY KEY,
     count INTEGER NOT NULL,
@@ -98,7 +98,7 @@ CREATE TABLE IF NOT EXISTS tasks (
     result BLOB,
     item BLOB
 ) STRICT;
-CREATE INDEX IF NOT EXISTS tasks_open ON tasks (id) WHERE state < 4;
+CREATE INDEX IF NOT EXISTS tasks_open ON tasks (id) WHERE state < {SUCCEEDED};
 CREATE TABLE IF NOT EXISTS task_attempts (
     task INTEGER NOT NULL,
     attempt INTEGER NOT NULL,
@@ -119,13 +119,15 @@ CREATE TABLE IF NOT EXISTS task_after (
 
 # Invariants
 
-_WRONG = """
+_WRONG = f"""
 SELECT id, open, count, failed, cancelled, ended_ms, growing,
-    (SELECT count(*) FROM tasks WHERE tasks.id BETWEEN submissions.id << 20 AND submissions.id << 20 |
-    1048575), (SELECT count(*) FROM tasks WHERE state < 4 AND tasks.id BETWEEN submissions.id << 20
-        AND submissions.id << 20 | 1048575),
-    (SELECT count(*) FROM tasks WHERE state = 5 AND tasks.id BETWEEN submissions.id << 20
-        AND submissions.id << 20 | 1048575)
+    (SELECT count(*) FROM tasks WHERE tasks.id BETWEEN submissions.id << {NUMBER_BITS} AND submissions.id \
+<< {NUMBER_BITS} |
+    {NUMBER_MASK}), (SELECT count(*) FROM tasks WHERE state < {SUCCEEDED} AND tasks.id BETWEEN \
+submissions.id << {NUMBER_BITS}
+        AND submissions.id << {NUMBER_BITS} | {NUMBER_MASK}),
+    (SELECT count(*) FROM tasks WHERE state = {FAILED} AND tasks.id BETWEEN submissions.id << {NUMBER_BITS}
+        AND submissions.id << {NUMBER_BITS} | {NUMBER_MASK})
 FROM submissions
 """
 _KEPT_BYTES = """

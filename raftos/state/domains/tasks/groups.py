@@ -13,31 +13,32 @@ from typing import Annotated, ClassVar
 from raftos.levels import GROUPS_SINCE
 from raftos.state.command import Command, Ok, Result, described
 from raftos.state.domain import Context
-from raftos.state.domains.tasks.lifecycle import (
+from raftos.state.domains.tasks.lifecycle import PARKED_MS, end_some, pause_ms
+from raftos.state.domains.tasks.metering import meter
+from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     CANCELLED,
-    PARKED_MS,
+    NUMBER_BITS,
+    PENDING,
     RUNNING,
     STOPPING,
     SUCCEEDED,
-    end_some,
-    pause_ms,
+    name_of,
 )
-from raftos.state.domains.tasks.metering import meter
-from raftos.state.domains.tasks.spec import NUMBER_BITS, name_of
 from raftos.state.domains.tasks.types import Done, TasksReturned, TasksStopping
 from raftos.state.tally import STATE_BYTES
 
 RESTARTED_PER_ROUND = 100
 
-_DUE = """
+_DUE = f"""
 SELECT first FROM task_group_restarts
-WHERE NOT EXISTS (SELECT 1 FROM tasks WHERE id BETWEEN first AND last AND state = 3) ORDER BY first LIMIT ?
+WHERE NOT EXISTS (SELECT 1 FROM tasks WHERE id BETWEEN first AND last AND state = {STOPPING}) ORDER BY \
+first LIMIT ?
 """
 _RANKS = "SELECT id, state, node, failures, ifnull(length(result), 0) FROM tasks WHERE id BETWEEN ? AND ?"
 _SET = "UPDATE tasks SET state = ?, since_ms = ?, not_before_ms = ? WHERE id = ?"
-_RELEASE = """
-UPDATE tasks SET state = 0, since_ms = ?, not_before_ms = ?, failures = ?, result = NULL
+_RELEASE = f"""
+UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = ?, result = NULL
 WHERE id BETWEEN ? AND ?
 """
 _FORGET = "DELETE FROM task_group_restarts WHERE first = ?"

@@ -37,10 +37,17 @@ from raftos.state.domains.agents import CONTAINERS
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import (
+    ASSIGNED,
+    CANCELLED,
     CORE,
+    FAILED,
     MAX_ARRAY,
     MAX_BULK,
     NUMBER_BITS,
+    PENDING,
+    RUNNING,
+    STOPPING,
+    SUCCEEDED,
     Spec,
     agent_level,
     name_of,
@@ -66,9 +73,6 @@ from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 KEPT = "tasks.kept"
-
-PENDING, ASSIGNED, RUNNING, STOPPING, SUCCEEDED, FAILED, CANCELLED = range(7)
-"""The states in the table; those below `SUCCEEDED` are open."""
 
 CANCELLING, DOOMED, SETTLED = 1, 2, 3
 """Why all of a submission ends: it was cancelled, or what it waits for failed; at last that is done."""
@@ -157,21 +161,22 @@ UPDATE submissions SET open = open - ?1, failed = failed + ?2,
     cancelled = cancelled + ?3 + ifnull(noted(open - ?1), 0),
     ended_ms = CASE WHEN open = ?1 AND NOT growing THEN ?4 END WHERE id = ?5
 """
-_ATTEMPT = """
+_ATTEMPT = f"""
 SELECT tasks.state, tasks.failures, tasks.losses, submissions.retries, submissions.losses, submissions.ending
-FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
-WHERE tasks.id = ? AND attempt = ? AND node = ? AND state IN (1, 2, 3)
+FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE tasks.id = ? AND attempt = ? AND node = ? AND state IN ({ASSIGNED}, {RUNNING}, {STOPPING})
 """
 _CLOSE = """
 UPDATE tasks SET state = ?, since_ms = ?, exit_code = ?, reason = ?, usage = ?, losses = losses + ? WHERE id =
 ?
 """
-_AGAIN = """
-UPDATE tasks SET state = 0, since_ms = ?, not_before_ms = ?, failures = failures + ?, losses = losses + ?
+_AGAIN = f"""
+UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = failures + ?, losses = \
+losses + ?
 WHERE id = ?
 """
 _RESTARTING = "SELECT first, last FROM task_group_restarts WHERE ? BETWEEN first AND last"
-_GIVEN_UP = "SELECT 1 FROM tasks WHERE id BETWEEN ? AND ? AND state IN (3, 5, 6)"
+_GIVEN_UP = f"SELECT 1 FROM tasks WHERE id BETWEEN ? AND ? AND state IN ({STOPPING}, {FAILED}, {CANCELLED})"
 _REMEMBER = "INSERT INTO task_attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
 
 _ENDS: dict[int, Literal["succeeded", "failed", "cancelled"]] = {
@@ -300,8 +305,8 @@ def pause_ms(task: int, failures: int) -> int:
 
 _FIND = "SELECT open, growing, ending, failed + cancelled, ended_ms FROM submissions WHERE id = ?"
 _STATE = "SELECT state FROM tasks WHERE id = ?"
-_TO_END = "SELECT id, state, node FROM tasks WHERE id BETWEEN ? AND ? AND state < 3 LIMIT ?"
-_STOP = "UPDATE tasks SET state = 3, since_ms = ? WHERE id = ?"
+_TO_END = f"SELECT id, state, node FROM tasks WHERE id BETWEEN ? AND ? AND state < {STOPPING} LIMIT ?"
+_STOP = f"UPDATE tasks SET state = {STOPPING}, since_ms = ? WHERE id = ?"
 _END = "UPDATE tasks SET state = ?, since_ms = ?, reason = ?, node = NULL WHERE id = ?"
 _ENDING = """
 UPDATE submissions SET ending = ?1, growing = 0, ended_ms = CASE WHEN open = 0 THEN ?2 END WHERE id = ?3
@@ -401,12 +406,15 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
 
 # Trying again
 
-_OVER = """
+_OVER = f"""
 SELECT id, state, attempt, node, exit_code, reason, usage, since_ms FROM tasks
-WHERE id BETWEEN ? AND ? AND state IN (5, 6) LIMIT ?
+WHERE id BETWEEN ? AND ? AND state IN ({FAILED}, {CANCELLED}) LIMIT ?
 """
 _KEEP_ATTEMPT = "INSERT OR IGNORE INTO task_attempts VALUES (?, ?, ?, 0, ?, ?, ?, ?)"
-_RETRY = "UPDATE tasks SET state = 0, since_ms = ?, not_before_ms = 0, failures = 0, losses = 0 WHERE id = ?"
+_RETRY = (
+    f"UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = 0, failures = 0, losses = 0 "
+    f"WHERE id = ?"
+)
 _REOPEN = """
 UPDATE submissions SET open = open + ?1, failed = failed - ?2, cancelled = cancelled - ?3, ended_ms = NULL,
     ending = 0, waits = 0, explained = NULL WHERE id = ?4

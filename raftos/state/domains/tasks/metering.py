@@ -17,7 +17,7 @@ import msgspec
 from raftos.levels import USAGE_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin
-from raftos.state.domains.tasks.spec import CORE, NUMBER_BITS
+from raftos.state.domains.tasks.spec import CORE, NUMBER_BITS, RUNNING, STOPPING
 from raftos.state.domains.tasks.types import Ending
 from raftos.state.limits import MAX_INTEGER
 
@@ -25,7 +25,10 @@ DAY_MS = 86_400_000
 COST_SCALE = 3_600_000 * CORE * 1_024
 """Costs are computed in these fractions of a unit: prices are per hour, core and GiB."""
 
-_RUNNING = "SELECT node, attempt, max(since_ms, metered_ms) FROM tasks WHERE id = ? AND state IN (2, 3)"
+_RUNNING = (
+    f"SELECT node, attempt, max(since_ms, metered_ms) FROM tasks "
+    f"WHERE id = ? AND state IN ({RUNNING}, {STOPPING})"
+)
 _TOTALS = "SELECT * FROM usage WHERE day = ? AND principal = ? AND owner = ? AND node = ?"
 _BUDGET = """
 SELECT budgets.account, remainder, cpu, memory, gpu FROM budgets, prices WHERE principal = ?

@@ -15,30 +15,27 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import Credential, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import found
-from raftos.state.domains.tasks.lifecycle import (
-    CANCELLED,
-    Ended,
-    by_submission,
-    cancel_submission,
-    decode_kept,
-)
-from raftos.state.domains.tasks.spec import MAX_BULK
+from raftos.state.domains.tasks.lifecycle import Ended, by_submission, cancel_submission, decode_kept
+from raftos.state.domains.tasks.spec import CANCELLED, MAX_BULK, NUMBER_BITS, RUNNING, STOPPING
 from raftos.state.domains.tasks.types import Done
 
 REVOKED_PER_ROUND = 10
 
 _NOT_OF_CLUSTER = "SELECT kept FROM submissions WHERE id = ? AND principal > 0"
-_REFUSE = "UPDATE tasks SET state = 6, since_ms = ?, reason = ?, node = NULL WHERE id = ? AND state < 2"
-_OPEN = """
+_REFUSE = (
+    f"UPDATE tasks SET state = {CANCELLED}, since_ms = ?, reason = ?, node = NULL "
+    f"WHERE id = ? AND state < {RUNNING}"
+)
+_OPEN = f"""
 SELECT id, open FROM submissions WHERE principal = ? AND principal > 0 AND ended_ms IS NULL AND ending = 0
-    AND NOT EXISTS (SELECT 1 FROM service_instances WHERE task = id << 20)
+    AND NOT EXISTS (SELECT 1 FROM service_instances WHERE task = id << {NUMBER_BITS})
 ORDER BY id LIMIT ?
 """
-_RUNNING = """
-SELECT token, kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
-WHERE tasks.id = ? AND state IN (2, 3)
+_RUNNING = f"""
+SELECT token, kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE tasks.id = ? AND state IN ({RUNNING}, {STOPPING})
 """
-_IS_RUNNING = "SELECT 1 FROM tasks WHERE id = ? AND token = ? AND state IN (2, 3)"
+_IS_RUNNING = f"SELECT 1 FROM tasks WHERE id = ? AND token = ? AND state IN ({RUNNING}, {STOPPING})"
 
 
 class CancelRevoked(Command, frozen=True, tag="tasks.cancel_revoked"):

@@ -16,28 +16,21 @@ from raftos.state.command import Command
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import groups, owners
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
-from raftos.state.domains.tasks.lifecycle import (
+from raftos.state.domains.tasks.lifecycle import KEPT, Kept, decode_kept, demand_of, missing, range_of
+from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     CANCELLED,
     FAILED,
-    KEPT,
-    PENDING,
-    RUNNING,
-    STOPPING,
-    SUCCEEDED,
-    Kept,
-    decode_kept,
-    demand_of,
-    missing,
-    range_of,
-)
-from raftos.state.domains.tasks.spec import (
     KEEP_MS,
     KEEP_TASKS,
     LEAST_MS,
     MAX_ARRAY,
     MAX_KEPT,
     NUMBER_BITS,
+    PENDING,
+    RUNNING,
+    STOPPING,
+    SUCCEEDED,
     Spec,
     name_of,
     rank_of,
@@ -81,17 +74,19 @@ _SUBMISSION = f"""
 SELECT count, open, failed, cancelled, growing, waits, key, explained, {wall_of("created_ms")},
     {wall_of("ended_ms")}, kept
 FROM submissions WHERE id = ?
-"""  # noqa: S608 - no user's text
+"""
 _TASK = f"""
 SELECT id, state, attempt, node, {wall_of("since_ms")}, exit_code, reason, failures, ports, usage, result,
     item
 FROM tasks WHERE id = ?
-"""  # noqa: S608 - no user's text
+"""
 _ATTEMPTS = f"""
 SELECT attempt, node, lost, {wall_of("ended_ms")}, exit_code, reason FROM task_attempts
 WHERE task = ? ORDER BY attempt DESC LIMIT ?
-"""  # noqa: S608 - no user's text
-_OPEN_STATES = "SELECT state, count(*) FROM tasks WHERE id BETWEEN ? AND ? AND state < 4 GROUP BY state"
+"""
+_OPEN_STATES = (
+    f"SELECT state, count(*) FROM tasks WHERE id BETWEEN ? AND ? AND state < {SUCCEEDED} GROUP BY state"
+)
 _STILL_AFTER = "SELECT 1 FROM task_after WHERE waits_for = ? AND submission = ?"
 
 
@@ -227,10 +222,10 @@ def _wanted(kept: Kept) -> dict[str, Any]:
 
 _LIST = f"""
 SELECT tasks.id, state, node, attempt, exit_code, reason, {wall_of("since_ms")}, kept
-FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
-WHERE tasks.id BETWEEN ? AND ? AND state BETWEEN ? AND ? AND (?5 IS NULL OR node = ?5 AND state > 0)
+FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE tasks.id BETWEEN ? AND ? AND state BETWEEN ? AND ? AND (?5 IS NULL OR node = ?5 AND state > {PENDING})
 AND {{}} ORDER BY tasks.id DESC LIMIT ?6
-"""  # noqa: S608 - no user's text
+"""
 _RANGES = {"running": (RUNNING, STOPPING)}
 _NUMBERS = {name: number for number, name in STATES.items()}
 
@@ -331,7 +326,9 @@ SELECT id, waits OR ending IN (1, 2), created_ms, ifnull(explained, ''), kept FR
 WHERE ended_ms IS NULL
 """
 _IS_ENDING = "SELECT 1 FROM submissions WHERE id = ? AND ending IN (1, 2)"
-_OPEN_TASKS = "SELECT id, state, attempt, node, not_before_ms FROM tasks WHERE state < 4 ORDER BY id"
+_OPEN_TASKS = (
+    f"SELECT id, state, attempt, node, not_before_ms FROM tasks WHERE state < {SUCCEEDED} ORDER BY id"
+)
 
 
 def open_submissions(db: sqlite3.Connection) -> list[OpenSubmission]:
@@ -374,8 +371,9 @@ class Work(msgspec.Struct, frozen=True):
     """Filled in by the leader (`scheduler/environment.py`)."""
 
 
-_WORK = """
-SELECT tasks.id, token, item, count, kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
+_WORK = f"""
+SELECT tasks.id, token, item, count, kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> \
+{NUMBER_BITS}
 WHERE tasks.id = ?
 """
 
@@ -405,5 +403,22 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
 
 
 def _head(db: sqlite3.Connection, task: int) -> Head | None:
-    row = db.execute("SELECT node, ports FROM tasks WHERE id = ? AND state >= 2", (task,)).fetchone()
+    row = db.execute(f"SELECT node, ports FROM tasks WHERE id = ? AND state >= {RUNNING}", (task,)).fetchone()
     return None if row is None else Head(row[0] or "", _decode_ports(row[1]) if row[1] else {})
+
+
+def submission_of_task(db: sqlite3.Connection, task: int) -> Kept | None:
+    row = db.execute(f"SELECT kept FROM submissions WHERE id = ? >> {NUMBER_BITS}", (task,)).fetchone()
+    return decode_kept(row[0]) if row else None
+
+
+def is_owner(db: sqlite3.Connection, principal: int, submission: int) -> bool:
+    """Whether the submission exists and belongs to the principal with this number."""
+    row = db.execute("SELECT principal FROM submissions WHERE id = ?", (submission,)).fetchone()
+    return row is not None and row[0] == principal
+
+
+def specs_containing(db: sqlite3.Connection, needle: bytes) -> Iterator[Spec]:
+    """The specs of the stored submissions whose encoding contains `needle`."""
+    rows = db.execute("SELECT kept FROM submissions WHERE instr(kept, ?)", (needle,))
+    return (decode_kept(blob).spec for (blob,) in rows)

@@ -60,13 +60,16 @@ LEAST_MS = 10 * 60_000
 """Nor those that ended just now: somebody is about to ask for their results. A tenth of this if half of the
 tasks that may be kept are."""
 
+PENDING, ASSIGNED, RUNNING, STOPPING, SUCCEEDED, FAILED, CANCELLED = range(7)
+"""The values of the column `tasks.state`. A task below `SUCCEEDED` is unfinished."""
+
 NUMBER_BITS = 20
-_NUMBER_MASK = (1 << NUMBER_BITS) - 1
+NUMBER_MASK = (1 << NUMBER_BITS) - 1
 
 
 def name_of(task: int) -> str:
     """`812` or `812.17` for the integer that tables and members use."""
-    number = task & _NUMBER_MASK
+    number = task & NUMBER_MASK
     return f"{task >> NUMBER_BITS}.{number}" if number else str(task >> NUMBER_BITS)
 
 
@@ -86,7 +89,7 @@ def task_of(name: str) -> int:
 
 def rank_of(task: int, together: int) -> int:
     """The position of a task in its group, from 0."""
-    return ((task & _NUMBER_MASK) - 1) % together
+    return ((task & NUMBER_MASK) - 1) % together
 
 
 # The work

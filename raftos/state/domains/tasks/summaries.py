@@ -14,7 +14,17 @@ from raftos.errors import NotFound
 from raftos.state.command import MAX_ROWS, Answers, Query, described
 from raftos.state.domains.tasks.lifecycle import decode_kept, demand_of, missing, range_of
 from raftos.state.domains.tasks.queries import MOST_SHOWN, STATES, owned_by, show, submission_of
-from raftos.state.domains.tasks.spec import MAX_COUNT, MAX_TEXT_BYTES, Id, Spec, check_id
+from raftos.state.domains.tasks.spec import (
+    MAX_COUNT,
+    MAX_TEXT_BYTES,
+    NUMBER_BITS,
+    NUMBER_MASK,
+    PENDING,
+    SUCCEEDED,
+    Id,
+    Spec,
+    check_id,
+)
 from raftos.state.domains.tasks.types import Show, State
 from raftos.state.limits import check_number, check_text
 
@@ -119,9 +129,10 @@ SUMMARY_ANSWERS: Answers = {
     GetDefinition: TaskDefinition,
 }
 
-_SUBMISSIONS = """
-SELECT id, ifnull(key, ''), kept FROM submissions WHERE {} AND id < ?1 AND (?2 IS NULL OR EXISTS (
-    SELECT 1 FROM tasks WHERE tasks.id BETWEEN submissions.id << 20 AND submissions.id << 20 | 1048575
+_SUBMISSIONS = f"""
+SELECT id, ifnull(key, ''), kept FROM submissions WHERE {{}} AND id < ?1 AND (?2 IS NULL OR EXISTS (
+    SELECT 1 FROM tasks WHERE tasks.id BETWEEN submissions.id << {NUMBER_BITS} AND submissions.id << \
+{NUMBER_BITS} | {NUMBER_MASK}
     AND state BETWEEN ?2 AND ?3
 )) ORDER BY id DESC
 """
@@ -130,14 +141,14 @@ _ENDED = """
 SELECT total(max(count - open - failed - cancelled, 0)), total(failed), total(cancelled) FROM submissions
 WHERE {}
 """
-_OPEN = "SELECT state, count(*) FROM tasks WHERE state < 4 GROUP BY state"
-_OPEN_OWNED = """
-SELECT state, count(*) FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
-WHERE state < 4 AND {} GROUP BY state
+_OPEN = f"SELECT state, count(*) FROM tasks WHERE state < {SUCCEEDED} GROUP BY state"
+_OPEN_OWNED = f"""
+SELECT state, count(*) FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE state < {SUCCEEDED} AND {{}} GROUP BY state
 """
-_ON_NODE = """
-SELECT state, count(*), kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> 20
-WHERE state < 4 AND state > 0 AND node = ? GROUP BY submissions.id, state
+_ON_NODE = f"""
+SELECT state, count(*), kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE state < {SUCCEEDED} AND state > {PENDING} AND node = ? GROUP BY submissions.id, state
 """
 _COUNT = "SELECT count(*) FROM tasks WHERE id BETWEEN ? AND ?"
 _ITEMS = "SELECT item FROM tasks WHERE id BETWEEN ? AND ? ORDER BY id LIMIT ?"

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterator
 
 from msgspec.structs import asdict, replace
 
 from raftos.common.cron import next_occurrence
 from raftos.errors import InvalidInput, NotFound
-from raftos.state.domains.tasks import NUMBER_BITS
-from raftos.state.domains.tasks.lifecycle import RUNNING
+from raftos.state.domains.tasks import NUMBER_BITS, RUNNING
+from raftos.state.domains.tasks.spec import Spec
 from raftos.state.domains.triggers import records
 from raftos.state.domains.triggers.records import TriggerRecord
 from raftos.state.domains.triggers.types import (
@@ -78,3 +79,19 @@ def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
         priority=record.settings.priority,
         runs=[_run(db, *each) for each in record.runs],
     )
+
+
+def encoded_records(db: sqlite3.Connection) -> Iterator[bytes]:
+    """All triggers, undecoded, for a caller that caches `decode_record`."""
+    return (blob for (blob,) in db.execute("SELECT record FROM triggers"))
+
+
+def checkpoint(db: sqlite3.Connection) -> int:
+    """The revision up to which all triggers have handled their events."""
+    return int(db.execute("SELECT ifnull(max(revision), 0) FROM trigger_checkpoint").fetchone()[0])
+
+
+def specs_containing(db: sqlite3.Connection, needle: bytes) -> Iterator[Spec]:
+    """The specs of the triggers whose encoding contains `needle`."""
+    rows = db.execute("SELECT spec FROM trigger_specs WHERE instr(spec, ?)", (needle,))
+    return (records.decode_spec(blob) for (blob,) in rows)

@@ -16,22 +16,23 @@ from raftos.state.command import MAX_ROWS, Command, Ok, described
 from raftos.state.domain import Context
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, principals
 from raftos.state.domains.ledger import LedgerEntry, records
-from raftos.state.domains.tasks import Done, metering
+from raftos.state.domains.tasks import NUMBER_BITS, RUNNING, STOPPING, Done, metering
 from raftos.state.domains.usage.records import budgets_of, prices_of
 from raftos.state.domains.usage.types import KEPT_DAYS, MAX_BUDGETS, BudgetChanged, SetBudget, SetPrices
 from raftos.state.limits import check_count
 
 HOUR_MS = 3_600_000
 
-_RUNNING = """
+_RUNNING = f"""
 SELECT tasks.id, max(since_ms, metered_ms), account FROM tasks INDEXED BY tasks_running
-    JOIN submissions ON submissions.id = tasks.id >> 20
+    JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
     LEFT JOIN budgets ON budgets.principal_number = submissions.principal
-WHERE state IN (2, 3)
+WHERE state IN ({RUNNING}, {STOPPING})
 """
-_OF_PRINCIPAL = """
-SELECT tasks.id FROM tasks INDEXED BY tasks_running JOIN submissions ON submissions.id = tasks.id >> 20
-WHERE state IN (2, 3) AND principal = ? ORDER BY tasks.id LIMIT ?
+_OF_PRINCIPAL = f"""
+SELECT tasks.id FROM tasks INDEXED BY tasks_running JOIN submissions ON submissions.id = tasks.id >> \
+{NUMBER_BITS}
+WHERE state IN ({RUNNING}, {STOPPING}) AND principal = ? ORDER BY tasks.id LIMIT ?
 """
 _BUDGETS = """
 SELECT account, accrued, balance - held - accrued <= floor, exhausted_ms IS NOT NULL, posted_ms

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from raftos.state.clock import wall_of
 from raftos.state.domains.ledger import records
-from raftos.state.domains.tasks import CORE
+from raftos.state.domains.tasks import CORE, NUMBER_BITS, RUNNING, STOPPING
 from raftos.state.domains.tasks.metering import DAY_MS, Totals, decode_metered
 from raftos.state.domains.usage.types import Budget, Budgets, GetUsage, Prices, UsageReport, UsageRow
 from raftos.state.limits import MAX_INTEGER
@@ -20,12 +20,12 @@ SELECT CASE ?1 WHEN 'user' THEN owner WHEN 'node' THEN node ELSE date(day * 8640
     total(used_cpu_ms), total(used_memory_mib_s), total(cost)
 FROM usage WHERE day BETWEEN ?2 AND ?3 AND (?4 IS NULL OR principal = ?4) GROUP BY 1, 2
 """
-_UNMETERED = """
+_UNMETERED = f"""
 SELECT node, total(max(0, ? - max(since_ms, metered_ms))), kept
-FROM tasks INDEXED BY tasks_running JOIN submissions ON submissions.id = tasks.id >> 20
-WHERE state IN (2, 3) GROUP BY submissions.id, node
+FROM tasks INDEXED BY tasks_running JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE state IN ({RUNNING}, {STOPPING}) GROUP BY submissions.id, node
 """
-_TODAY = f"SELECT wall / 86400000, date(wall / 1000, 'unixepoch') FROM (SELECT {wall_of('?1')} AS wall)"  # noqa: S608
+_TODAY = f"SELECT wall / 86400000, date(wall / 1000, 'unixepoch') FROM (SELECT {wall_of('?1')} AS wall)"
 
 
 def prices_of(db: sqlite3.Connection) -> Prices | None:
