@@ -54,7 +54,7 @@ def test_one_counts_on_a_page_nobody_wrote(counting: Path, home: Path) -> None:
         add.get_by_role("status").wait_for()
         add.get_by_label("amount").fill("-3")
         add.get_by_role("button").click()
-        add.get_by_text("a counter does not fall below 0").wait_for()
+        add.get_by_text("a counter cannot be negative").wait_for()
         get = page.locator("details", has_text="The present amount")
         get.locator("summary").click()
         get.get_by_label("name").fill("visits")
