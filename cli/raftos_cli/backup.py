@@ -13,7 +13,7 @@ import click
 from raftos.backup.passphrase import PASSPHRASE, read_passphrase
 from raftos.backup.results import REVOCATIONS, Backup, DamagedBackup, RestoredContents, no_progress
 from raftos.common.portable import require_linux
-from raftos.errors import Conflict, RaftosError
+from raftos.errors import Conflict, RaftosError, Unavailable
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, one_line, print_table
@@ -77,7 +77,12 @@ def create(run: Invocation, target: str, stale: bool, passphrase: str | None) ->
     If no member has some contents, the backup is marked incomplete and the exit code is 1.
     """
     with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("backup") as progress:
-        made = client.backup.create(target, passphrase=passphrase, progress=progress, stale=stale)
+        try:
+            made = client.backup.create(target, passphrase=passphrase, progress=progress, stale=stale)
+        except Unavailable:
+            if not stale:
+                run.output.say("Without a quorum, --stale backs up the state of one member.")
+            raise
     run.output.data(made, lambda: made.id)
     run.output.say(
         f"Backed up revision {made.revision} with {counted(made.files, 'file')}: "
@@ -198,6 +203,8 @@ def get(
     """
     from raftos.client.backup import get_files
 
+    if local == Path("-"):
+        raise click.UsageError("LOCAL must be a file or a directory; standard output is not supported")
     repository = _open(target, passphrase)
     backup_id = backup_id or _ask_for_backup(repository)
     path = "/" + path.strip("/")

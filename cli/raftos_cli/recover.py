@@ -42,8 +42,8 @@ def recover(run: Invocation, config: Path, answer: str | None) -> None:
     lost = len(value["dropped"])
     run.output.say(
         f"{value['member']} is the only voter of {value['cluster']!r} now, in term {value['term']}, and "
-        f"continues without {lost} other{'' if lost == 1 else 's'}. `python -m raftos --config {config}` "
-        "starts it; then rejoin the other members."
+        f"continues without {lost} other{'' if lost == 1 else 's'}. Next, rejoin the other "
+        "members and start this one, in the order of docs/operations/disaster-recovery.md."
     )
 
 

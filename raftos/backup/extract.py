@@ -69,6 +69,10 @@ def extract(
 def _root(catalog: Catalog, path: str, destination: Path) -> tuple[Path, str]:
     """The directory to write in, and the local name if `path` is a file."""
     if catalog.is_folder(path):
+        if os.path.lexists(destination) and not destination.is_dir():
+            raise Conflict(
+                f"{destination} is not a directory; choose another destination. Nothing was written"
+            )
         return destination, ""
     if destination.is_dir():
         return destination, path.rpartition("/")[2]

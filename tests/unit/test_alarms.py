@@ -127,6 +127,7 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
         {"readings": says(machines=Machines(alarms=(Alarm("SUSPENDED", "its owner was removed"),)))},
         [("SUSPENDED", None)],
     ),
+    ({"limits": {STATE_BYTES: 2**40, "tasks.scheduling": 0}}, [("SUSPENDED", None)]),
     ({"failing": {"n3": "no such folder"}}, [("NO_STARTS", "n3")]),
     ({"readings": says(store=StoreReport(damaged=1))}, [("DAMAGED", "n3")]),
     ({"readings": says(store=StoreReport(lacking={2: 5}, lacking_ms=9_999))}, []),

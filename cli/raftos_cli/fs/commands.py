@@ -345,7 +345,10 @@ def purge(run: Invocation, path: str, yes: bool) -> None:
     with run.client() as client:
         purged = client.files.purge(path)
     run.output.data(purged, lambda: f"purged {readable_size(purged.size_bytes)} at or under {path}")
-    run.output.say("Members free the space in the background. Existing backups still hold the data.")
+    if purged.size_bytes:
+        run.output.say("Members free the space in the background. Existing backups still hold the data.")
+    else:
+        run.output.warn(f"no deleted or old contents were retained at or under {path!r}")
 
 
 @fs.command("fsck", examples="raftos fs fsck -o json")

@@ -12,7 +12,7 @@
 | `CLOCK_SKEW`| a member's wall clock differs from the leader's by more than `clock_skew_ms`, for sure |
 | `DOWN`      | the cluster agreed that a member is down, and it is still silent                      |
 | `NO_STARTS` | three tasks in a row could not be started on a machine; it gets none for a minute     |
-| `SUSPENDED` | a service's owner may no longer run tasks                                             |
+| `SUSPENDED` | a service's owner may no longer run tasks, or a restore has paused scheduling         |
 | `NO_SPARE`  | voters are out of reach, and one more failure would leave no majority                 |
 | `NO_QUORUM` | there is no majority to be reached from here                                          |
 | `DAMAGED`   | chunks of files were found damaged on a member's disk and are not replaced yet        |
@@ -37,7 +37,7 @@ from raftos.member.health.reports import Judgement, Reading, Report
 from raftos.rpc.cluster import Alarm
 from raftos.state.domains.files import CHUNK_BYTES, OLD_BYTES
 from raftos.state.space import margin_bytes
-from raftos.state.tally import STATE_BYTES
+from raftos.state.tally import SCHEDULING, STATE_BYTES
 
 NO_SPACE = "NOSPACE"
 SPACE_LOW = "SPACE_LOW"
@@ -194,6 +194,12 @@ def _starts(picture: AlarmInputs) -> Iterable[Alarm]:
         yield Alarm(NO_STARTS, f"{sentence}: {reason}" if reason else sentence, name)
     for _, report in picture.reports():
         yield from report.machines.alarms
+    if picture.limits.get(SCHEDULING) == 0:
+        yield Alarm(
+            SUSPENDED,
+            "a restore has paused all tasks, triggers and services; finish it, or run "
+            f"`raftos quota set {SCHEDULING} 1`",
+        )
 
 
 def _lagging(picture: AlarmInputs) -> Iterable[Alarm]:

@@ -61,6 +61,7 @@ def test_ids_rise_over_two_restores_of_one_backup(cluster, tmp_path, monkeypatch
     with other_home(cluster, tmp_path / "third", monkeypatch) as run:
         assert "2 clusters" in ok(run("backup", "restore", target, "--state-file", tmp_path / "state")).stderr
         assert run("backup", "get", target, "/new", tmp_path / "got").returncode == InvalidInput.exit_code
+        assert run("backup", "get", target, "/new", "-").returncode == InvalidInput.exit_code
 
 
 def test_ids_rise_after_recovery(cluster):
