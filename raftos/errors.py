@@ -61,7 +61,7 @@ class RaftosError(Exception):
 
     def __init__(self, message: str, *, leader: str | None = None) -> None:
         super().__init__(message)
-        self.message = message
+        self.message = str(message)  # `args[0]` may be a subclass that cannot be encoded.
         self.leader = leader
 
     def body(self) -> ErrorBody:

@@ -38,6 +38,7 @@ from raftos.state.command import (
     encode_result,
 )
 from raftos.state.compat import first_release, level2
+from raftos.state.compat.messages import released_text
 from raftos.state.dedup import DedupTable, join_results
 from raftos.state.domain import Apply, Context, Domain, decoder_of
 from raftos.state.events import EventBatch
@@ -232,11 +233,11 @@ class ApplyBatch:
         """Apply one command; a bug in its domain raises, and leaves the tables half written."""
         kind, context, db = type(command), self._context, self._db
         if self._precheck is not None and (rejected := self._precheck(command, context.level)):
-            return encode_result(rejected)
+            return self._reject(rejected)
         try:
             command.validate()
         except InvalidInput as error:
-            return encode_result(Rejected(error.code, error.message))
+            return self._reject(Rejected(error.code, error.args[0]))
         if kind.since > FIRST_LEVEL and kind.since > context.counts[CLUSTER_LEVEL]:
             return encode_result(_not_enabled(kind))
         if context.counts[STATE_BYTES] >= context.most[STATE_BYTES] and self._is_refused(command):
@@ -258,7 +259,13 @@ class ApplyBatch:
             raise TypeError(f"an apply function returned {type(result).__name__}")
         if db.total_changes != changes or (context.events and context.events[-1][0] == context.revision):
             raise RuntimeError("an apply function wrote before it refused")
-        return encode_result(result)
+        return self._reject(result)
+
+    def _reject(self, rejected: Rejected) -> bytes:
+        """Encode a rejection, in its released wording while the state hash covers the text."""
+        if self._context.counts[CLUSTER_LEVEL] < ERROR_CODES_SINCE:
+            rejected = Rejected(rejected.code, released_text(rejected.message))
+        return encode_result(rejected)
 
     def _is_refused(self, command: Command) -> bool:
         grows = self._grows.get(type(command))

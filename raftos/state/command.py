@@ -106,8 +106,8 @@ def encode_result(result: Result) -> bytes:
     match result:
         case Ok(value):
             return _encode({"ok": value})
-        case Rejected():
-            return _encode({"rejected": result})
+        case Rejected(code, message):
+            return _encode({"rejected": Rejected(code, str(message))})
         case Failed():
             return _encode({"fault": result})
 

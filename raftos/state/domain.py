@@ -31,6 +31,7 @@ import msgspec
 from raftos import levels
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound
 from raftos.state.command import Answers, Command, Event, Ok, Query, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.migrations import migrate
 from raftos.state.row_buffer import RowBuffer
 from raftos.state.storage import CannotApply
@@ -97,7 +98,15 @@ def deposed(term: int, context: Context) -> Rejected | None:
     latest = context.counts[LEADING_TERM]
     if term >= latest:
         return None
-    return Rejected("conflict", f"the leader of term {latest} plans now, not that of term {term}")
+    return Rejected(
+        "conflict",
+        reworded(
+            "deposed",
+            "the leader of term {latest} has replaced the leader of term {term}",
+            latest=latest,
+            term=term,
+        ),
+    )
 
 
 Apply = Callable[[sqlite3.Connection, Any, Context], Result]
@@ -114,7 +123,7 @@ def rejecting(apply: Apply) -> Apply:
         try:
             return apply(db, command, context)
         except (Conflict, Denied, InvalidInput, LimitReached, NotFound) as error:
-            return Rejected(error.code, error.message)
+            return Rejected(error.code, error.args[0])
 
     return run
 

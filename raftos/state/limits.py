@@ -11,6 +11,7 @@ import re
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
+from raftos.state.compat.messages import reworded
 
 MAX_INTEGER = 2**53 - 1
 """The largest integer every JSON reader keeps exactly."""
@@ -73,4 +74,13 @@ def check_integers(request: msgspec.Struct) -> None:
 
 def check_count(what: str, count: int, least: int, most: int) -> None:
     if not least <= count <= most:
-        raise InvalidInput(f"there are {count} {what}; allowed are {least} to {most}")
+        raise InvalidInput(
+            reworded(
+                "count_range",
+                "there are {count} {what}; the number must be from {least} to {most}",
+                count=count,
+                what=what,
+                least=least,
+                most=most,
+            )
+        )

@@ -75,7 +75,7 @@ def _term(minus: str, phrase: str | None, word: str | None) -> _Term:
     if not any(map(str.isalnum, words)):
         raise InvalidInput(f"{phrase or word or ''!r} has no letter and no digit; search for words")
     if word is not None and "*" in words:
-        raise InvalidInput("a * may stand at the end of a word only, as in mess*")
+        raise InvalidInput("a * is allowed only at the end of a word, as in mess*")
     if is_prefix and len(words) < MIN_PREFIX:
         raise InvalidInput(f"{word} is too short; give at least {MIN_PREFIX} characters before the *")
     return _Term(words, is_prefix, bool(minus))

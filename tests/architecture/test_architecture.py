@@ -200,7 +200,7 @@ DOMAIN_USES = {
 }
 
 # Whoever is no member loads the words of the domains, and nothing that acts on them.
-LOADED_BY_CLIENTS = {"command", "domains", "features", "limits", "search_query", "tally"}
+LOADED_BY_CLIENTS = {"command", "compat", "domains", "features", "limits", "search_query", "tally"}
 
 # State is a function of the log. Each exception stands here with its reason.
 NOT_DETERMINISTIC = {

@@ -176,7 +176,11 @@ def error_lines():
     state = SOURCE / "raftos" / "state"
     for file in (*state.glob("domains/**/*.py"), *state.glob("compat/*.py"), state / "limits.py"):
         for node in ast.walk(ast.parse(file.read_text())):
-            if isinstance(node, ast.Call) and getattr(node.func, "id", "") in {
+            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "reworded":
+                from raftos.state.compat.messages import RELEASED  # Earlier releases do not have it.
+
+                yield "error " + re.sub(r"\{\w+\}", "{}", RELEASED[node.args[0].value])
+            elif isinstance(node, ast.Call) and getattr(node.func, "id", "") in {
                 "Rejected",
                 "InvalidInput",
                 "TooLarge",

@@ -15,6 +15,7 @@ import msgspec
 
 from raftos.errors import InvalidInput
 from raftos.state.command import Command, Event, Ok, Rejected, Result, tag_of
+from raftos.state.compat.messages import released_text
 from raftos.state.domain import Apply, Context
 from raftos.state.domains import cluster, kv, members, quota
 from raftos.state.domains.cluster.domain import apply_enable
@@ -38,7 +39,8 @@ def precheck(command: Command, level: int) -> Rejected | None:
     try:
         command.validate()
     except InvalidInput as error:
-        return Rejected(error.code, _MESSAGES.get(error.message, error.message))
+        message = released_text(error.args[0])
+        return Rejected(error.code, _MESSAGES.get(message, message))
     if level < 2 and isinstance(command, members.Announce | members.Forget):
         return Rejected(
             "not_enabled",
@@ -59,7 +61,7 @@ def _apply_kv(apply: Apply, db: sqlite3.Connection, command: Command, context: C
     counts[kv.LOCKS] += locks
     context.events[first_event:] = [(at, _key_event(event)) for at, event in context.events[first_event:]]
     if isinstance(result, Rejected) and result.code == "conflict":
-        return Rejected(result.code, f"{result.message}; read it again and decide anew")
+        return Rejected(result.code, f"{released_text(result.message)}; read it again and decide anew")
     return result
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from raftos.errors import InvalidInput, NotFound, RaftosError, TooLarge
 from raftos.state.command import Command, Failed, Ok, Query, Rejected
+from raftos.state.compat.messages import released_text
 from raftos.state.domains import kv
 from tests.unit.state.feeder import START_MS, Feeder
 
@@ -148,7 +149,7 @@ def test_a_command_outside_its_limits_is_refused_at_the_edge_and_by_the_machine(
     command, error = BAD_COMMANDS[at]
     with pytest.raises(error) as caught:
         command.validate()
-    assert feeder.do(command) == [Rejected(caught.value.code, caught.value.message)]
+    assert feeder.do(command) == [Rejected(caught.value.code, released_text(caught.value.args[0]))]
     assert feeder.rows()["kv"] == []
 
 

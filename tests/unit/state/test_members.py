@@ -9,6 +9,7 @@ import pytest
 from raftos.errors import InvalidInput, NotFound, TooLarge
 from raftos.levels import LEVEL
 from raftos.state.command import Command, Ok, Rejected
+from raftos.state.compat.messages import released_text
 from raftos.state.domains import members
 from tests.unit.state.feeder import START_MS, Feeder
 
@@ -131,7 +132,7 @@ def test_so_many_members_are_known_and_no_more(
     feeder.ok(register("m-2", "n2"))
     [result] = feeder.do(newcomer)
     assert isinstance(result, Rejected)
-    assert (result.code, "2 members are known" in result.message) == ("limit_reached", True)
+    assert (result.code, "limit of 2 members" in result.message) == ("limit_reached", True)
     feeder.ok(register("m-1", "n1"))
     feeder.ok(announce("m-2", "renamed"))
     feeder.ok(members.Forget("m-1"))
@@ -199,7 +200,7 @@ def test_a_command_outside_its_limits_is_refused(
     """At the edge and by the machine alike."""
     with pytest.raises(error) as caught:
         command.validate()
-    assert feeder.do(command) == [Rejected(caught.value.code, caught.value.message)]
+    assert feeder.do(command) == [Rejected(caught.value.code, released_text(caught.value.args[0]))]
 
 
 @pytest.mark.parametrize(

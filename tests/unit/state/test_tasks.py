@@ -235,8 +235,8 @@ def test_a_result_outlasts_its_task_however_many_are_kept(
         (Submit(TRUE, count=3, items=("a",)), "not both"),
         (Submit(TRUE, count=3, together=2), "multiple"),
         (Submit(TRUE, after=("7.1",)), "name the whole array"),
-        (Submit(TRUE, after=("x",)), "is no task"),
-        (Show("7.0"), "is no task"),
+        (Submit(TRUE, after=("x",)), "is not a task id"),
+        (Show("7.0"), "is not a task id"),
     ],
 )
 def test_wrong_input_is_refused_with_a_sentence(wrong: Any, sentence: str) -> None:

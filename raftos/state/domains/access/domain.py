@@ -10,6 +10,7 @@ import msgspec
 
 from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import policies, policy_types, principals
 from raftos.state.domains.access.types import (
@@ -119,7 +120,14 @@ def apply_put_user(db: sqlite3.Connection, command: PutUser, context: Context) -
     known = db.execute(_USER, (command.name,)).fetchone()
     if known is None:
         if context.counts[USERS] >= context.most[USERS]:
-            return Rejected("limit_reached", f"there are {context.counts[USERS]} users already; remove some")
+            return Rejected(
+                "limit_reached",
+                reworded(
+                    "user_limit",
+                    "the limit of {count} users is reached; remove unused users",
+                    count=context.counts[USERS],
+                ),
+            )
         if tokens := _conflicting_tokens(db, command.name, context):
             return Rejected("conflict", f"the token {tokens[0]} has this name; revoke it, or choose another")
         context.counts[USERS] += 1
@@ -146,7 +154,14 @@ def apply_remove_user(db: sqlite3.Connection, command: RemoveUser, context: Cont
 
 def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Context) -> Result:
     if db.execute(_KNOWN, (command.id,)).fetchone():
-        return Rejected("conflict", f"there is a token {shown(command.id)} already; take another id")
+        return Rejected(
+            "conflict",
+            reworded(
+                "token_exists",
+                "a token with the id {id} already exists; use another id",
+                id=shown(command.id),
+            ),
+        )
     name, role = command.name, command.role
     if command.user is not None:
         owner = db.execute(_USER, (command.user,)).fetchone()
@@ -161,7 +176,14 @@ def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Co
     if command.policies and (unknown := policies.reject_unknown(db, command.policies)):
         return unknown
     if context.counts[TOKENS] >= context.most[TOKENS]:
-        return Rejected("limit_reached", f"there are {context.counts[TOKENS]} tokens already; revoke some")
+        return Rejected(
+            "limit_reached",
+            reworded(
+                "token_limit",
+                "the limit of {count} tokens is reached; revoke unused tokens",
+                count=context.counts[TOKENS],
+            ),
+        )
     if command.user is not None:
         _make_room(db, _OLDEST_LOGINS, (command.user, MAX_LOGINS - 1), context)
     expires_ms = None if command.ttl_ms is None else context.time_ms + command.ttl_ms
@@ -189,16 +211,32 @@ def _delete(db: sqlite3.Connection, token_id: str, context: Context) -> None:
 
 def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Context) -> Result:
     if db.execute(_KNOWN, (command.id,)).fetchone():
-        return Rejected("conflict", f"there is a token {shown(command.id)} already; take another id")
+        return Rejected(
+            "conflict",
+            reworded(
+                "token_exists",
+                "a token with the id {id} already exists; use another id",
+                id=shown(command.id),
+            ),
+        )
     found = db.execute(_SOURCE, (command.source,)).fetchone()
     if command.source == CLUSTER_LOGIN and context.level >= PRINCIPALS_SINCE:
         found = (CLUSTER_LOGIN, "admin", None, None, None)
     if found is None or (found[3] is not None and found[3] <= context.time_ms):
-        return Rejected("denied", "the login that this comes from has ended; log in again")
+        return Rejected(
+            "denied", reworded("login_ended", "the parent login has expired or was revoked; log in again")
+        )
     name, role, user, until_ms, source = found
     source = source or command.source
     if context.counts[TOKENS] >= context.most[TOKENS]:
-        return Rejected("limit_reached", f"there are {context.counts[TOKENS]} tokens already; revoke some")
+        return Rejected(
+            "limit_reached",
+            reworded(
+                "token_limit",
+                "the limit of {count} tokens is reached; revoke unused tokens",
+                count=context.counts[TOKENS],
+            ),
+        )
     most = MAX_LOGINS if source == CLUSTER_LOGIN else MAX_DERIVED
     _make_room(db, _OLDEST_DERIVED, (source, most - 1), context)
     expires_ms = context.time_ms + command.ttl_ms
@@ -249,7 +287,9 @@ def apply_use(db: sqlite3.Connection, command: Use, context: Context) -> Result:
     names = used_by.split()
     if uses is not None and command.by not in names:
         if len(names) >= uses:
-            return Rejected("denied", "this token is used up; ask for another one")
+            return Rejected(
+                "denied", reworded("token_used_up", "this token has no uses left; ask an admin for a new one")
+            )
         db.execute(_USED, (" ".join((*names, command.by)), command.id))
     return Ok(_shown(db, _LISTED_ONE, (command.id,))[0])
 

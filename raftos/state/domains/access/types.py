@@ -35,6 +35,7 @@ from raftos.errors import InvalidInput
 from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE
 from raftos.state import features
 from raftos.state.command import Answers, Command, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.domains.access.policy_types import (
     MAX_ATTACHED,
     POLICY_ANSWERS,
@@ -94,7 +95,9 @@ OriginField = Annotated[
 def _check_user(request: PutUser | RemoveUser) -> None:
     check_name("name", request.name, MAX_NAME_BYTES)
     if not request.name.isascii() or " " in request.name:
-        raise InvalidInput("a name has letters, digits and marks of ASCII only, without spaces")
+        raise InvalidInput(
+            reworded("user_name", "a name may contain only printable ASCII characters, without spaces")
+        )
 
 
 # Commands
@@ -120,7 +123,9 @@ class PutUser(Command, frozen=True, tag="access.put_user"):
         if self.password is not None:
             check_text("password's hash", self.password, MAX_PASSWORD_BYTES)
             if not self.password.startswith("$argon2id$"):
-                raise InvalidInput("`password` is a hash made by Argon2id, never the password itself")
+                raise InvalidInput(
+                    reworded("password_hash", "`password` must be an Argon2id hash, not the password itself")
+                )
 
 
 class RemoveUser(Command, frozen=True, tag="access.remove_user"):
@@ -164,7 +169,9 @@ class CreateToken(Command, frozen=True, tag="access.create_token"):
         check_name("id", self.id, MAX_ID_BYTES)
         check_name("name", self.name, MAX_NAME_BYTES)
         if not _HASH.fullmatch(self.hash):
-            raise InvalidInput("`hash` is a SHA-256 as 64 hexadecimal digits, in small letters")
+            raise InvalidInput(
+                reworded("token_hash", "`hash` must be a SHA-256, written as 64 lowercase hexadecimal digits")
+            )
         if self.ttl_ms is not None:
             check_number("ttl_ms", self.ttl_ms, 1)
         if self.uses is not None:

@@ -12,6 +12,7 @@ from raftos.errors import NotFound
 from raftos.levels import TASKS_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain, deposed
 from raftos.state.domains.agents.types import (
     AGENTS,
@@ -117,13 +118,23 @@ def _agent(
 
 def _missing(name: str) -> Rejected:
     return Rejected(
-        "not_found", f"no machine that runs tasks is called {shown(name)}; `raftos node ls` lists them"
+        "not_found",
+        reworded(
+            "no_agent", "no node named {name} runs tasks; `raftos node ls` lists the nodes", name=shown(name)
+        ),
     )
 
 
 def apply_lead(_db: sqlite3.Connection, command: Lead, context: Context) -> Result:
     if command.term < context.counts[LEADING_TERM]:
-        return Rejected("conflict", f"the leader of term {context.counts[LEADING_TERM]} plans already")
+        return Rejected(
+            "conflict",
+            reworded(
+                "already_leading",
+                "the leader of term {term} has already taken over scheduling",
+                term=context.counts[LEADING_TERM],
+            ),
+        )
     context.counts[LEADING_TERM] = command.term
     return Ok(Leading(command.term))
 
@@ -135,7 +146,12 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
     if named and named[0] != command.name:
         return Rejected(
             "conflict",
-            f"this machine is known as {shown(named[0])}; to rename it, stop it and forget that name",
+            reworded(
+                "agent_renamed",
+                "this node is registered as {name}; to rename it, stop it and run `raftos node "
+                "remove` for that name",
+                name=shown(named[0]),
+            ),
         )
     known = found(db, command.name)
     if known and known.id != command.id and known.state == "alive":
@@ -145,7 +161,12 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
     if known is None:
         if context.counts[AGENTS] >= context.most[AGENTS]:
             return Rejected(
-                "limit_reached", f"{context.counts[AGENTS]} machines are known; forget those that are gone"
+                "limit_reached",
+                reworded(
+                    "agent_limit",
+                    "the limit of {count} nodes is reached; remove retired ones with `raftos node remove`",
+                    count=context.counts[AGENTS],
+                ),
             )
         context.counts[AGENTS] += 1
     draining = known is not None and known.draining

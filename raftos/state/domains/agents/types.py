@@ -26,6 +26,7 @@ import msgspec
 from raftos.errors import InvalidInput
 from raftos.levels import AGENT_LEVELS_SINCE, GROUPS_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
@@ -116,7 +117,11 @@ class Register(Command, frozen=True, tag="agents.register"):
             # Visible ASCII only, so that a name looks like itself in every table and URL.
             if not text.isascii() or " " in text:
                 raise InvalidInput(
-                    f"the {what} may only have letters, digits and marks of ASCII, without spaces"
+                    reworded(
+                        "agent_text",
+                        "the {what} may contain only printable ASCII characters, without spaces",
+                        what=what,
+                    )
                 )
         check_text("endpoint", self.endpoint, MAX_TEXT_BYTES)
         check_text("version", self.version, MAX_TEXT_BYTES)
@@ -129,7 +134,9 @@ class Register(Command, frozen=True, tag="agents.register"):
             check_name("label", label, MAX_TEXT_BYTES)
             check_text(f"label {shown(label)}", value, MAX_TEXT_BYTES)
         if "node" in self.labels:
-            raise InvalidInput("the label `node` is the machine's name already; leave it out")
+            raise InvalidInput(
+                reworded("node_label", "the label `node` is reserved for the node's name; remove it")
+            )
 
 
 class Mark(Command, frozen=True, tag="agents.mark"):

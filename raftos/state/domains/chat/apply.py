@@ -8,6 +8,7 @@ from typing import Any
 
 from raftos.levels import POLICIES_SINCE
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.chat.types import (
     MAX_READERS,
@@ -93,7 +94,13 @@ def apply_create(db: sqlite3.Connection, command: Create, context: Context) -> R
     number = context.counts[ROOMS] + 1
     if number > context.most[ROOMS]:
         return Rejected(
-            "limit_reached", f"there are {number - 1} rooms, as many as there may be; use one of them"
+            "limit_reached",
+            reworded(
+                "room_limit",
+                "the limit of {count} rooms is reached; use an existing room, or raise the quota "
+                "`chat.rooms`",
+                count=number - 1,
+            ),
         )
     context.run(_CREATE, (number, command.room, command.keep_messages, command.keep_ms))
     context.counts[ROOMS] = number
@@ -136,9 +143,17 @@ def _unwilling(db: sqlite3.Connection, command: Post) -> Rejected:
     if room is None:
         return missing(command.room)
     if room[3]:
-        return Rejected("conflict", "the room is archived: its history can be read, but nothing be posted")
+        return Rejected(
+            "conflict", reworded("room_archived", "the room is archived and read-only; post in another room")
+        )
     return Rejected(
-        "not_found", f"message {command.reply_to} is not there to reply to; the last is {room[1]}"
+        "not_found",
+        reworded(
+            "no_reply_target",
+            "cannot reply to message {sequence}, which does not exist; the latest is {last}",
+            sequence=command.reply_to,
+            last=room[1],
+        ),
     )
 
 
@@ -153,7 +168,13 @@ def apply_edit(db: sqlite3.Connection, command: Edit, context: Context) -> Resul
     if not text:
         return Rejected("conflict", "the message is redacted; post a new one")
     if len(command.text.encode()) > len(text.encode()) and _is_full(context):
-        return Rejected("no_space", "the state is full, so no text may grow; shorten it, or delete something")
+        return Rejected(
+            "no_space",
+            reworded(
+                "edit_no_space",
+                "the state is full, so the message cannot grow; shorten it, or delete other data",
+            ),
+        )
     _rewrite(db, context, (revision, text), command.text, context.time_ms)
     if context.level >= POLICIES_SINCE:
         context.run(_SET_LOGIN, (command.login or None, revision))
@@ -177,9 +198,19 @@ def _untouchable(row: Any, command: Edit | Redact) -> Rejected | None:
     if row is None:
         return missing(command.room)
     if row[0] is None:
-        return Rejected("not_found", f"message {command.sequence} is not there, or no longer kept")
+        return Rejected(
+            "not_found",
+            reworded(
+                "no_message", "message {sequence} does not exist or has expired", sequence=command.sequence
+            ),
+        )
     if row[1] != command.sender:
-        return Rejected("denied", f"somebody else sent message {command.sequence}, who alone may change it")
+        return Rejected(
+            "denied",
+            reworded(
+                "not_sender", "only the sender of message {sequence} can change it", sequence=command.sequence
+            ),
+        )
     return None
 
 
@@ -201,7 +232,13 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
     number, last = room[:2]
     if command.sequence > last:
         return Rejected(
-            "not_found", f"message {command.sequence} is not there to be read; the last is {last}"
+            "not_found",
+            reworded(
+                "no_mark_target",
+                "cannot mark message {sequence} as read, because it does not exist; the latest is {last}",
+                sequence=command.sequence,
+                last=last,
+            ),
         )
     row = db.execute(_READ, (number, command.reader)).fetchone()
     read = row[0] if row else 0
@@ -223,12 +260,23 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
 def _crowded(db: sqlite3.Connection, number: int, context: Context) -> Rejected | None:
     """Why a room takes no other reader, if so."""
     if _is_full(context):
-        return Rejected("no_space", "the state is full, so no reader is added; delete something")
+        return Rejected(
+            "no_space",
+            reworded(
+                "marker_no_space",
+                "the state is full, so a new read marker cannot be stored; delete other data",
+            ),
+        )
     (readers,) = db.execute(_READERS, (number,)).fetchone()
     if readers < MAX_READERS:
         return None
     return Rejected(
-        "limit_reached", f"the room has {readers} readers, as many as there may be; mark one at 0"
+        "limit_reached",
+        reworded(
+            "marker_limit",
+            "the room has reached its limit of {count} read markers; set one to 0 to remove it",
+            count=readers,
+        ),
     )
 
 
@@ -242,7 +290,9 @@ def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Resul
     oldest = db.execute(_OLDEST, (number, command.before_sequence, MAX_TRIM))
     taken = until(STEP_BYTES, takewhile(lambda row: row[0] <= surplus or row[1] <= old_ms, oldest))
     if not taken:
-        return Rejected("conflict", "the room keeps what it has: nothing is old enough")
+        return Rejected(
+            "conflict", reworded("nothing_to_trim", "no message in the room is old enough to be trimmed")
+        )
     through = taken[-1][0]
     FULL_TEXT.remove(db, context, [row[2] for row in taken])
     context.run(_DELETE, (number, through))

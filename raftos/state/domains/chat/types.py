@@ -36,6 +36,7 @@ from raftos.errors import InvalidInput
 from raftos.levels import POLICIES_SINCE
 from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.limits import MAX_INTEGER, check_name, check_number, check_text
 from raftos.state.search_query import MAX_SEARCH_BYTES, understood
 
@@ -100,7 +101,9 @@ def _check_text(text: str) -> None:
     if text.isascii() and text.isprintable() and not text.isspace() and 0 < len(text) <= MAX_TEXT_BYTES:
         return
     if not text.strip(BLANKS):
-        raise InvalidInput("the text has nothing to see in it; a message has at least one visible character")
+        raise InvalidInput(
+            reworded("blank_message", "the message is blank; it needs at least one visible character")
+        )
     check_text("text", text, MAX_TEXT_BYTES, layout=True)
 
 

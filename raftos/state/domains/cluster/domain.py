@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from raftos import levels
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.cluster.types import ANSWERS, MOST_NAMED, Enable, Level, LevelEnabled, Show
 from raftos.state.tally import CLUSTER_LEVEL
@@ -29,8 +30,13 @@ def apply_enable(db: sqlite3.Connection, command: Enable, context: Context) -> R
     if behind:
         return Rejected(
             "not_enabled",
-            f"level {command.level} stays off: {', '.join(behind[:MOST_NAMED])} cannot read what comes "
-            "with it; upgrade every member first",
+            reworded(
+                "level_blocked",
+                "cannot enable level {level}, which is not supported by {members}; upgrade every "
+                "member first",
+                level=command.level,
+                members=", ".join(behind[:MOST_NAMED]),
+            ),
         )
     context.enable(command.level)
     context.emit(LevelEnabled(CLUSTER_LEVEL, command.level))

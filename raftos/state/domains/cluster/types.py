@@ -22,6 +22,7 @@ import msgspec
 
 from raftos.errors import InvalidInput
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_name, check_number
 
 MAX_LEVEL = 1_000_000
@@ -51,7 +52,13 @@ class Enable(Command, frozen=True, tag="cluster.enable"):
     def validate(self) -> None:
         check_number("level", self.level, 1, MAX_LEVEL)
         if not 1 <= len(self.members) <= MAX_ROWS:
-            raise InvalidInput(f"name 1 to {MAX_ROWS} members: all of the configuration")
+            raise InvalidInput(
+                reworded(
+                    "enable_members",
+                    "list every member of the Raft configuration, from 1 to {limit}",
+                    limit=MAX_ROWS,
+                )
+            )
         for member_id in self.members:
             check_name("id", member_id, MAX_ID_BYTES)
 

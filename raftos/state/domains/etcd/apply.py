@@ -13,6 +13,7 @@ from operator import eq, gt, lt, ne
 from typing import Any
 
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.etcd.types import (
     COMPACTED,
@@ -243,7 +244,12 @@ def _refusal(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected | Non
     if doomed > MAX_DELETED:
         return Rejected(
             "limit_reached",
-            f"this deletes {doomed} keys, and a request deletes at most {MAX_DELETED}: do it in parts",
+            reworded(
+                "delete_limit",
+                "the request would delete {count} keys, and the limit is {limit}; delete smaller ranges",
+                count=doomed,
+                limit=MAX_DELETED,
+            ),
         )
     return None
 
@@ -288,7 +294,12 @@ def apply_grant(db: sqlite3.Connection, command: Grant, context: Context) -> Res
         return Rejected("conflict", LEASE_TAKEN)
     if context.counts[LEASES] >= context.most[LEASES]:
         return Rejected(
-            "limit_reached", f"there are {context.counts[LEASES]} leases, as many as there may be"
+            "limit_reached",
+            reworded(
+                "lease_limit",
+                "the limit of {count} leases is reached; revoke unused leases",
+                count=context.counts[LEASES],
+            ),
         )
     ttl_s = max(command.ttl_s, LEAST_TTL_S)
     expires_ms = context.time_ms + ttl_s * 1000

@@ -12,6 +12,7 @@ from math import ceil
 
 from raftos.errors import InvalidInput
 from raftos.state.command import Command
+from raftos.state.compat.messages import reworded
 from raftos.state.domains.etcd.apply import out_of_reach, pair_of, past, selection
 from raftos.state.domains.etcd.types import (
     COMPACTED,
@@ -87,7 +88,14 @@ def find(db: sqlite3.Connection, query: Range) -> Found:
         raise InvalidInput(refused.message)
     found = [row[3:] for row in rows if row[3] is not None]
     if len(found) > MAX_FOUND:
-        raise InvalidInput(f"there are {count} keys, and one answer has at most {MAX_FOUND}: set a limit")
+        raise InvalidInput(
+            reworded(
+                "range_limit",
+                "{count} keys match, and a response holds at most {limit}; set a limit",
+                count=count,
+                limit=MAX_FOUND,
+            )
+        )
     more = 0 < query.limit < len(found)
     shown = found[: query.limit] if more else found
     return Found(revision, [pair_of(row, bare=query.keys_only) for row in shown], count, more)

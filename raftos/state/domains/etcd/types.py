@@ -21,6 +21,7 @@ import msgspec
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import ETCD_SINCE
 from raftos.state.command import Answers, Command, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_count, check_integers, check_number
 
 REVISION, COMPACTED, LEASES = "etcd.revision", "etcd.compacted", "etcd.leases"
@@ -149,7 +150,10 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
                     # One that stood for two steps would double the work, and so would those in it.
                     if not place < step.branch < len(self.branches) or step.branch in known:
                         raise InvalidInput(
-                            "a step stands for a branch further down, and no other step for that"
+                            reworded(
+                                "nested_txn",
+                                "a nested transaction must refer to a later branch, used only once",
+                            )
                         )
                     known.add(step.branch)
         _check_branch(self, 0, MAX_STEPS)
@@ -236,7 +240,7 @@ class Grant(Command, frozen=True, tag="etcd.grant"):
     def validate(self) -> None:
         check_integers(self)
         if not self.id:
-            raise InvalidInput("the id of a lease is not 0; choose another one")
+            raise InvalidInput(reworded("lease_zero", "a lease id must not be 0; choose another id"))
         if self.ttl_s > MAX_TTL_S:
             raise InvalidInput(LONG_LEASE)
 

@@ -16,6 +16,7 @@ from raftos.errors import NotFound
 from raftos.levels import FILE_HISTORY_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.contents import refer, refusal_of, seal
 from raftos.state.domains.files.history import link_predecessor, owner_of
@@ -197,13 +198,23 @@ def _deleted_files(db: sqlite3.Connection, path: str, context: Context) -> list[
 def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> Result:
     upload = db.execute(_UPLOAD, (command.upload,)).fetchone()
     if upload is None:
-        return Rejected("not_found", "there is no such upload; it was committed, or has expired: begin again")
+        return Rejected(
+            "not_found",
+            reworded("no_upload", "the upload has expired or was already committed; upload the file again"),
+        )
     number, segments, size_bytes = upload
     if segments <= 0:
         return Rejected("conflict", refusal_of(segments))
     if size_bytes != command.size_bytes:
         return Rejected(
-            "conflict", f"{size_bytes} bytes were claimed, and the file is to have {command.size_bytes}"
+            "conflict",
+            reworded(
+                "file_size",
+                "the upload has {claimed} bytes, but the file's size is given as {size}; upload the "
+                "file again",
+                claimed=size_bytes,
+                size=command.size_bytes,
+            ),
         )
     spot = find(db, command.path)
     if refusal := check_target(db, spot, command.expect_version, size_bytes):
@@ -238,7 +249,15 @@ def _content_of(db: sqlite3.Connection, file: int, version: int | None, context:
 
 
 def _no_version(path: str, version: int | None) -> Rejected:
-    return Rejected("not_found", f"{shown(path)} has no contents of version {version} any more")
+    return Rejected(
+        "not_found",
+        reworded(
+            "no_version",
+            "{path} has no stored version {version}; `raftos fs log` lists its versions",
+            path=shown(path),
+            version=version,
+        ),
+    )
 
 
 # Folders
@@ -333,7 +352,9 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
     if not source.exists:
         return missing(command.path)
     if source.folder is not None and source.folder.number == ROOT:
-        return Rejected("conflict", "the root folder stays where it is")
+        return Rejected(
+            "conflict", reworded("move_root", "the root folder cannot be moved; move its contents instead")
+        )
     folder, _, name = command.to.rpartition("/")
     if name and command.path == f"{folder}/{source.name}":
         # Most stay in their folder, and the way there is known.
@@ -341,7 +362,14 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
     else:
         target = find(db, command.to)
     if source.folder is not None and source.folder in target.chain:
-        return Rejected("conflict", f"{shown(command.path)} cannot go into itself")
+        return Rejected(
+            "conflict",
+            reworded(
+                "move_into_itself",
+                "{path} cannot be moved into itself; choose a destination outside it",
+                path=shown(command.path),
+            ),
+        )
     makes_way = command.replace and source.file is not None and target.file not in {None, source.file}
     free = target._replace(file=None) if makes_way else target
     more_bytes = _size_of(db, source) - (_size_of(db, target) if makes_way else 0)
@@ -468,12 +496,25 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     source, removal = find(db, command.path), None
     if command.version is None and source.exists and command.to is None:
         return Rejected(
-            "conflict", f"{shown(command.path)} is there; name the version to go back to, or another path"
+            "conflict",
+            reworded(
+                "restore_exists",
+                "{path} already exists; give the version to restore, or another destination",
+                path=shown(command.path),
+            ),
         )
     if source.file is None or command.version is None:
         removal = find_removed(db, command.path)
         if removal is None:
-            return Rejected("not_found", f"nothing that was deleted at {shown(command.path)} is kept")
+            return Rejected(
+                "not_found",
+                reworded(
+                    "nothing_to_restore",
+                    "no deleted file or folder at {path} can be restored; it was never deleted, or its "
+                    "retention has expired",
+                    path=shown(command.path),
+                ),
+            )
         source = removal.spot
     target = find(db, command.to or command.path)
     if source.file is None:

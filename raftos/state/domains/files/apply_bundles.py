@@ -9,6 +9,7 @@ from __future__ import annotations
 import sqlite3
 
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import released_text, reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import Content, add_to, check_target, packed
 from raftos.state.domains.files.bundle_types import (
@@ -57,7 +58,9 @@ _LEFT_OVER = "UPDATE file_segments SET hashes = ? WHERE id = ?"
 
 def apply_claim_many(db: sqlite3.Connection, command: ClaimMany, context: Context) -> Result:
     if db.execute(_TAKEN, (command.upload,)).fetchone():
-        return Rejected("conflict", "there is an upload with this id already; mint another one")
+        return Rejected(
+            "conflict", reworded("upload_exists", "an upload with this id already exists; generate a new id")
+        )
     content, size_bytes, hashes = context.revision << ID_BITS, sum(command.sizes), b"".join(command.hashes)
     db.execute(_NEW_UPLOAD, (content, command.upload, BUNDLE, context.time_ms + UPLOAD_MS))
     db.execute(_NEW_CONTENT, (content, 0, size_bytes, len(command.hashes), b"", command.group))
@@ -71,13 +74,25 @@ def apply_claim_many(db: sqlite3.Connection, command: ClaimMany, context: Contex
 def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Context) -> Result:
     upload = db.execute(_UPLOAD, (SEGMENT_BITS, command.upload)).fetchone()
     if upload is None:
-        return Rejected("not_found", "there is no such upload; it was committed, or has expired: begin again")
+        return Rejected(
+            "not_found",
+            reworded("no_upload", "the upload has expired or was already committed; upload the file again"),
+        )
     bundle, segments, group, blob = upload
     if segments != BUNDLE:
-        return Rejected("conflict", "this upload is no bundle; `files.commit` makes a file of it")
+        return Rejected(
+            "conflict", reworded("not_a_bundle", "this upload is not a bundle; commit it with `files.commit`")
+        )
     hashes = hashes_in(blob)
     if max(each.chunk for each in command.files) >= len(hashes):
-        return Rejected("conflict", f"{len(hashes)} chunks were claimed, and a file is to have another one")
+        return Rejected(
+            "conflict",
+            reworded(
+                "bundle_chunk",
+                "the bundle has {count} chunks, and a file refers to a chunk beyond them; correct its index",
+                count=len(hashes),
+            ),
+        )
     unpacking = _Unpacking(db, hashes, group, command.author, context)
     made = [unpacking.make(each) for each in command.files]
     unpacking.end()
@@ -119,7 +134,7 @@ class _Unpacking:
         db, name, size_bytes = self._db, self._hashes[file.chunk], file.size_bytes
         spot = self._find(file.path)
         if refusal := check_target(db, spot, file.expect_version, size_bytes):
-            return Made(0, refusal.code, refusal.message)
+            return Made(0, refusal.code, released_text(refusal.message))
         if spot.missing:
             self._chain = make_folders(db, spot, self._ids, self._context)
             self._folder = folders_above(file.path)[0]

@@ -12,6 +12,7 @@ from typing import Any
 
 from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import Content, check_target, packed, unpacked, write
 from raftos.state.domains.files.contents import drop_part, forget_join, seal
@@ -69,12 +70,20 @@ def parts_in(rows: Iterable[Any]) -> Iterator[FilePart]:
 
 
 def _unknown() -> Rejected:
-    return Rejected("not_found", "there is no such upload; it was joined or given up, or has expired")
+    return Rejected(
+        "not_found",
+        reworded(
+            "no_multipart",
+            "the multipart upload has expired, or was completed or aborted; start a new upload",
+        ),
+    )
 
 
 def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Result:
     if db.execute(_TAKEN, (command.upload,)).fetchone():
-        return Rejected("conflict", "there is an upload with this id already; mint another one")
+        return Rejected(
+            "conflict", reworded("upload_exists", "an upload with this id already exists; generate a new id")
+        )
     content, headers = context.revision << ID_BITS, packed(command.headers)
     expires_ms = context.time_ms + JOINING_MS
     db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
@@ -95,7 +104,14 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
     content, segments, size_bytes, group = upload
     if segments <= 0 or size_bytes != command.size_bytes:
         return Rejected(
-            "conflict", f"{size_bytes} bytes were claimed, and the part is to have {command.size_bytes}"
+            "conflict",
+            reworded(
+                "part_size",
+                "the upload has {claimed} bytes, but the part's size is given as {size}; upload the "
+                "part again",
+                claimed=size_bytes,
+                size=command.size_bytes,
+            ),
         )
     headers = packed(command.headers)
     seal(db, content, segments, command.sha256, context)
@@ -116,9 +132,19 @@ def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Resul
     wanted = set(command.parts)
     joined = [row for row in rows if row[0] in wanted]
     if tuple(row[0] for row in joined) != command.parts:
-        return Rejected("conflict", "a part is not there, or came again meanwhile; ask which there are")
+        return Rejected(
+            "conflict",
+            reworded("part_changed", "a part is missing or was replaced; list the parts and retry"),
+        )
     if len(rows) - len(joined) > MOST_LEFT_OUT:
-        return Rejected("conflict", f"more than {MOST_LEFT_OUT} parts are left out; begin again without them")
+        return Rejected(
+            "conflict",
+            reworded(
+                "unused_parts",
+                "more than {limit} uploaded parts are unused; start a new upload without them",
+                limit=MOST_LEFT_OUT,
+            ),
+        )
     size_bytes = sum(row[2] for row in joined)
     spot = find(db, whole.path)
     if refusal := check_target(db, spot, command.expect_version, size_bytes):

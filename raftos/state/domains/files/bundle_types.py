@@ -16,6 +16,7 @@ import msgspec
 from raftos.errors import InvalidInput
 from raftos.levels import FILES_SINCE
 from raftos.state.command import Answers, Command, described
+from raftos.state.compat.messages import reworded
 from raftos.state.domains.files.chunk_types import Group, Upload, check_upload
 from raftos.state.domains.files.spec import (
     CHUNK_BYTES,
@@ -76,7 +77,13 @@ class ClaimMany(Command, frozen=True, tag="files.claim_many"):
         if len(self.sizes) != len(self.hashes):
             raise InvalidInput(f"there are {len(self.hashes)} hashes and {len(self.sizes)} sizes")
         if not 1 <= min(self.sizes) <= max(self.sizes) <= CHUNK_BYTES:
-            raise InvalidInput(f"each content has from 1 to {CHUNK_BYTES} bytes; claim others alone")
+            raise InvalidInput(
+                reworded(
+                    "bundle_size",
+                    "a file in a bundle must have 1 to {limit} bytes; upload other files separately",
+                    limit=CHUNK_BYTES,
+                )
+            )
 
 
 class Bundled(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -127,7 +134,12 @@ class CommitMany(Command, frozen=True, tag="files.commit_many"):
         if len({each.path for each in self.files}) + len({each.chunk for each in self.files}) != 2 * len(
             self.files
         ):
-            raise InvalidInput("a path or a chunk is there twice; make another bundle of the second one")
+            raise InvalidInput(
+                reworded(
+                    "bundle_duplicate",
+                    "a path or a chunk occurs twice in the bundle; send the duplicate in another bundle",
+                )
+            )
         folders = dict(folders_above(each.path) for each in self.files)
         check_count("parts of folders", sum(folders.values()), 0, MAX_FOLDERS)
 

@@ -28,6 +28,7 @@ from raftos.errors import InvalidInput
 from raftos.levels import FILE_REPLICATION_SINCE, FILES_SINCE, VARIABLE_CHUNKS_SINCE
 from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.domains.files.spec import (
     CHUNK_BYTES,
     GROUPS,
@@ -61,7 +62,14 @@ Store = Annotated[str, described("The id of the member.")]
 
 def check_upload(upload: bytes) -> None:
     if len(upload) != UPLOAD_BYTES:
-        raise InvalidInput(f"the upload's id has {len(upload)} bytes; mint one of {UPLOAD_BYTES}")
+        raise InvalidInput(
+            reworded(
+                "upload_id",
+                "the upload id has {size} bytes; generate one of {expected} bytes",
+                size=len(upload),
+                expected=UPLOAD_BYTES,
+            )
+        )
 
 
 def _check_store(command: Withdraw) -> None:
@@ -111,8 +119,14 @@ class Claim(Command, frozen=True, tag="files.claim"):
                 check_number("chunk size", size, 1, CHUNK_BYTES)
         elif -(-self.size_bytes // CHUNK_BYTES) != len(self.hashes):
             raise InvalidInput(
-                f"{self.size_bytes} bytes are not {len(self.hashes)} chunks; all but the last have "
-                f"{CHUNK_BYTES} bytes"
+                reworded(
+                    "chunk_count",
+                    "{size} bytes do not match {count} chunks; every chunk but the last must have "
+                    "{chunk_bytes} bytes",
+                    size=self.size_bytes,
+                    count=len(self.hashes),
+                    chunk_bytes=CHUNK_BYTES,
+                )
             )
 
 
@@ -177,7 +191,11 @@ class Place(Command, frozen=True, tag="files.place"):
         for item in self.items:
             check_number("group", item.group, 0, GROUPS - 1)
             if not item.holders or len(set(item.holders)) < len(item.holders):
-                raise InvalidInput("a group has at least one holder, and none twice")
+                raise InvalidInput(
+                    reworded(
+                        "replica_nodes", "a placement needs at least one replica node, without duplicates"
+                    )
+                )
 
 
 class Expire(Command, frozen=True, tag="files.expire"):
@@ -228,7 +246,9 @@ class Needed(Query, frozen=True, tag="files.needed"):
 
     def validate(self) -> None:
         if len(self.hashes) % HASH_BYTES:
-            raise InvalidInput(f"hashes have {HASH_BYTES} bytes each, and are given one after the other")
+            raise InvalidInput(
+                reworded("hashes", "the hashes must be concatenated, with {size} bytes each", size=HASH_BYTES)
+            )
         check_count("chunks", len(self.hashes) // HASH_BYTES, 0, MAX_CHUNKS)
 
 

@@ -27,6 +27,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.chunk_sizes import store_sizes, stored_sizes
 from raftos.state.domains.files.chunk_types import (
@@ -127,7 +128,10 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
     if command.number > segments or command.sent:
         # Begun anew it would be a file of chunks that were released, deleted, and are not sent again.
         return Rejected(
-            "conflict", "what this upload claimed before is there no more; it has expired: begin it again"
+            "conflict",
+            reworded(
+                "upload_expired", "the earlier segments of this upload have expired; upload the file again"
+            ),
         )
     if row is None:
         db.execute(_NEW_UPLOAD, (content, command.upload, 1, expires_ms))

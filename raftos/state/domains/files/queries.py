@@ -215,7 +215,9 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
         file = _file_at(db, query.path)
     row = db.execute(_OPEN, (owner_of(db, file, query.version), query.version)).fetchone()
     if row is None:
-        raise NotFound(f"{shown(query.path)} has no contents of version {query.version} any more")
+        raise NotFound(
+            f"{shown(query.path)} has no stored version {query.version}; `raftos fs log` lists its versions"
+        )
     version, size_bytes, sha256, modified_ms, group, content, headers = row
     first = content << SEGMENT_BITS
     found = db.execute(_SEGMENTS, (first, first + (1 << SEGMENT_BITS))).fetchall()
@@ -233,7 +235,7 @@ def segment(db: sqlite3.Connection, query: Segment) -> SegmentChunks:
     number = query.content << SEGMENT_BITS | query.number
     row = db.execute(_SEGMENT, (number,)).fetchone()
     if row is None:
-        raise NotFound("nobody has these contents any more; open the file again")
+        raise NotFound("this version of the file was deleted; open the file again")
     hashes = hashes_in(row[1])
     groups = [db.execute(_CHUNK, (name,)).fetchone()[0] for name in hashes]
     return SegmentChunks(row[0], hashes, groups, tuple(stored_sizes(db, number, enabled_level(db))))
@@ -249,7 +251,7 @@ def only_chunk(db: sqlite3.Connection, piece: Piece) -> bytes | None:
 def begun_file(db: sqlite3.Connection, query: Begun) -> BegunFile:
     found = begun(db, query.upload)
     if found is None:
-        raise NotFound("there is no such upload; it was joined or given up, or has expired")
+        raise NotFound("the multipart upload has expired, or was completed or aborted; start a new upload")
     return found
 
 

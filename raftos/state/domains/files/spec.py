@@ -22,6 +22,7 @@ from typing import Annotated
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import FIRST_LEVEL, S3_KEYS_SINCE
 from raftos.state.command import described
+from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_count, check_number, check_text
 
 CHUNK_BYTES = 4 * 1024 * 1024
@@ -118,7 +119,13 @@ def check_path(path: str, what: str = "path") -> None:
         raise InvalidInput(f"the {what} is {len(parts)} deep; at most {MAX_DEPTH} parts are allowed")
     for part in parts:
         if part in {"", ".", ".."}:
-            raise InvalidInput(f"the {what} has a part that is empty, `.` or `..`; write it without")
+            raise InvalidInput(
+                reworded(
+                    "path_component",
+                    "the {what} has an empty, `.` or `..` component; remove that component",
+                    what=what,
+                )
+            )
         if len(part) * 4 > MAX_PART_BYTES and len(part.encode()) > MAX_PART_BYTES:
             raise TooLarge(
                 f"a part of the {what} has {len(part.encode())} bytes; at most {MAX_PART_BYTES} are allowed"

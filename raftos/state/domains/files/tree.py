@@ -15,6 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from raftos.state.command import Rejected
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.spec import COPIES, KEEP_MS, parts_of
 from raftos.state.limits import shown
@@ -134,7 +135,14 @@ def rules_of(chain: list[Folder]) -> Rules:
 def check_way(spot: Spot) -> Rejected | None:
     """Whether something stands where folders are needed."""
     if spot.obstacle:
-        return Rejected("conflict", f"{shown(spot.obstacle)} is a file, so nothing can be beneath it")
+        return Rejected(
+            "conflict",
+            reworded(
+                "file_as_parent",
+                "{path} is a file, so it cannot contain other paths; choose another path",
+                path=shown(spot.obstacle),
+            ),
+        )
     return None
 
 
@@ -146,9 +154,15 @@ def check_room(db: sqlite3.Connection, chain: list[Folder], more_bytes: int) -> 
         if folder.quota_bytes is not None and folder.size_bytes + more_bytes > folder.quota_bytes:
             return Rejected(
                 "limit_reached",
-                f"{shown(path_of(db, folder.number))} may have {folder.quota_bytes} bytes and has "
-                f"{folder.size_bytes}; {more_bytes} more are too many: delete something there, or raise its "
-                "quota with `raftos fs set`",
+                reworded(
+                    "folder_quota",
+                    "{path} has a quota of {quota} bytes and uses {used}, so {more} more do not fit; "
+                    "delete files there, or raise its quota with `raftos fs set`",
+                    path=shown(path_of(db, folder.number)),
+                    quota=folder.quota_bytes,
+                    used=folder.size_bytes,
+                    more=more_bytes,
+                ),
             )
     return None
 

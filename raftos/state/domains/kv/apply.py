@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Sequence
 
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.kv.types import (
     KEYS,
@@ -113,7 +114,14 @@ def _crowded(db: sqlite3.Connection, context: Context, keys: Sequence[str]) -> R
     new = sum(db.execute(_SEEN, (key,)).fetchone() is None for key in keys)
     if not new or count + new <= context.most[KEYS]:
         return None
-    return Rejected("limit_reached", f"there are {count} keys, as many as there may be; delete some")
+    return Rejected(
+        "limit_reached",
+        reworded(
+            "key_limit",
+            "the limit of {count} keys is reached; delete keys, or raise the quota `kv.keys`",
+            count=count,
+        ),
+    )
 
 
 def _write(context: Context, put: Put | TxnPut) -> int:
@@ -241,7 +249,12 @@ def apply_lock(db: sqlite3.Connection, command: Lock, context: Context) -> Resul
         return Rejected("conflict", f"lock {shown(command.name)} is held with token {row[1]}")
     if context.counts[LOCKS] >= context.most[LOCKS]:
         return Rejected(
-            "limit_reached", f"{context.counts[LOCKS]} locks are held, as many as there may be; release some"
+            "limit_reached",
+            reworded(
+                "lock_limit",
+                "the limit of {count} locks is reached; release unused locks",
+                count=context.counts[LOCKS],
+            ),
         )
     expires_ms = context.time_ms + command.ttl_ms
     context.run(_WRITE, (key, context.revision, expires_ms, command.holder))
@@ -272,7 +285,12 @@ def apply_unlock(db: sqlite3.Connection, command: Unlock, context: Context) -> R
 
 def _not_held(name: str, row: tuple[int, int, int] | None) -> Rejected:
     if row is None:
-        return Rejected("not_found", f"nobody holds lock {shown(name)}; it ran out, or was released")
+        return Rejected(
+            "not_found",
+            reworded(
+                "lock_not_held", "lock {name} is not held; it has expired or was released", name=shown(name)
+            ),
+        )
     return Rejected("conflict", f"lock {shown(name)} is held with token {row[1]}")
 
 

@@ -12,6 +12,7 @@ import msgspec
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
+from raftos.state.compat.messages import reworded
 from raftos.state.domains.kv.apply import NO_LOCK, after, missing
 from raftos.state.domains.kv.types import (
     LOCKED,
@@ -48,7 +49,7 @@ def _key_of(cursor: str, prefix: str) -> str:
         key = urlsafe_b64decode(cursor.encode("ascii")).decode()
     except ValueError as error:
         raise InvalidInput(
-            "the cursor is malformed; pass on the one of the page before, unchanged"
+            reworded("cursor", "the cursor is malformed; pass the cursor of the previous page unchanged")
         ) from error
     if _cursor_of(key) != cursor or not key.startswith(prefix):
         raise InvalidInput("the cursor belongs to another listing; start without one")

@@ -31,6 +31,7 @@ import msgspec
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import FIRST_LEVEL, LOCK_KEYS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_count, check_name, check_number, check_text
 
 MAX_KEY_BYTES = 1024
@@ -262,7 +263,9 @@ class Txn(Command, frozen=True, tag="kv.txn"):
             check_key(compare.key)
             _check_expected(compare.version, compare.revision)
             if (compare.version, compare.revision, compare.value) == (None, None, None):
-                raise InvalidInput("a comparison names a version, a revision or a value")
+                raise InvalidInput(
+                    reworded("empty_comparison", "a comparison needs a version, a revision or a value")
+                )
         for write in self.writes:
             _check_write(write) if isinstance(write, TxnPut) else check_key(write.key)
         if len({write.key for write in self.writes}) < len(self.writes):

@@ -9,6 +9,7 @@ from raftos.errors import InvalidInput, NotFound
 from raftos.levels import FIRST_LEVEL
 from raftos.state.clock import wall_of
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.members.types import (
     ANSWERS,
@@ -85,7 +86,12 @@ def _refusal(db: sqlite3.Connection, member_id: str, name: str) -> Rejected | No
         if count >= MAX_MEMBERS:
             return Rejected(
                 "limit_reached",
-                f"{count} members are known already; remove those that never joined (see `raftos node ls`)",
+                reworded(
+                    "member_limit",
+                    "the limit of {count} members is reached; remove those that never joined (see "
+                    "`raftos node ls`)",
+                    count=count,
+                ),
             )
     return None
 

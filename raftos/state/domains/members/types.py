@@ -33,6 +33,7 @@ import msgspec
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import FIRST_LEVEL
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_number
 
 MAX_TEXT_CHARACTERS = 256
@@ -61,7 +62,11 @@ def _check_text(what: str, text: str, least: int = 0) -> None:
         raise TooLarge(sentence) if len(text) > MAX_TEXT_CHARACTERS else InvalidInput(sentence)
     # Visible ASCII only, so that a name looks like itself in every table and URL.
     if not (text.isascii() and text.isprintable()) or " " in text:
-        raise InvalidInput(f"{what} may only have letters, digits and marks of ASCII, without spaces")
+        raise InvalidInput(
+            reworded(
+                "member_text", "{what} may contain only printable ASCII characters, without spaces", what=what
+            )
+        )
 
 
 def _check_whereabouts(command: Announce | Register) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from raftos.levels import TASK_OUTPUT_SINCE
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED
@@ -158,7 +159,13 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
         return Rejected("conflict", f"the array {command.id} is complete; submit the rest as another one")
     if command.at not in {None, before}:
         return Rejected(
-            "conflict", f"the array {command.id} has {before} tasks already; somebody extends it too"
+            "conflict",
+            reworded(
+                "array_raced",
+                "the array {id} already has {count} tasks, because another client is extending it",
+                id=command.id,
+                count=before,
+            ),
         )
     count = len(command.items) or command.count or 0
     if before + count > MAX_ARRAY:
@@ -183,8 +190,13 @@ def _refuse_more(count: int, context: Context) -> Rejected | None:
         return None
     return Rejected(
         "limit_reached",
-        f"{context.counts[KEPT]} tasks are kept, and {context.most[KEPT]} may be; those that ended are "
-        "dropped after a day, or raise the quota `tasks.kept`",
+        reworded(
+            "task_limit",
+            "{count} tasks are stored, and the limit is {limit}; wait for finished tasks to "
+            "expire after a day, or raise the quota `tasks.kept`",
+            count=context.counts[KEPT],
+            limit=context.most[KEPT],
+        ),
     )
 
 

@@ -31,6 +31,7 @@ import msgspec
 
 from raftos.levels import GROUPS_SINCE, SERVICES_SINCE, SESSIONS_SINCE
 from raftos.state.command import Ok, Rejected, Result
+from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import CONTAINERS
@@ -124,7 +125,12 @@ def demand_of(kept: Kept) -> Demand:
 
 def missing(name: str) -> Rejected:
     return Rejected(
-        "not_found", f"there is no task {shown(name)}; `raftos task ls` lists those that are kept"
+        "not_found",
+        reworded(
+            "no_task",
+            "there is no task {id}; `raftos task ls` lists the tasks that have not expired",
+            id=shown(name),
+        ),
     )
 
 
@@ -441,7 +447,10 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         return refusal
     over = db.execute(_OVER, (first, last, MAX_BULK)).fetchall()
     if not over:
-        return Rejected("conflict", f"nothing of {command.id} failed or was cancelled")
+        return Rejected(
+            "conflict",
+            reworded("nothing_to_retry", "{id} has no failed or cancelled task to retry", id=command.id),
+        )
     for task, _, attempt, node, exit_code, reason, usage, since_ms in over:
         if node is not None:
             db.execute(_KEEP_ATTEMPT, (task, attempt, node, since_ms, exit_code, reason, usage))

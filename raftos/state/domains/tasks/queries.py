@@ -13,6 +13,7 @@ from raftos.errors import InvalidInput, NotFound
 from raftos.levels import PRINCIPALS_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Command
+from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import groups, owners
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
@@ -242,7 +243,7 @@ def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None
             last = min(last, task_of(query.cursor) - 1)
         except ValueError as error:
             raise InvalidInput(
-                "the cursor is malformed; pass on the one of the page before, unchanged"
+                reworded("cursor", "the cursor is malformed; pass the cursor of the previous page unchanged")
             ) from error
     states = (PENDING, CANCELLED)
     if query.state is not None:

@@ -19,6 +19,7 @@ import msgspec
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import CONTAINERS_SINCE, PRINCIPALS_SINCE, SECRETS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, described
+from raftos.state.compat.messages import reworded
 from raftos.state.features import required_level, since
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
@@ -214,8 +215,13 @@ def check_spec(spec: Spec) -> None:
     size_bytes = sum(map(len, (*spec.argv, *spec.env, *spec.env.values(), spec.cwd or "")))
     if size_bytes > MAX_SPEC_BYTES:
         raise TooLarge(
-            f"command and environment have {size_bytes} characters, at most {MAX_SPEC_BYTES} are allowed; "
-            "put what is large into a file"
+            reworded(
+                "spec_size",
+                "the command and environment have {size} characters, and the limit is {limit}; put "
+                "large values in a file",
+                size=size_bytes,
+                limit=MAX_SPEC_BYTES,
+            )
         )
     for argument in spec.argv:
         _check_argument("command", argument)
@@ -237,14 +243,17 @@ def check_spec(spec: Spec) -> None:
     check_number("losses", spec.losses, 0, MAX_RETRIES)
 
 
-_NO_NAME = "{} is no task: an id is a number like 812, or 812.17 for one task of an array"
-
-
 def check_id(name: str, *, whole: bool = False) -> None:
     try:
         task = task_of(name)
     except ValueError:
-        raise InvalidInput(_NO_NAME.format(shown(name))) from None
+        raise InvalidInput(
+            reworded(
+                "task_id",
+                "{id} is not a task id; write it like 812, or 812.17 for one task of an array",
+                id=shown(name),
+            )
+        ) from None
     if whole and task & MAX_ARRAY:
         raise InvalidInput(f"{shown(name)} is one task of an array; name the whole array, without the dot")
 

@@ -23,6 +23,7 @@ import msgspec
 from raftos.errors import InvalidInput
 from raftos.levels import TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import OriginField
 from raftos.state.domains.tasks.spec import (
     MAX_AFTER,
@@ -117,9 +118,21 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
     def _check_together(self, together: int) -> None:
         check_number("together", together, 1, MAX_COUNT)
         if (len(self.items) or self.count or 1) % together:
-            raise InvalidInput(f"{together} are placed together, so the count has to be a multiple of that")
+            raise InvalidInput(
+                reworded(
+                    "group_count",
+                    "tasks start in groups of {size}, so the count must be a multiple of it",
+                    size=together,
+                )
+            )
         if self.parallel is not None and self.parallel < together:
-            raise InvalidInput(f"{together} are placed together, so at least as many have to run at once")
+            raise InvalidInput(
+                reworded(
+                    "group_parallel",
+                    "tasks start in groups of {size}, so `parallel` must be at least that",
+                    size=together,
+                )
+            )
 
 
 class Extend(Command, frozen=True, tag="tasks.extend"):
