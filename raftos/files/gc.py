@@ -86,6 +86,20 @@ class GarbageCollector:
             asyncio.create_task(self._work(), name="sweep files"),
             asyncio.create_task(self._list(), name="list files"),
         ]
+        self.resume_purges()
+
+    def resume_purges(self) -> None:
+        """Finish the purges whose events this member missed, because of a crash or a snapshot."""
+
+        async def resume() -> None:
+            try:
+                async for event in self._groups.past_events("files.purged"):
+                    self.purge(event["hashes"])
+            except RaftosError as error:
+                _log.warning("cannot look for interrupted purges", reason=error.message)
+
+        self._tasks = [task for task in self._tasks if not task.done()]
+        self._tasks.append(asyncio.create_task(resume(), name="resume purges"))
 
     async def stop(self) -> None:
         for task in self._tasks:

@@ -30,6 +30,8 @@ from raftos.state.limits import check_number
 PATIENCE_S = 10.0
 YOUNG_S = 5.0
 
+EVENT_PAGE_BYTES = 256 * 1024
+
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 Asked = TypeVar("Asked", bound=Query | Command)
 Listener = Callable[[dict[str, Any]], None]
@@ -130,6 +132,18 @@ class Groups:
             if len(page) < files.MAX_CHUNKS:
                 return
             revision, name = page[-1].revision, page[-1].hash
+
+    async def past_events(self, tag: str) -> AsyncIterator[dict[str, Any]]:
+        """The retained events of one type, oldest first. Raises NotReady."""
+        revision, has_more = 0, True
+        while has_more:
+            page = await self._member.reads.past_events(revision, EVENT_PAGE_BYTES)
+            has_more = page.more
+            for entry in page.entries:
+                revision = entry.last_revision
+                for _, event in _decode(entry.body) if tag.encode() in entry.body else ():
+                    if event["type"] == tag:
+                        yield event
 
     def _hear(self, told: Sequence[EventBatch]) -> None:
         for each in told:

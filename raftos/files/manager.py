@@ -160,6 +160,7 @@ class Files:
     def _leap(self) -> None:
         """Another state took the place of this one, and what lies between was not told."""
         self._placed.set()
+        self.gc.resume_purges()
         self.repair.look_through(self.repair.held)
 
     def _recheck(self) -> None:

@@ -32,6 +32,24 @@ def test_member_that_spares_chunks_deletes_only_purged_ones(tmp_path):
     run(tmp_path, scenario)
 
 
+def test_purge_that_a_crash_interrupted_is_resumed_at_startup(tmp_path):
+    async def scenario(api, fs):
+        gc, content = api.files.gc, made(300_000)
+        gc._spared_until_s = time.time() + 3600
+        await fs.put("/f", content)
+        await gc.stop()
+        await fs.rm("/f")
+        await fs.purge("/f")
+        while due := await api.member.reads.due(api.member.consensus.cluster_time_ms()):
+            await api.member.submit_own(due[0], 1e9)
+        gc._purged.clear()
+        assert api.files.store.disk.has([name_of(content)])
+        gc.start()
+        await until(lambda: not api.files.store.disk.has([name_of(content)]))
+
+    run(tmp_path, scenario)
+
+
 def test_deep_check_names_the_damaged_file(tmp_path, monkeypatch):
     monkeypatch.setattr(verify, "STEP_S", 0)
     monkeypatch.setattr(verify, "PAGE", 2)

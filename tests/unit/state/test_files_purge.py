@@ -72,11 +72,12 @@ def test_purge_keeps_contents_that_a_current_file_shares(history):
     assert chunks_known(history) == set("abh")
 
 
-def test_purge_of_the_root_frees_contents_that_wait_for_readers(history):
+def test_any_purge_frees_contents_that_wait_for_readers(history):
     history.now_ms += files.KEEP_MS
     settle(history)
     assert chunks_known(history) == set("abcdefgh")
-    purge(history, "/")
+    assert history.ok(files.Purge("/d/t"))["size_bytes"] == size_of("acdefg")
+    settle(history)
     assert chunks_known(history) == set("bh")
 
 

@@ -38,6 +38,7 @@ WHERE id IN (
     SELECT id FROM file_leaving WHERE kind = ?3 AND due_ms > ?1 AND due_ms <= ?1 + ?4
     ORDER BY due_ms, id LIMIT ?5
 )
+RETURNING (SELECT ifnull(sum(bytes), 0) FROM file_contents WHERE file_contents.id = subject)
 """
 _BYTES = """
 WITH RECURSIVE tree (id) AS (
@@ -105,10 +106,11 @@ class _Step:
             yield 1
 
     def released(self) -> Iterator[int]:
-        """Expired contents wait an hour for readers. They have no path, so only a purge of `/` takes them."""
+        """Expired contents wait an hour for readers. They have lost their path, so every purge takes them."""
         values = (self._context.time_ms, PURGED_CONTENT, CONTENT, READERS_MS, STEP_ROWS)
-        while self._path == "/" and (rows := self._db.execute(_HURRY, values).rowcount):
-            yield rows
+        while rows := self._db.execute(_HURRY, values).fetchall():
+            self.size_bytes += sum(size_bytes for (size_bytes,) in rows)
+            yield len(rows)
 
     def _drop_old(self, file: int) -> Iterator[int]:
         """Drop all versions but the newest."""
