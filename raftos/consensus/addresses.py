@@ -22,7 +22,7 @@ log = structlog.get_logger("raftos.consensus")
 
 
 class PeerAddresses:
-    """`known` has the address that each member, by id, last registered."""
+    """The address book of peers. `known` maps member ids to their last registered addresses."""
 
     def __init__(self, config: Config, known: Mapping[str, str]) -> None:
         self._config = config
@@ -31,7 +31,7 @@ class PeerAddresses:
         """The configuration whose members the transport dials."""
 
     def initial(self, core: Core) -> dict[str, str]:
-        """Each peer's address: as registered, else as it joined, else as configured."""
+        """Return the peers' addresses, preferring registered ones, then the log's, then the config file's."""
         peers = {voter.id: voter.peer_address for voter in self._config.voters}
         peers.update(_addresses_in(core.configuration))
         peers.update(self._known)
@@ -55,7 +55,7 @@ class PeerAddresses:
 
 
 def _addresses_in(configuration: Configuration) -> dict[str, str]:
-    """The addresses of those in a configuration that can be dialled."""
+    """Return the valid peer addresses in a configuration, by member id."""
     return {
         peer.id: peer.address
         for peer in configuration.peers
@@ -64,7 +64,7 @@ def _addresses_in(configuration: Configuration) -> dict[str, str]:
 
 
 def _is_dialable(peer: str, address: str) -> bool:
-    """Whatever was agreed on once must not keep this member from starting, nor from linking with others."""
+    """Whether a peer's id and address are valid. A bad committed value is logged, so startup continues."""
     try:
         check_peer(peer, address)
     except StartupError as error:

@@ -1,12 +1,11 @@
-"""The narrow port: bytes in, agreement out.
+"""The `Consensus` interface, which is all that the layers above `consensus/` use.
 
-Everything above `consensus/` sees only this. Two implementations stand behind it: `driver.py`
-(PySyncObj, journal, transport) and `memory.py` (its one-process twin for tests).
+There are two implementations: `driver.py` (PySyncObj, journal and transport) and `memory.py` (in-process, for
+tests).
 
-`propose` takes encoded requests (`state.command.encode_request`) and returns one encoded result for
-each, in order. The calls of many callers become one log entry by themselves under load. Outcomes
-that are not results are exceptions: `NoQuorum` (never proposed, certainly not applied),
-`OutcomeUnknown` (may be applied: send again with the same request ids) and `NotReady`.
+`propose` takes encoded requests (`state.command.encode_request`) and returns one encoded result for each, in
+order. Under load, concurrent calls are batched into one log entry. Failures are exceptions: `NoQuorum` (never
+proposed, so not applied), `OutcomeUnknown` (may be applied; retry with the same request ids) and `NotReady`.
 """
 
 from __future__ import annotations
@@ -29,45 +28,45 @@ class Role(StrEnum):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """What this member believes of the cluster. Soft: for display and metrics, never for reads."""
+    """This member's view of the cluster. It may be stale: use it for display and metrics, not for reads."""
 
     member_id: str
     role: Role
     leader_id: str | None
     term: int
     commit_index: int
-    """As far as this member knows; what it is offered a snapshot of is agreed on too."""
+    """The highest index known to be committed, including that of a snapshot offered to this member."""
     applied_index: int
     last_index: int
     synced_index: int
     voters: tuple[str, ...]
-    """The ids of the configuration in force, those who vote."""
+    """The ids of the voters in the current configuration."""
     connected: tuple[str, ...]
     has_quorum: bool
-    """A leader is known that this member heard from within one election timeout."""
+    """Whether this member is the leader, or had a message from one within an election timeout."""
     learners: tuple[str, ...] = ()
-    """Those who are only sent the log, the joining ones among them."""
+    """The ids of the non-voting members, including those in `joining`."""
     joining: tuple[str, ...] = ()
-    """Those of them that are to vote once they have caught up."""
+    """The ids of the learners that are promoted automatically once they have caught up."""
     removed: tuple[str, ...] = ()
-    """Ids that belong to nobody any more."""
+    """The ids of removed members, which are never reused."""
     first_index: int = 1
-    """The first entry that the log still holds; the snapshot has what came before."""
+    """The index of the first entry in the log. Earlier entries were compacted into the snapshot."""
     trouble: str | None = None
-    """One sentence when this member cannot acknowledge or apply (disk full), else None."""
+    """An error message if this member cannot persist or apply entries (such as a full disk), else None."""
 
 
 class Expelled(StartupError):
-    """This member was removed from the cluster: it stops, and does not start again.
+    """This member was removed from the cluster. It stops, and cannot be restarted.
 
-    Its exit code is its own, so that whatever starts daemons can tell it from a failure.
+    The distinct exit code lets a process manager tell removal from a failure.
     """
 
     exit_code = 7
 
 
 class Snapshot(Protocol):
-    """A snapshot file that stays while it is held: `with await consensus.snapshot(...) as held:`."""
+    """A snapshot file, protected from deletion inside `with await consensus.snapshot(...) as held:`."""
 
     @property
     def index(self) -> int: ...
@@ -76,7 +75,7 @@ class Snapshot(Protocol):
     def size_bytes(self) -> int: ...
 
     def read(self, offset: int, size: int) -> bytes:
-        """Up to `size` bytes of the file; blocks, so call it on a thread. Raises SnapshotFailed."""
+        """Read up to `size` bytes at `offset`. Blocks, so call it on a thread. Raises SnapshotFailed."""
 
     def __enter__(self) -> Self: ...
 
@@ -90,44 +89,43 @@ class Consensus(Protocol):
     """The service that `member.py` uses. All deadlines are `time.monotonic()` seconds."""
 
     async def propose(self, requests: Sequence[bytes], deadline: float) -> list[bytes]:
-        """Agree on encoded requests and return their encoded results, durable on a majority.
+        """Commit encoded requests and return their encoded results, once they are durable on a quorum.
 
-        Not atomic and not one entry: independent requests, applied in this order.
-        Raises NoQuorum, OutcomeUnknown, NotReady.
+        The requests are applied in order but not atomically, and may span several entries. Raises NoQuorum,
+        OutcomeUnknown, NotReady.
         """
 
     async def read_barrier(self, deadline: float) -> int:
-        """Return once the local machine contains every write acknowledged before this call.
+        """Wait until the local state machine contains every write acknowledged before this call.
 
-        The value is the index that was waited for. Raises NoQuorum when the leader cannot be
-        confirmed before the deadline.
+        Returns the read index. Raises NoQuorum if no leader is confirmed before the deadline.
         """
 
     async def transfer(self, target_id: str | None, deadline: float) -> str:
-        """Hand leadership to `target_id` (or the best follower); returns the new leader's id.
+        """Transfer leadership to `target_id`, or to the most up-to-date voter. Returns the new leader's id.
 
         Raises NoQuorum (no leader), InvalidInput (not a voter), Conflict (did not catch up in time).
         """
 
     async def change(self, change: Change, deadline: float) -> int:
-        """Change who belongs to the cluster; returns the index of the configuration in force, once agreed on.
+        """Change the membership, wait for the commit, and return the index of the resulting configuration.
 
-        Asked again after it is made, it does nothing. Raises NotFound, InvalidInput, LimitReached, Conflict
-        (another change under way, or it would leave no majority of reachable voters; the leader cannot be
-        removed), NoQuorum, OutcomeUnknown.
+        Idempotent. Raises NotFound, InvalidInput, LimitReached, Conflict (another change is in progress, the
+        reachable voters would be no quorum, or the member to remove is the leader), NoQuorum, OutcomeUnknown.
         """
 
     async def snapshot(self, deadline: float) -> Snapshot:
-        """A snapshot of this member's state as of now or later, on its disk; leave it to free it again.
+        """Return a local snapshot at least as recent as this call. Use it in a `with` block to release it.
 
-        Raises NotReady (in trouble, disk full, or no time), SnapshotFailed (it just went: ask again).
+        Raises NotReady (unhealthy member, full disk or timeout), SnapshotFailed (the file was just deleted;
+        retry).
         """
 
     async def ask(self, member_id: str, body: bytes, timeout_s: float) -> bytes:
-        """One soft request to a peer's handler (status, load). Raises Unreachable."""
+        """Send a best-effort RPC, such as a status request, to a peer. Raises Unreachable."""
 
     def on_ask(self, handler: Handler) -> None:
-        """Set the handler that answers the peers' `ask`."""
+        """Set the handler for the RPCs that peers send with `ask`."""
 
     def on_role(self, listener: Callable[[Role, int], None]) -> None:
         """Call `listener(role, term)` on the event loop whenever the role or the term changes."""
@@ -136,25 +134,25 @@ class Consensus(Protocol):
         """Call `listener(applied_index)` on the event loop after entries were applied."""
 
     def distrust(self, sentence: str) -> None:
-        """What this member applied is wrong, for good: it serves nothing and does not lead.
+        """Mark the local state as permanently corrupt, so that this member neither serves nor leads.
 
-        May be called before `start`.
+        `sentence` is the error message to report. May be called before `start`.
         """
 
     def watching(self, watching: bool) -> None:
-        """Tell the cluster that somebody here waits for news: commits are then told to this member at once.
+        """Set whether this member has watchers. If so, the leader sends it each commit index without delay.
 
-        Without it this member hears of a commit up to 5 ms later. It takes effect within a heartbeat.
+        Otherwise the member learns of a commit up to 5 ms later. Takes effect within one heartbeat.
         """
 
     def cluster_time_ms(self) -> int:
-        """This member's estimate of cluster time: the last applied stamp plus monotonic time since."""
+        """Estimate cluster time: the last applied timestamp plus the monotonic time elapsed since."""
 
     def status(self) -> Status:
-        """The present state, without waiting."""
+        """Return this member's current status, without blocking."""
 
     async def start(self) -> None:
-        """Open the journal, join the peers. Raises StartupError."""
+        """Open the journal and connect to the peers. Raises StartupError."""
 
     async def stop(self) -> None:
-        """Leave quietly: pending calls end with OutcomeUnknown or NoQuorum."""
+        """Shut down. Pending calls fail with OutcomeUnknown or NoQuorum."""

@@ -1,8 +1,8 @@
-"""Calls into the replica from this member's own tasks: how they wait, are cut up, and end.
+"""Futures for local calls into the replica, and the splitting of large proposals.
 
-A call is a future, and the token that the replica gives back with its value. Long lists of requests become
-several proposals, whose outcomes are joined again. What only the leader does (transfers, changes of the
-members) can be asked for by any member: `LeaderCall` is how it travels.
+Each call is a future, which also serves as the token that the replica returns with the result. A long list of
+requests is split into several proposals, whose results are merged. A `LeaderCall` encodes a leader-only
+operation (a transfer or membership change), so that any member can forward it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftos.errors import NoQuorum, NotReady, OutcomeUnknown, RaftosError
 
 
 class Handover(msgspec.Struct, frozen=True, array_like=True, tag="transfer"):
-    """A leadership transfer, as it is asked of the leader."""
+    """A request to the leader to transfer leadership."""
 
     target_id: str | None
 
@@ -32,19 +32,19 @@ def encode_call(call: LeaderCall, timeout_s: float) -> bytes:
 
 
 def decode_call(body: bytes) -> tuple[LeaderCall, float]:
-    """The call and its time in seconds. Raises `msgspec.MsgspecError`."""
+    """Decode a leader call and its timeout in seconds. Raises `msgspec.MsgspecError`."""
     return msgspec.msgpack.decode(body, type=tuple[LeaderCall, float])
 
 
 class Calls:
-    """The calls of one member that have not ended."""
+    """The futures of one member's pending calls into the replica."""
 
     def __init__(self) -> None:
         self._open: set[asyncio.Future[Any]] = set()
         self._closed = False
 
     def new(self) -> asyncio.Future[Any]:
-        """Raises NotReady once they were abandoned: nothing would ever end this one."""
+        """Create the future for a call. Raises NotReady after `abandon`, as it would never complete."""
         if self._closed:
             raise NotReady("this member is shutting down permanently; try another member")
         call: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
@@ -63,7 +63,7 @@ class Calls:
                 call.set_result(value)
 
     def abandon(self) -> None:
-        """This member stops: what is open ends as unknown, and nothing new begins."""
+        """Fail all pending calls with OutcomeUnknown and reject new ones, because the member is stopping."""
         self._closed = True
         for call in self._open:
             if not call.done():
@@ -71,7 +71,10 @@ class Calls:
 
 
 def joined(outcomes: Sequence[list[bytes] | BaseException]) -> list[bytes]:
-    """The results of all parts of one call. Raises NoQuorum only if it is true of every part."""
+    """Concatenate the results of a split proposal.
+
+    Raises NoQuorum if every part failed with it, and OutcomeUnknown after any other failure.
+    """
     failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
     if not failures:
         return [result for results in outcomes for result in cast("list[bytes]", results)]
@@ -83,7 +86,7 @@ def joined(outcomes: Sequence[list[bytes] | BaseException]) -> list[bytes]:
 
 
 def chunks(requests: Sequence[bytes]) -> list[Sequence[bytes]]:
-    """Cut a long list so that each part fits into one log entry."""
+    """Split a list of requests into parts that each fit into one log entry."""
     if len(requests) <= MAX_BATCH_REQUESTS and sum(map(len, requests)) <= MAX_PROPOSAL_BYTES:
         return [requests]
     chunks: list[Sequence[bytes]] = []

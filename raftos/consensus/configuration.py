@@ -1,18 +1,18 @@
-"""Who belongs to the cluster, as consensus knows it: an entry of the log, and in force once it is appended.
+"""The Raft configuration: the cluster's members, stored as a log entry that takes effect when appended.
 
-Every change appends an entry that holds the whole new configuration, so the one in force is simply the
-newest in the log (Raft section 6; thesis section 4.1): a truncation brings back the one before it, a
-restart and a snapshot carry it along, and nothing is ever applied twice.
+Every change appends the complete new configuration, so the current one is simply the latest in the log (Raft
+section 6; thesis section 4.1). Truncation restores the previous one, restarts and snapshots preserve it, and
+no change is ever applied twice.
 
-| standing  | votes, counts | is sent the log | becomes                                        |
-|-----------|---------------|-----------------|------------------------------------------------|
-| `joining` | no            | yes             | `voter` by itself, once it has caught up       |
-| `learner` | no            | yes             | `voter` when somebody promotes it              |
-| `voter`   | yes           | yes             |                                                |
-| removed   | no            | no              | nothing: ids are minted and never used again   |
+| standing  | votes | receives the log | becomes                                       |
+|-----------|-------|------------------|-----------------------------------------------|
+| `joining` | no    | yes              | `voter` automatically, once it has caught up  |
+| `learner` | no    | yes              | `voter` when an operator promotes it          |
+| `voter`   | yes   | yes              |                                               |
+| removed   | no    | no               | nothing: ids are generated and never reused   |
 
-One change at a time, each of one member: two majorities of neighbouring configurations always share a
-member. A member that is removed is remembered (`removed`), so that it can be told and not let in again.
+Each change affects one member, and only one is in flight, so the quorums of consecutive configurations always
+overlap. The ids of removed members are retained, so that they can be notified and cannot rejoin.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ Address = Annotated[str, msgspec.Meta(max_length=MAX_ADDRESS_LENGTH, pattern=r"\
 
 MAX_PEERS = 100
 MAX_REMOVED = 1_000
-"""So many removed ids are remembered, the latest ones."""
+"""How many of the most recently removed member ids a configuration retains."""
 
 
 def check_member_id(member_id: str) -> None:
-    """Raise StartupError for an id that no peer would accept."""
+    """Raise StartupError unless the id is 1 to MAX_ID_LENGTH visible ASCII characters."""
     try:
         msgspec.convert(member_id, MemberId)
     except msgspec.ValidationError as error:
@@ -49,17 +49,17 @@ def check_member_id(member_id: str) -> None:
 
 
 def check_port(address: str) -> None:
-    """Raise ValueError for a port that cannot be. An address without one passes."""
+    """Raise ValueError if the address has a port outside 1 to 65535. An address without a port passes."""
     port = address.rpartition(":")[2]
     if port.isdigit() and not 0 < int(port) <= 65535:
         raise ValueError("a port is a number from 1 to 65535")
 
 
 def check_address(address: str) -> None:
-    """Raise StartupError for an address that no member could tell its peers. An empty one says nothing."""
+    """Raise StartupError unless the address is a valid host:port or empty, which means unknown."""
     try:
         check_port(msgspec.convert(address, Address))
-    except ValueError as error:  # Of which msgspec's is one.
+    except ValueError as error:  # Includes msgspec.ValidationError.
         raise StartupError(
             f"address {address[:80]!r} is not host:port, in at most {MAX_ADDRESS_LENGTH} visible ASCII "
             "characters and with a port from 1 to 65535; write it like 127.0.0.1:4001"
@@ -73,7 +73,7 @@ class Standing(StrEnum):
 
 
 class Peer(msgspec.Struct, frozen=True, array_like=True):
-    """One member: its minted id, and the host:port at which it was to be found when it joined."""
+    """One member of a configuration: its generated id, and its host:port at the time it joined."""
 
     id: str
     address: str
@@ -88,7 +88,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def of(cls, voters: Iterable[str]) -> Configuration:
-        """These ids as voters, wherever they may be found."""
+        """Build a configuration with these ids as voters and no addresses."""
         return cls(tuple(Peer(voter, "") for voter in sorted(voters)))
 
     @property
@@ -97,12 +97,12 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def learners(self) -> tuple[str, ...]:
-        """Those that are sent the log but do not vote, the joining ones among them."""
+        """The ids of the non-voting members, including the joining ones."""
         return tuple(peer.id for peer in self.peers if peer.standing != Standing.VOTER)
 
     @property
     def joining(self) -> tuple[str, ...]:
-        """Those that are to vote once they have caught up."""
+        """The ids of the learners that are promoted automatically once they have caught up."""
         return tuple(peer.id for peer in self.peers if peer.standing == Standing.JOINING)
 
     def peer(self, peer_id: str) -> Peer | None:
@@ -110,7 +110,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Add(msgspec.Struct, frozen=True, array_like=True, tag="add"):
-    """Let a new member in, to be a learner for good or a voter once it has caught up."""
+    """Add a member, as a permanent learner or as one that is promoted once it has caught up."""
 
     id: str
     address: str
@@ -118,13 +118,13 @@ class Add(msgspec.Struct, frozen=True, array_like=True, tag="add"):
 
 
 class Promote(msgspec.Struct, frozen=True, array_like=True, tag="promote"):
-    """Let a learner vote."""
+    """Promote a learner to voter."""
 
     id: str
 
 
 class Remove(msgspec.Struct, frozen=True, array_like=True, tag="remove"):
-    """Send a member away for good."""
+    """Remove a member permanently."""
 
     id: str
 
@@ -132,36 +132,36 @@ class Remove(msgspec.Struct, frozen=True, array_like=True, tag="remove"):
 Change = Add | Promote | Remove
 
 
-def changed(present: Configuration, change: Change) -> Configuration:
-    """The configuration after a change; the same one if it is made already, so that asking twice is harmless.
+def changed(current: Configuration, change: Change) -> Configuration:
+    """Return the configuration after `change`. Idempotent: a change that is already made has no effect.
 
     Raises NotFound, Conflict, InvalidInput or LimitReached.
     """
     match change:
         case Add():
-            return _with(present, change)
+            return _add(current, change)
         case Promote(id=peer_id):
-            peer = _known(present, peer_id)
-            return _with_peer(present, Peer(peer.id, peer.address, Standing.VOTER))
+            peer = _require_peer(current, peer_id)
+            return _with_peer(current, Peer(peer.id, peer.address, Standing.VOTER))
         case Remove(id=peer_id):
-            return _without(present, peer_id)
+            return _remove(current, peer_id)
 
 
-def _with(present: Configuration, add: Add) -> Configuration:
+def _add(current: Configuration, add: Add) -> Configuration:
     if add.standing == Standing.VOTER:
         raise InvalidInput("a new member joins as a learner, or as one that votes once it has caught up")
-    if add.id in present.removed:
+    if add.id in current.removed:
         raise Conflict(f"member {add.id} was removed; let the machine join under a new id, with empty data")
-    if present.peer(add.id) is not None:
-        return present
+    if current.peer(add.id) is not None:
+        return current
     check(add)
-    if len(present.peers) >= MAX_PEERS:
+    if len(current.peers) >= MAX_PEERS:
         raise LimitReached(f"the cluster has {MAX_PEERS} members already; remove one first")
-    return _with_peer(present, Peer(add.id, add.address, add.standing))
+    return _with_peer(current, Peer(add.id, add.address, add.standing))
 
 
 def check(add: Add) -> None:
-    """Raises InvalidInput for an id or an address that no other member could make a link with."""
+    """Raise InvalidInput if the new member's id or address is one that peers could not connect to."""
     try:
         check_member_id(add.id)
         check_address(add.address)
@@ -169,23 +169,23 @@ def check(add: Add) -> None:
         raise InvalidInput(error.message) from None
 
 
-def _with_peer(present: Configuration, peer: Peer) -> Configuration:
-    others = [other for other in present.peers if other.id != peer.id]
-    return Configuration(tuple(sorted([*others, peer], key=lambda each: each.id)), present.removed)
+def _with_peer(current: Configuration, peer: Peer) -> Configuration:
+    others = [other for other in current.peers if other.id != peer.id]
+    return Configuration(tuple(sorted([*others, peer], key=lambda each: each.id)), current.removed)
 
 
-def _without(present: Configuration, peer_id: str) -> Configuration:
-    if peer_id in present.removed:
-        return present
-    _known(present, peer_id)
-    if present.voters == (peer_id,):
+def _remove(current: Configuration, peer_id: str) -> Configuration:
+    if peer_id in current.removed:
+        return current
+    _require_peer(current, peer_id)
+    if current.voters == (peer_id,):
         raise Conflict("the last voter cannot be removed; `raftos dev stop --purge` deletes a whole cluster")
-    left = tuple(peer for peer in present.peers if peer.id != peer_id)
-    return Configuration(left, (*present.removed, peer_id)[-MAX_REMOVED:])
+    left = tuple(peer for peer in current.peers if peer.id != peer_id)
+    return Configuration(left, (*current.removed, peer_id)[-MAX_REMOVED:])
 
 
-def _known(present: Configuration, peer_id: str) -> Peer:
-    peer = present.peer(peer_id)
+def _require_peer(current: Configuration, peer_id: str) -> Peer:
+    peer = current.peer(peer_id)
     if peer is None:
         raise NotFound(f"no member has the id {peer_id}; `raftos node ls` lists them")
     return peer
@@ -196,10 +196,10 @@ _decoder = msgspec.msgpack.Decoder(Configuration)
 
 
 def encode(configuration: Configuration) -> bytes:
-    """As a log command: the byte `CONFIGURATION`, then the configuration."""
+    """Encode a configuration as a log command, prefixed with the byte `CONFIGURATION`."""
     return bytes((CONFIGURATION,)) + _encoder.encode(configuration)
 
 
 def decode(command: bytes) -> Configuration:
-    """The configuration in a log command. Raises one of UNDECODABLE for what this version cannot read."""
+    """Decode the configuration in a log command. Raises one of UNDECODABLE if it is unreadable."""
     return _decoder.decode(command[1:])

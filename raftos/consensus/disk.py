@@ -1,13 +1,11 @@
-"""Where a journal write happens: at once while the disk is quick and the write is small, else on a thread.
+"""Runs journal writes inline if they are small and the disk is fast, and otherwise on a thread.
 
-Handing a write to a thread and hearing back costs two switches between threads, and with few cores
-that is more than a quick `fdatasync` itself: a lone write would spend most of its time waiting for
-its turn. So a small write is done in place, as long as syncs have lately been quick on average.
+A round trip to a thread costs two context switches, which on a host with few cores takes longer than a fast
+`fdatasync`. So a small write runs on the event loop while the moving average of sync times is low.
 
-What a sync took includes waiting for a core, on a busy machine most of it. So one that took a few
-milliseconds says little, and counts for little: if each of those sent the writes after it to the
-thread, most would go there. One that took a twentieth of a second sends them there at once: a disk that
-hangs blocks the event loop for one sync, and the thread has the rest until the disk is quick again.
+A measured sync time includes waiting for a CPU, which dominates on a busy host. Syncs of a few milliseconds
+are therefore capped in the average, or most writes would go to the thread. A sync of 50 ms or more switches
+to the thread immediately, so a stalled disk blocks the event loop for one sync only.
 """
 
 from __future__ import annotations
@@ -20,18 +18,18 @@ from collections.abc import Callable, Sequence
 SMALL_BYTES = 32 * 1024
 QUICK_S = 0.001
 LONG_S = 0.05
-"""A sync that took so long is believed at once."""
+"""A sync that takes at least this long replaces the moving average, which sends writes to the thread."""
 OUTLIER_S = 0.004
-"""As so much at most counts one that took less."""
+"""The cap on one sync's duration in the moving average, for syncs shorter than STALL_S."""
 _DECAY = 0.9
 
 
 class Disk:
-    """Runs `write` jobs, one at a time, and calls `done(failure)` where the caller lives.
+    """Runs disk jobs one at a time, and calls `done(failure)` on the caller's thread.
 
-    `call_soon` brings a call back from the thread (`loop.call_soon_threadsafe`). Whatever a job raises is
-    its failure: a thread that ended would leave its owner waiting for ever. How long jobs take is measured
-    by `clock`, in seconds.
+    `call_soon` schedules a callback from the disk thread (`loop.call_soon_threadsafe`). Any exception of a
+    job is passed to `done`, since a dead thread would leave the caller waiting forever. `clock` measures the
+    jobs, in seconds.
     """
 
     def __init__(
@@ -40,7 +38,7 @@ class Disk:
         self._call_soon = call_soon
         self._clock = clock
         self._typical_s = 0.0
-        """What a sync takes, on average lately."""
+        """The exponential moving average of sync durations."""
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._work, name="raftos-disk", daemon=True)
         self._thread.start()
@@ -48,36 +46,36 @@ class Disk:
     def run(
         self, write: Callable[[], None], size_bytes: int, done: Callable[[Exception | None], None]
     ) -> None:
-        """Do `write` and call `done`: before this returns, or soon after it."""
+        """Run `write` and then call `done`, either inline or later from the event loop."""
         if size_bytes <= SMALL_BYTES and self._typical_s < QUICK_S:
-            done(self._timed(write))
+            done(self._run_timed(write))
         else:
-            self._jobs.put(lambda: self._on_thread(lambda: self._timed(write), done))
+            self._jobs.put(lambda: self._on_thread(lambda: self._run_timed(write), done))
 
     def run_apart(self, job: Callable[[], None], done: Callable[[Exception | None], None]) -> None:
-        """Do what is no write, and may take long, on the thread, after the writes given before."""
-        self._jobs.put(lambda: self._on_thread(lambda: self._tried(job), done))
+        """Run a slow job, such as deleting files, on the thread after earlier writes. It is not timed."""
+        self._jobs.put(lambda: self._on_thread(lambda: self._run_catching(job), done))
 
     def stop(self) -> None:
-        """Finish what was given, then end the thread."""
+        """Finish the queued jobs, then stop the thread."""
         self._jobs.put(None)
         self._thread.join()
 
-    def _timed(self, write: Callable[[], None]) -> Exception | None:
-        began = self._clock()
-        failure = self._tried(write)
+    def _run_timed(self, write: Callable[[], None]) -> Exception | None:
+        started = self._clock()
+        failure = self._run_catching(write)
         if failure is not None:
             return failure
-        took_s = self._clock() - began
+        took_s = self._clock() - started
         self._typical_s = _DECAY * self._typical_s + (1 - _DECAY) * min(took_s, OUTLIER_S)
         if took_s >= LONG_S:
             self._typical_s = took_s
         return None
 
-    def _tried(self, job: Callable[[], None]) -> Exception | None:
+    def _run_catching(self, job: Callable[[], None]) -> Exception | None:
         try:
             job()
-        except Exception as failure:  # noqa: BLE001 - see above
+        except Exception as failure:  # noqa: BLE001 - passed to `done`, so that the thread survives
             return failure
         return None
 
@@ -88,7 +86,7 @@ class Disk:
         try:
             self._call_soon(done, failure)
         except RuntimeError:
-            return  # The loop has ended with the process; nobody waits for this write any more.
+            return  # The event loop is closed, so no caller is waiting for this write.
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
@@ -96,9 +94,10 @@ class Disk:
 
 
 class Removals:
-    """Files on their way off the disk, oldest first; `failed` is told what keeps them, and may call `go_on`.
+    """A queue of journal files to delete, oldest first. Errors go to `failed`, which may call `resume`.
 
-    One that waits for space holds up those after it: were it overtaken, there would be a gap behind it.
+    A deletion that fails for lack of space blocks the later ones, which would otherwise leave a gap in the
+    log.
     """
 
     def __init__(
@@ -110,19 +109,19 @@ class Removals:
         self._names: list[str] = []
 
     def add(self, names: Sequence[str]) -> None:
-        """Remove these after those before them, on the thread."""
-        is_under_way = bool(self._names)
+        """Queue files for deletion on the disk thread."""
+        is_running = bool(self._names)
         self._names += names
-        if not is_under_way:
+        if not is_running:
             self.go_on()
 
     def go_on(self) -> None:
-        """Try what is left; call it once for each `failed`."""
+        """Try to delete the remaining files. Call it once after each call of `failed`."""
         names = tuple(self._names)
         if names:
-            self._disk.run_apart(lambda: self._remove(names), lambda failure: self._ended(names, failure))
+            self._disk.run_apart(lambda: self._remove(names), lambda failure: self._on_done(names, failure))
 
-    def _ended(self, names: Sequence[str], failure: Exception | None) -> None:
+    def _on_done(self, names: Sequence[str], failure: Exception | None) -> None:
         if failure is None:
             del self._names[: len(names)]
             self.go_on()

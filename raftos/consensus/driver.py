@@ -1,13 +1,12 @@
-"""The replica in the world: one event loop, one disk thread, the peers' links.
+"""Runs a `Replica` with real I/O: an event loop, a disk thread and the links to peers.
 
-The driver owns no protocol. It feeds the replica what happens (frames, links, syncs, calls, time)
-and does what the replica's output says, always in this order: send the frames, give the disk its
-next write, apply what is committed, end the calls. Inputs that arrive in one turn of the loop are
-concluded by one step.
+The driver contains no Raft logic. It feeds the replica its inputs (messages, link changes, syncs, calls and
+time) and processes the output in a fixed order: send messages, start the next journal write, complete calls,
+apply committed entries. Inputs that arrive in one loop iteration share one step.
 
-Failures are states: a full disk stops acknowledgements until there is space; a machine that cannot
-apply keeps the entry and tries again; a failed fdatasync or a broken promise ends the process
-(`Driver.failed`), because going on could lose data.
+While the disk is full, the member acknowledges nothing new. An entry that cannot be applied is retried. A
+failed fdatasync or a safety violation stops the process (`Driver.failed`), because continuing could lose
+data.
 """
 
 from __future__ import annotations
@@ -52,17 +51,17 @@ from raftos.security.tls import Links
 from raftos.state.machine import CannotApply
 
 _LEADERLESS_TICK_S = 0.01
-"""An election is decided in steps of this; a calm member looks twice in a heartbeat."""
-_TURN_S = 0.02
-"""After so long others have their turn: a member may have a gigabyte to apply, and still has to be heard."""
+"""The tick interval while no leader is known. With a leader, the driver ticks twice per heartbeat."""
+_MAX_STEP_S = 0.02
+"""How long to apply entries before yielding, so that a large backlog does not delay heartbeats."""
 _RETRY_S = 0.25
-"""How often a full disk is tried again."""
+"""The retry interval for writing, deleting or applying while the disk is full."""
 
 log = structlog.get_logger("raftos.consensus")
 
 
 class Driver:
-    """The consensus of one member: implements `base.Consensus` on asyncio."""
+    """One member's implementation of `base.Consensus`, on asyncio."""
 
     def __init__(
         self,
@@ -76,9 +75,10 @@ class Driver:
         addresses: Mapping[str, str] | None = None,
         version: str = "",
     ) -> None:
-        """`addresses` is where members, by id, were last known to listen for their peers.
+        """`addresses` maps member ids to their last known peer addresses.
 
-        `secrets` are the cluster's, the one in use first; with `links`, all links are within TLS.
+        `secrets` are the cluster secrets, the active one first. If `links` is given, all peer connections use
+        its TLS contexts.
         """
         self._config = config
         self._addresses = PeerAddresses(config, addresses or {})
@@ -96,8 +96,8 @@ class Driver:
         self._writing = False
         self._saves = SaveSchedule(self._machine)
         self._troubles = Troubles()
-        self._stuck: list[tuple[int, bytes]] = []
-        self._kicked = self._running = self._waking = self._stopped = self._started = False
+        self._unapplied: list[tuple[int, bytes]] = []
+        self._step_scheduled = self._running = self._waking = self._stopped = self._started = False
         self._timer: asyncio.TimerHandle | None = None
         self._handler: Handler | None = None
         self._calls = Calls()
@@ -107,9 +107,9 @@ class Driver:
         self._applied_listeners: list[Callable[[int], None]] = []
         self._last_role: tuple[Role, int] = (Role.FOLLOWER, 0)
         self.failed: asyncio.Future[None]
-        """Ends with the exception that stopped this member for good; the process must end."""
+        """Fails with the exception that stopped this member permanently. The process must then exit."""
 
-    # The port.
+    # The `Consensus` interface.
 
     async def start(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -123,7 +123,7 @@ class Driver:
             time_ms=self._machine.time_ms,
             wall_ms=_wall_ms(),
             now=time.monotonic(),
-            random=random.Random(),  # noqa: S311 - election jitter is no secret
+            random=random.Random(),  # noqa: S311 - election jitter needs no secure randomness
             timings=self._timings,
         )
         self._replica.troubled(time.monotonic(), self._troubles.gravest)
@@ -143,7 +143,7 @@ class Driver:
         )
         self._router = CallRouter(self._replica, self._calls, self._transport, self._kick, self._handle)
         self._disk = Disk(self._loop.call_soon_threadsafe)
-        self._removals = Removals(self._disk, self._journal.writer.remove, self._not_removed)
+        self._removals = Removals(self._disk, self._journal.writer.remove, self._on_removal_failed)
         self._worker = Worker(self._fail)
         self._snapshot_manager = SnapshotManager(
             self,
@@ -208,20 +208,20 @@ class Driver:
         return index
 
     async def snapshot(self, deadline: float) -> HeldSnapshot:
-        made: asyncio.Future[Stored] = self._loop.create_future()
+        result: asyncio.Future[Stored] = self._loop.create_future()
 
         def done(stored: Stored | RaftosError) -> None:
-            if made.done():
-                return  # Whoever asked has gone.
+            if result.done():
+                return  # The caller timed out or was cancelled.
             if isinstance(stored, RaftosError):
-                made.set_exception(NotReady(stored.message))
+                result.set_exception(NotReady(stored.message))
             else:
-                made.set_result(stored)
+                result.set_result(stored)
 
         self._snapshot_manager.want(self._machine.applied_index, done)
         try:
             async with asyncio.timeout_at(self._loop.time() + deadline - time.monotonic()):
-                stored = await made
+                stored = await result
         except TimeoutError:
             raise NotReady("timed out creating a snapshot; retry with a longer timeout") from None
         return HeldSnapshot(self._snapshots, stored)
@@ -248,7 +248,7 @@ class Driver:
             self._snapshot_manager.distrust(sentence)
             self._trouble("distrust", sentence)
         else:
-            self._troubles.note("distrust", sentence)  # `start` tells the replica.
+            self._troubles.note("distrust", sentence)  # `start` passes it to the replica.
 
     def watching(self, watching: bool) -> None:
         self._replica.watching = watching
@@ -261,7 +261,7 @@ class Driver:
         trouble = status.trouble or self._snapshot_manager.trouble
         return status if trouble is None else msgspec.structs.replace(status, trouble=trouble)
 
-    # What happens: links, frames, time, syncs.
+    # Inputs: links, messages and time.
 
     def linked(self, peer: str, generation: int) -> None:
         self._replica.linked(time.monotonic(), peer, generation)
@@ -270,19 +270,19 @@ class Driver:
     def unlinked(self, peer: str, generation: int) -> None:
         self._replica.unlinked(time.monotonic(), peer, generation)
         self._kick()
-        self._loop.call_soon(self._tick_later)
+        self._loop.call_soon(self._schedule_tick)
 
     def hearing(self, peer: str, generation: int) -> None:
-        """Part of a long frame arrived: its sender lives."""
+        """Report that part of a large frame arrived from `peer`, which shows that it is alive."""
         self._replica.hearing(time.monotonic(), peer, generation)
         self._kick()
 
     def moved(self, peer: str, address: str) -> None:
-        """A peer tells its address, which the transport dials by itself from now on."""
+        """Record a peer's new address. The transport already dials it."""
         self._addresses.note(peer, address)
 
     def received(self, peer: str, generation: int, frames: list[bytes]) -> None:
-        """Messages of one link. Raises Malformed for what is none: the link closes."""
+        """Decode and dispatch the frames of one link. Raises Malformed, which closes the link."""
         now = time.monotonic()
         try:
             for frame in frames:
@@ -297,7 +297,7 @@ class Driver:
                     self._kick()
         except Malformed:
             raise
-        except Exception as failure:  # noqa: BLE001 - as in `_run`
+        except Exception as failure:  # noqa: BLE001 - any bug must stop the member
             self._fail(failure)
 
     def _tick(self) -> None:
@@ -311,16 +311,16 @@ class Driver:
             self._snapshot_manager.tick()
             if self._machine.sync_trouble and not self.failed.done():
                 self._fail(CannotApply(self._machine.sync_trouble))
-        except Exception as failure:  # noqa: BLE001 - as in `_run`
+        except Exception as failure:  # noqa: BLE001 - any bug must stop the member
             self._fail(failure)
         self._kick()
-        self._tick_later()
+        self._schedule_tick()
 
-    def _tick_later(self) -> None:
-        """Plan the next look. One that is nearer stays, or links that come and go would put it off."""
-        calm_s = self._timings.heartbeat_s / 2
-        calm = self._replica.core.leader is not None
-        due = self._loop.time() + (calm_s if calm else min(calm_s, _LEADERLESS_TICK_S))
+    def _schedule_tick(self) -> None:
+        """Schedule the next tick. An earlier timer is left in place, or flapping links would delay it."""
+        interval_s = self._timings.heartbeat_s / 2
+        has_leader = self._replica.core.leader is not None
+        due = self._loop.time() + (interval_s if has_leader else min(interval_s, _LEADERLESS_TICK_S))
         if self._stopped or (self._timer is not None and self._timer.when() <= due):
             return
         if self._timer is not None:
@@ -328,35 +328,35 @@ class Driver:
         self._timer = self._loop.call_at(due, self._tick)
 
     def _kick(self) -> None:
-        if not self._kicked and not self._stopped:
-            self._kicked = True
+        if not self._step_scheduled and not self._stopped:
+            self._step_scheduled = True
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
-        self._kicked = False
+        self._step_scheduled = False
         if self._stopped or self.failed.done():
             return
-        began = time.monotonic()
+        started = time.monotonic()
         self._running = True
         try:
-            self._replica.step(began)
+            self._replica.step(started)
             while output := self._replica.take():
-                self._conclude(output)
-                if time.monotonic() - began > _TURN_S:
+                self._process_output(output)
+                if time.monotonic() - started > _MAX_STEP_S:
                     self._kick()
                     break
-            self._write_and_promise()
+            self._write_and_acknowledge()
             if self._replica.core.configuration is not self._addresses.followed:
                 self._follow_configuration()
-        except Exception as failure:  # noqa: BLE001 - whatever it is, a half-done step must not be followed by another
+        except Exception as failure:  # noqa: BLE001 - no step may follow a half-completed one
             self._fail(failure)
         self._running = False
         if self._replica.core.expelled is not None:
             self._leave(self._replica.core.expelled)
-        self._tell_role()
-        self._wake_for_notices()
+        self._notify_role_change()
+        self._schedule_commit_notice()
 
-    def _wake_for_notices(self) -> None:
+    def _schedule_commit_notice(self) -> None:
         if self._replica.replication.has_news and not self._waking:
             self._waking = True
             self._loop.call_later(NOTICE_S, self._wake)
@@ -365,18 +365,18 @@ class Driver:
         self._waking = False
         self._kick()
 
-    def _conclude(self, output: Output) -> None:
+    def _process_output(self, output: Output) -> None:
         self._send(output.frames)
-        self._write_and_promise()
+        self._write_and_acknowledge()
         self._calls.end(output.done)
         if output.offers:
             self._snapshot_manager.offered(output.offers)
         if output.committed:
-            self._stuck.extend(output.committed)
-        if self._stuck and "apply" not in self._troubles:
+            self._unapplied.extend(output.committed)
+        if self._unapplied and "apply" not in self._troubles:
             self._apply()
 
-    def _tell_role(self) -> None:
+    def _notify_role_change(self) -> None:
         role, term = self._replica.role, self._replica.core.term
         if (role, term) != self._last_role:
             log.info("role changed", role=str(role), term=term, leader=self._replica.core.leader)
@@ -385,7 +385,11 @@ class Driver:
                 listener(role, term)
 
     def _fail(self, failure: Exception) -> None:
-        log.critical("this member stops: going on could lose data", reason=str(failure), exc_info=failure)
+        log.critical(
+            "this member is stopping, because continuing could lose data",
+            reason=str(failure),
+            exc_info=failure,
+        )
         if not self.failed.done():
             self.failed.set_exception(failure)
             self._calls.abandon()
@@ -398,13 +402,13 @@ class Driver:
         if peer_id in self._replica.core.configuration.removed and not self._stopped:
             self._transport.drop_peer(peer_id)
 
-    def _leave(self, why: str) -> None:
+    def _leave(self, reason: str) -> None:
         if not self.failed.done():
-            log.critical("this member stops: it was removed", reason=why)
-            self.failed.set_exception(Expelled(why))
+            log.critical("this member is stopping, because it was removed", reason=reason)
+            self.failed.set_exception(Expelled(reason))
             self._calls.abandon()
 
-    # What the keeper of snapshots needs done.
+    # The `SnapshotIo` interface, for the snapshot manager.
 
     def now(self) -> float:
         return time.monotonic()
@@ -422,16 +426,19 @@ class Driver:
     def remove_segments(self, names: list[str]) -> None:
         self._removals.add(names)
 
-    def _not_removed(self, failure: Exception) -> None:
+    def _on_removal_failed(self, failure: Exception) -> None:
         if isinstance(failure, DiskFull) and not self._stopped:
             self._loop.call_later(_RETRY_S, self._removals.go_on)
         elif not self._stopped:
             self._fail(failure)
 
     def exchange(self, path: Path, stored: Stored) -> None:
-        """The state becomes that of a snapshot; what was handed over to be applied before is part of it."""
+        """Replace the state with the one extracted from a snapshot, and reset the log to its index.
+
+        Entries still waiting to be applied are dropped, because the snapshot includes them.
+        """
         self._machine.replace(path)
-        self._stuck = []
+        self._unapplied = []
         self._trouble("apply", None)
         header = stored.header
         self._replica.install(
@@ -440,7 +447,7 @@ class Driver:
         for listener in self._applied_listeners:
             listener(header.index)
 
-    # What is to be done: send, write, apply.
+    # Outputs: send, write, apply.
 
     def _send(self, frames: list[tuple[str, int, Message]]) -> None:
         if not frames:
@@ -449,14 +456,17 @@ class Driver:
         last: Message | None = None
         for peer, generation, message in frames:
             if message is not last:
-                # Followers that lack the same are sent the same append: it is encoded once.
+                # Followers at the same index share one append, which is encoded only once.
                 frame, last = messages.encode(message), message
             links.setdefault((peer, generation), []).append(frame)
         for (peer, generation), encoded in links.items():
             self._transport.send(peer, generation, encoded)
 
-    def _write_and_promise(self) -> None:
-        """Before anything is applied: peers wait for what became durable in place."""
+    def _write_and_acknowledge(self) -> None:
+        """Start the next journal write and, if it finished inline, send the acknowledgements it released.
+
+        Called before applying entries, because peers are waiting for those acknowledgements.
+        """
         self._write()
         self._send(self._replica.take_frames())
 
@@ -464,21 +474,21 @@ class Driver:
         write = None if self._writing else self._journal.take()
         if write is not None:
             self._writing = True
-            self._write_down(write)
+            self._submit_write(write)
 
-    def _write_down(self, write: Write) -> None:
+    def _submit_write(self, write: Write) -> None:
         self._disk.run(
             lambda: self._journal.writer.write(write),
             len(write.data),
-            lambda failure: self._written(write, failure),
+            lambda failure: self._on_written(write, failure),
         )
 
-    def _written(self, write: Write, failure: Exception | None) -> None:
+    def _on_written(self, write: Write, failure: Exception | None) -> None:
         if self._stopped:
             return
         if isinstance(failure, DiskFull):
             self._trouble("disk", str(failure))
-            self._loop.call_later(_RETRY_S, self._write_down, write)
+            self._loop.call_later(_RETRY_S, self._submit_write, write)
         elif failure is not None:
             self._fail(failure)
         else:
@@ -489,14 +499,14 @@ class Driver:
                 self._kick()
 
     def _apply(self) -> None:
-        entries = self._stuck
+        entries = self._unapplied
         try:
             results = self._machine.apply(entries)
         except CannotApply as error:
             self._trouble("apply", str(error))
-            self._loop.call_later(_RETRY_S, self._apply_again)
+            self._loop.call_later(_RETRY_S, self._retry_apply)
             return
-        self._stuck = []
+        self._unapplied = []
         self._trouble("apply", None)
         now = time.monotonic()
         indexes = (index for index, _ in entries)
@@ -505,17 +515,17 @@ class Driver:
         for listener in self._applied_listeners:
             listener(entries[-1][0])
 
-    def _apply_again(self) -> None:
-        if not self._stopped and self._stuck:
+    def _retry_apply(self) -> None:
+        if not self._stopped and self._unapplied:
             try:
                 self._apply()
-            except Exception as failure:  # noqa: BLE001 - as in `_run`
+            except Exception as failure:  # noqa: BLE001 - any bug must stop the member
                 self._fail(failure)
             self._kick()
 
-    def _trouble(self, reason: Reason, sentence: str | None) -> None:
-        if self._troubles.note(reason, sentence):
-            log.error("trouble", reason=self._troubles.gravest or "none any more")
+    def _trouble(self, reason: Reason, message: str | None) -> None:
+        if self._troubles.note(reason, message):
+            log.error("member health changed", reason=self._troubles.gravest or "healthy again")
             self._replica.troubled(time.monotonic(), self._troubles.gravest)
             self._kick()
 

@@ -1,13 +1,14 @@
 """The conditions that keep a member from participating, ordered by severity.
 
-| reason     | begins with                                   | ends with              |
-|------------|-----------------------------------------------|------------------------|
-| `distrust` | a state that was found wrong                  | a new member           |
-| `disk`     | a journal that could not be written           | the next write         |
-| `apply`    | entries that could not be applied             | the next entry applied |
-| `save`     | a state that could not be committed           | the next commit        |
+| reason     | set when                             | cleared by                 |
+|------------|--------------------------------------|----------------------------|
+| `distrust` | the state is found to be corrupt     | replacing the member       |
+| `disk`     | the journal cannot be written        | the next successful write  |
+| `apply`    | committed entries cannot be applied  | the next applied entry     |
+| `save`     | the state's SQLite commit fails      | the next successful commit |
 
-A member in trouble does not lead, acknowledges what is durable, and says why it serves nothing.
+An unhealthy member does not lead, and rejects requests with the reason. It still acknowledges durable
+entries.
 """
 
 from __future__ import annotations
@@ -15,29 +16,31 @@ from __future__ import annotations
 from typing import Literal
 
 Reason = Literal["distrust", "disk", "apply", "save"]
-GRAVEST_FIRST: tuple[Reason, ...] = ("distrust", "disk", "apply", "save")
+BY_SEVERITY: tuple[Reason, ...] = ("distrust", "disk", "apply", "save")
 
 
 class Troubles:
-    """All present reasons, with their sentences."""
+    """The active unhealthy conditions of a member, each with its error message."""
 
     def __init__(self) -> None:
-        self._sentences: dict[Reason, str] = {}
+        self._messages: dict[Reason, str] = {}
 
     def __contains__(self, reason: Reason) -> bool:
-        return reason in self._sentences
+        return reason in self._messages
 
     @property
     def gravest(self) -> str | None:
-        return next((self._sentences[reason] for reason in GRAVEST_FIRST if reason in self._sentences), None)
+        return next((self._messages[reason] for reason in BY_SEVERITY if reason in self._messages), None)
 
-    def note(self, reason: Reason, sentence: str | None) -> bool:
-        """Keep the sentence of a reason, or forget the reason with None. Whether `gravest` changed."""
-        if self._sentences.get(reason) == sentence:
+    def note(self, reason: Reason, message: str | None) -> bool:
+        """Set the error message for `reason`, or clear it with None. Returns whether `most_severe`
+        changed.
+        """
+        if self._messages.get(reason) == message:
             return False
         before = self.gravest
-        if sentence is None:
-            del self._sentences[reason]
+        if message is None:
+            del self._messages[reason]
         else:
-            self._sentences[reason] = sentence
+            self._messages[reason] = message
         return self.gravest != before

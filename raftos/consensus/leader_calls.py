@@ -30,38 +30,41 @@ class CallRouter:
         self._replica = replica
         self._calls = calls
         self._kick = kick
-        self.rpc = PeerRpc(transport.send, self._answer)
+        self.rpc = PeerRpc(transport.send, self._serve)
         self._handle = handle
 
     async def ask(self, peer: str, body: bytes, timeout_s: float) -> bytes:
         """Send a request to a peer's handler. Raises Unreachable, or the peer's error."""
         return await self._ask(peer, _MEMBER, body, timeout_s)
 
-    async def _answer(self, peer: str, channel: int, body: bytes) -> bytes:
+    async def _serve(self, peer: str, channel: int, body: bytes) -> bytes:
         if channel == _DRIVER:
             if not self._replica.core.is_leader:
                 raise Unreachable("this member is not the leader; try again")
             call, timeout_s = decode_call(body)
-            return msgspec.msgpack.encode(await self._lead(call, time.monotonic() + timeout_s))
+            return msgspec.msgpack.encode(await self._run_locally(call, time.monotonic() + timeout_s))
         return await self._handle(peer, body)
 
     async def call_leader(self, call: LeaderCall, deadline: float) -> Any:
-        """Have the leader do it, whoever that is. Raises what it refuses with, Unreachable, NoQuorum."""
+        """Run a transfer or membership change on the current leader, locally or by RPC.
+
+        Raises the leader's error, Unreachable or NoQuorum.
+        """
         leader = self._replica.core.leader
         if leader is None or leader == self._replica.core.member_id:
-            return await self._lead(call, deadline)
+            return await self._run_locally(call, deadline)
         timeout_s = max(0.0, deadline - time.monotonic())
-        answer = await self._ask(leader, _DRIVER, encode_call(call, timeout_s), timeout_s + 0.2)
-        return msgspec.msgpack.decode(answer)
+        response = await self._ask(leader, _DRIVER, encode_call(call, timeout_s), timeout_s + 0.2)
+        return msgspec.msgpack.decode(response)
 
-    async def _lead(self, call: LeaderCall, deadline: float) -> Any:
-        waiting, now = self._calls.new(), time.monotonic()
+    async def _run_locally(self, call: LeaderCall, deadline: float) -> Any:
+        future, now = self._calls.new(), time.monotonic()
         if isinstance(call, Handover):
-            self._replica.transfer(now, waiting, call.target_id, deadline)
+            self._replica.transfer(now, future, call.target_id, deadline)
         else:
-            self._replica.change(now, waiting, call, deadline)
+            self._replica.change(now, future, call, deadline)
         self._kick()
-        return await waiting
+        return await future
 
     async def _ask(self, peer: str, channel: int, body: bytes, timeout_s: float) -> bytes:
         generation = self._replica.core.links.get(peer)

@@ -1,17 +1,16 @@
-"""The one-process twin of consensus: agreement by decree, for tests of everything above the port.
+"""An in-process fake of `Consensus`, for testing the layers above it.
 
-A `MemoryCluster` holds one `MemoryConsensus` for each member, every one with a real machine of its
-own. A proposal becomes one entry, stamped with the wall clock, and is applied at once to every
-member that is not cut off. Nothing is durable beyond what the machines keep.
+A `MemoryCluster` has one `MemoryConsensus` per member, each with its own real state machine. A proposal
+becomes one entry, timestamped with the wall clock, and is applied immediately on every reachable member.
+There is no journal.
 
-Membership changes as under the driver, by the rules of `configuration.py`; a member that was let in has a
-part in it from the moment its machine joins (`join`), and one that is to vote does so at once. A snapshot is
-all entries, as bytes.
+Membership changes follow the rules of `configuration.py`. An added member participates once `join` is called
+for it, and a joining member then becomes a voter immediately. A snapshot is a copy of the member's state,
+held in memory.
 
-What can go wrong can be ordered: `cut(member)` takes a member away, `outcome_unknown` applies and
-then pretends that the answer was lost, `delay_s` makes agreement slow, `trouble` is a full disk,
-`changing` is another change of the membership under way, `behind_ms` a clock that stood still until the next
-entry.
+Tests can inject faults: `cut(member)` isolates a member, `outcome_unknown` applies a proposal but loses the
+response, `delay_s` slows commits, `trouble` simulates a full disk, `changing` a membership change in
+progress, and `behind_ms` a cluster time that lags until the next entry.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from raftos.state.machine import Machine
 
 
 class MemoryCluster:
-    """Members that agree because one of them says so. The first is the leader."""
+    """A fake cluster that commits without running Raft. The first member to join is the leader."""
 
     def __init__(self) -> None:
         self.members: dict[str, MemoryConsensus] = {}
@@ -47,11 +46,11 @@ class MemoryCluster:
         self._cut: set[str] = set()
 
     def join(self, member_id: str, machine: Machine) -> MemoryConsensus:
-        """A member over its own, empty or equally far, machine: a voter, unless let in as a learner."""
+        """Add a member, as a voter unless configured as a learner. `machine` must be empty or up to date."""
         return MemoryConsensus(machine, member_id, cluster=self)
 
     def admit(self, member: MemoryConsensus) -> None:
-        """A port of this cluster is there: it leads if nobody does, and catches up if it was let in."""
+        """Register a member. It catches up if it was already configured, and leads if there is no leader."""
         self.members[member.member_id] = member
         if (peer := self.configuration.peer(member.member_id)) is None:
             self._put(Peer(member.member_id, ""))
@@ -62,7 +61,7 @@ class MemoryCluster:
         self.leader_id = self.leader_id or member.member_id
 
     def change(self, change: Change, index: int) -> int:
-        """Change the configuration; the index from which it is in force. Raises as `Consensus.change`."""
+        """Apply a membership change at `index`; return the configuration's index. See `Consensus.change`."""
         after = changed(self.configuration, change)
         if after == self.configuration:
             return self.configuration_index
@@ -84,13 +83,13 @@ class MemoryCluster:
         return 2 * sum(voter in voters for voter in self.heard()) > len(voters)
 
     def cut(self, member_id: str) -> None:
-        """Nobody hears this member any more; if it led, the next one that is heard leads."""
+        """Isolate a member. If it was the leader, the next reachable voter takes over."""
         self._cut.add(member_id)
         if member_id == self.leader_id:
             self.elect(next(iter(self.electable()), None))
 
     def heal(self, member_id: str) -> None:
-        """The member is heard again and catches up."""
+        """Reconnect an isolated member and apply the entries that it missed."""
         self._cut.discard(member_id)
         self.members[member_id].apply(self.entries)
         if self.leader_id is None:
@@ -103,7 +102,7 @@ class MemoryCluster:
             member.announce_role()
 
     def heard(self) -> list[str]:
-        """Members that take part: neither cut off nor removed."""
+        """Return the ids of the members that are neither isolated nor removed."""
         gone = {*self._cut, *self.configuration.removed}
         return [name for name in self.members if name not in gone]
 
@@ -114,14 +113,14 @@ class MemoryCluster:
         return member_id in self.heard() and self._is_majority(self.configuration.voters)
 
     def agree(self, requests: Sequence[bytes], time_ms: int) -> list[bytes]:
-        """Append one entry and apply it wherever it is heard; its results."""
+        """Append one entry, apply it on every reachable member, and return its results."""
         self.entries.append(encode_entry(time_ms, requests))
         results = [self.members[name].apply(self.entries) for name in self.heard()]
         return results[0]
 
 
 class MemoryConsensus:
-    """One member's port. On its own it is a cluster of one."""
+    """One member's fake `Consensus`. Without `cluster`, it forms a single-member cluster."""
 
     def __init__(
         self, machine: Machine, member_id: str = "m1", *, cluster: MemoryCluster | None = None
@@ -201,14 +200,14 @@ class MemoryConsensus:
         self._applied_listeners.append(listener)
 
     def distrust(self, sentence: str) -> None:
-        """A trouble that stays; a leader gives way to the next that is heard."""
+        """Mark the member as permanently unhealthy. If it leads, the next reachable member takes over."""
         self.trouble = sentence
         if self.role == Role.LEADER:
             others = [name for name in self.cluster.heard() if name != self.member_id]
             self.cluster.elect(next(iter(others), self.member_id))
 
     def watching(self, watching: bool) -> None:
-        """Nothing to do: everybody hears of everything at once."""
+        """Do nothing: every reachable member applies each commit immediately."""
 
     def cluster_time_ms(self) -> int:
         return self._stamp_ms() - self.behind_ms
@@ -252,7 +251,7 @@ class MemoryConsensus:
             listener(self.role, self.cluster.term)
 
     def apply(self, entries: Sequence[bytes]) -> list[bytes]:
-        """Apply what this machine lacks of all entries; the results of the last one."""
+        """Apply the entries that this member has not applied yet, and return the last one's results."""
         done = self.machine.applied_index - self._first_index
         missing = [(self._first_index + at + 1, entries[at]) for at in range(done, len(entries))]
         results = self.machine.apply(missing) if missing else [[]]
@@ -280,7 +279,7 @@ class MemoryConsensus:
 
 
 class MemorySnapshot:
-    """A snapshot in memory, counted by its member while it is held."""
+    """An in-memory snapshot, counted in its member's `held_snapshots` until it is released."""
 
     def __init__(self, member: MemoryConsensus) -> None:
         self._member = member

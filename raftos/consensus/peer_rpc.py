@@ -1,7 +1,7 @@
-"""Request and response calls between members, outside the log.
+"""Best-effort RPCs between members, outside the log.
 
-They travel as frames among the others, with ids of their own. Nothing is promised: a question whose link
-closes, or whose answer takes too long, ends as Unreachable.
+Requests and responses share the links with Raft messages and are matched by id. They are not retried: a
+request whose link closes, or whose response is late, fails with Unreachable.
 """
 
 from __future__ import annotations
@@ -18,80 +18,80 @@ from raftos.consensus.raft.messages import Answered, Asked, Malformed
 from raftos.errors import UNDECODABLE, RaftosError, Unreachable, error_for
 
 Answer = Callable[[str, int, bytes], Awaitable[bytes]]
-"""`answer(peer, channel, body)` raises RaftosError for a refusal."""
+"""The request handler, `(peer, channel, body) -> response`. Raises RaftosError to reject a request."""
 
 log = structlog.get_logger("raftos.consensus")
 
 
 class PeerRpc:
-    """The questions that one member has asked, and those that it is answering."""
+    """One member's RPCs in flight, both outgoing and incoming."""
 
     def __init__(self, send: Callable[[str, int, list[bytes]], bool], answer: Answer) -> None:
-        """`send(peer, generation, frames)` is the transport's."""
+        """`send(peer, generation, frames)` is `Transport.send`; `answer` handles incoming requests."""
         self._send = send
         self._answer = answer
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
         self._open: dict[int, asyncio.Future[bytes]] = {}
-        self._answering: set[asyncio.Task[None]] = set()
+        self._handler_tasks: set[asyncio.Task[None]] = set()
 
     async def ask(
         self, peer: str, generation: int | None, channel: int, body: bytes, timeout_s: float
     ) -> bytes:
-        """Raises Unreachable, or the error that the peer answered with."""
+        """Send a request and return the response. Raises Unreachable, or the error that the peer returned."""
         self._last_id += 1
-        question: asyncio.Future[bytes] = self._loop.create_future()
-        self._open[self._last_id] = question
-        number, frame = self._last_id, messages.encode(Asked(self._last_id, channel, body))
+        response: asyncio.Future[bytes] = self._loop.create_future()
+        self._open[self._last_id] = response
+        request_id, frame = self._last_id, messages.encode(Asked(self._last_id, channel, body))
         try:
             if generation is None or not self._send(peer, generation, [frame]):
                 raise Unreachable(f"member {peer} is not connected")
-            # Not `wait_for`: in Python 3.11 whoever is cancelled as the answer comes would never hear of it.
+            # Not `wait_for`, which in Python 3.11 swallows a cancellation that coincides with the response.
             async with asyncio.timeout(timeout_s):
-                return await question
+                return await response
         except TimeoutError:
             raise Unreachable(f"member {peer} did not respond within {timeout_s:.1f} s") from None
         finally:
-            del self._open[number]
+            del self._open[request_id]
 
     def answered(self, message: Answered) -> None:
-        """Raises Malformed."""
-        question: asyncio.Future[Any] | None = self._open.get(message.id)
-        if question is None or question.done():
+        """Complete the request that a response belongs to. Raises Malformed for an undecodable error."""
+        response: asyncio.Future[Any] | None = self._open.get(message.id)
+        if response is None or response.done():
             return
         if message.error:
-            question.set_exception(_refusal(message.body))
+            response.set_exception(_decode_error(message.body))
         else:
-            question.set_result(message.body)
+            response.set_result(message.body)
 
     def asked(self, peer: str, generation: int, message: Asked) -> None:
         task = self._loop.create_task(self._reply(peer, generation, message))
-        self._answering.add(task)
-        task.add_done_callback(self._answering.discard)
+        self._handler_tasks.add(task)
+        task.add_done_callback(self._handler_tasks.discard)
 
     async def _reply(self, peer: str, generation: int, message: Asked) -> None:
         try:
             body = await self._answer(peer, message.channel, message.body)
             self._send(peer, generation, [messages.encode(Answered(message.id, False, body))])
         except RaftosError as error:
-            self._refuse(peer, generation, message.id, error)
+            self._send_error(peer, generation, message.id, error)
         except Exception:
-            # Whatever it is: without a word the asker would wait in vain.
-            log.exception("a question cannot be answered", peer=peer, channel=message.channel)
-            sentence = "the request failed on the remote member; see its log"
-            self._refuse(peer, generation, message.id, Unreachable(sentence))
+            # Always respond, or the caller would wait until its timeout.
+            log.exception("a peer's request failed", peer=peer, channel=message.channel)
+            reason = "the request failed on the remote member; see its log"
+            self._send_error(peer, generation, message.id, Unreachable(reason))
 
-    def _refuse(self, peer: str, generation: int, question: int, error: RaftosError) -> None:
+    def _send_error(self, peer: str, generation: int, request_id: int, error: RaftosError) -> None:
         body = msgspec.msgpack.encode((error.code, error.message))
-        self._send(peer, generation, [messages.encode(Answered(question, True, body))])
+        self._send(peer, generation, [messages.encode(Answered(request_id, True, body))])
 
     def stop(self) -> None:
-        for task in self._answering:
+        for task in self._handler_tasks:
             task.cancel()
 
 
-def _refusal(body: bytes) -> RaftosError:
-    """The error in an answer. Raises Malformed."""
+def _decode_error(body: bytes) -> RaftosError:
+    """Decode the error in an error response. Raises Malformed."""
     try:
         return error_for(*msgspec.msgpack.decode(body, type=tuple[str, str]))
     except UNDECODABLE as error:

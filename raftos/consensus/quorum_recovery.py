@@ -1,16 +1,16 @@
 """Disaster recovery after a permanent loss of quorum: makes one member the only voter.
 
-It is the one place where raftos gives up a promise, and so it is never done by itself: what the lost majority
-acknowledged and this member had not received is gone, and what this member had received, acknowledged or
-not, counts from now on. The others are removed: should one of them come back, it is told, and stops.
+This is the only operation that can lose acknowledged writes, so it never runs automatically. Entries that the
+lost majority committed without this member are lost, and every entry in this member's log becomes committed.
+The other members are removed; one that comes back is notified and stops.
 
-Done offline, on the data directory of a stopped member: its journal gets a new term and two entries, the
-configuration of this member alone and one that raises all revisions (`state/recovery.py`). If it is
-interrupted before the sync, it must be repeated.
+Recovery runs offline, on the data directory of a stopped member. The journal gets a new term and two entries:
+a configuration with only this member, and a command that raises all revisions (`state/recovery.py`). If
+interrupted before the sync, recovery must be repeated.
 
-The term is one far ahead of what the others can have come to without this member. Were it one that they had
-a leader in, two different entries could have the same index and term, and should they come back just when
-this member starts, it would take what follows theirs for what follows its own.
+The new term is far beyond any that the other members can have reached. If they had had a leader in that term,
+two different entries could share an index and term. That would break the Log Matching Property if they came
+back just as this member starts.
 """
 
 from __future__ import annotations
@@ -30,34 +30,34 @@ from raftos.errors import StartupError
 from raftos.state.recovery import recovery_entry
 
 TERMS_AHEAD = 1_000_000
-"""More than the others can have held elections: at one in a second it would take them eleven days."""
+"""How far recovery raises the term. At one election per second, the others would need 11 days for it."""
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """What the sole voter begins with."""
+    """The result of quorum recovery: the sole voter's log position, and the members that were removed."""
 
     index: int
-    """Of the last entry in its log."""
+    """The index of the last entry in the recovered log."""
     term: int
     applied_index: int
-    """The last entry that it knew to be agreed on; those after it count now, whether they were or not."""
+    """The last entry known to be committed before recovery. Later entries are now committed as well."""
     dropped: tuple[str, ...]
-    """The ids of the members that were removed by this."""
+    """The ids of the members that recovery removed."""
 
 
 def make_sole_voter(folder: Path, config: Config) -> Recovered:
-    """Make the stopped member of a data directory the only one of its cluster. Raises StartupError."""
+    """Make the stopped member in `folder` the only member of its cluster. Raises StartupError."""
     opened = open_data(folder, config.cluster_id, config.member_id)
     with closing(opened.machine), closing(opened.snapshots), closing(opened.journal) as journal:
-        present = decode(journal.mark.payload) if journal.mark else first_configuration(config)
-        if config.member_id in present.removed:
+        current = decode(journal.mark.payload) if journal.mark else first_configuration(config)
+        if config.member_id in current.removed:
             raise StartupError(
                 f"this member ({config.member_id}) was removed from the cluster, and would stop at its "
                 "start; recover the cluster from another member, or from a snapshot"
             )
-        dropped = tuple(peer.id for peer in present.peers if peer.id != config.member_id)
+        dropped = tuple(peer.id for peer in current.peers if peer.id != config.member_id)
         alone = Configuration(
-            (Peer(config.member_id, config.peer_address),), (*present.removed, *dropped)[-MAX_REMOVED:]
+            (Peer(config.member_id, config.peer_address),), (*current.removed, *dropped)[-MAX_REMOVED:]
         )
         _append(
             journal,

@@ -1,17 +1,17 @@
 """Crash recovery at startup: opens and reconciles the journal, the snapshots and the state.
 
-A member keeps three things, each durable by itself: the journal, the applied state, and snapshots. Every
-step that concerns two of them can be cut short, and is finished here:
+These three are synced independently, so a crash can interrupt any operation that spans two of them. Startup
+completes the operation or fails:
 
-| found                                     | what happened               | what is done             |
-|-------------------------------------------|-----------------------------|--------------------------|
-| a snapshot beyond or beside the journal   | it arrived, or was restored | the journal begins there |
-| a state before the journal's first entry  | it was not exchanged yet    | the snapshot replaces it |
-| a damaged state that came from a snapshot | a bad disk                  | the snapshot replaces it |
-| a state beyond the journal                | log entries are missing     | the start is refused     |
-| no journal, but one was begun             | log and votes are missing   | the start is refused     |
-| a damaged snapshot beyond the journal     | a bad disk                  | the start is refused     |
-| a snapshot that is of another version     | an upgrade is under way     | the start is refused     |
+| found                                        | cause                       | action                    |
+|----------------------------------------------|-----------------------------|---------------------------|
+| snapshot ahead of the log, or in conflict    | it was received or restored | reset the log to it       |
+| state older than the log's first entry       | interrupted installation    | restore from the snapshot |
+| damaged state that came from a snapshot      | disk fault                  | restore from the snapshot |
+| state ahead of the log                       | log entries are missing     | fail                      |
+| no journal, although the member had one      | log and votes are missing   | fail                      |
+| damaged snapshot ahead of the log            | disk fault                  | fail                      |
+| snapshot that this version cannot read       | upgrade in progress         | fail                      |
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ log = structlog.get_logger("raftos.consensus")
 
 @dataclass(frozen=True)
 class Opened:
-    """The durable parts of one member, in agreement."""
+    """A member's journal, snapshots and state machine, opened and consistent with each other."""
 
     journal: Journal
     snapshots: SnapshotStore
@@ -49,14 +49,14 @@ class Opened:
 
 
 def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = False) -> Opened:
-    """Open a member's data directory, or begin in an empty one: then it has a journal. Raises StartupError.
+    """Open a member's data directory, creating the journal if there is none. Raises StartupError.
 
-    One that has `begun` has had a journal, and is refused without.
+    `begun` means that the member has had a journal before, so a missing one is an error.
     """
-    with suppress(StateIncomplete):  # A snapshot replaces it, below.
+    with suppress(StateIncomplete):  # An incomplete state is restored from a snapshot below.
         stored_format(folder / "state", cluster_id)  # Reject newer data before recovery touches the journal.
     storage = _storage(folder / "journal")
-    # The journal is trimmed by whole segments, so a small disk needs small ones.
+    # The journal is compacted in whole segments, so a small disk needs small segments.
     segment_bytes = min(SEGMENT_BYTES, max(GROWTH_BYTES, shutil.disk_usage(folder).total // 64))
     journal = Journal.open(storage, Identity(cluster_id, member_id), segment_bytes=segment_bytes)
     if begun and journal.is_new:
@@ -87,7 +87,7 @@ def _storage(folder: Path) -> FileStorage:
 
 
 def first_configuration(config: Config) -> Configuration:
-    """Those that made the cluster; a member that joined later knows none until its log tells it."""
+    """Return the bootstrap configuration. It is empty for a member that joined an existing cluster."""
     voters = () if config.joined else config.voters
     peers = (Peer(voter.id, voter.peer_address) for voter in voters)
     return Configuration(tuple(sorted(peers, key=lambda peer: peer.id)))
@@ -96,50 +96,50 @@ def first_configuration(config: Config) -> Configuration:
 def open_member(
     journal: Journal, snapshots: SnapshotStore, state: Path, open_machine: Callable[[Path], Machine]
 ) -> Opened:
-    """Bring the three into agreement. Raises StartupError with a sentence for what cannot be."""
-    for name, why in snapshots.damaged.items():
-        log.error("a snapshot is damaged", name=name, reason=why)
+    """Reconcile the journal, snapshots and state after a crash. Raises StartupError if that fails."""
+    for name, reason in snapshots.damaged.items():
+        log.error("a snapshot is damaged", name=name, reason=reason)
     newest = snapshots.newest
     if newest is not None and _is_ahead(journal, newest):
         refuse_unreadable(newest)
-        _require_sound(snapshots, newest)
+        _verify_snapshot(snapshots, newest)
         with _restoring():
             snapshots.sync_names()
-        _begin_after(journal, newest)
+        _reset_log_to(journal, newest)
     _require_readable(journal)
     machine = _open_machine(state, open_machine, snapshots)
     try:
         if machine.applied_index < journal.first_index - 1:
             _restore(machine, snapshots, newest, journal.first_index - 1)
-        _require_whole(journal, machine)
-    except BaseException:  # Whatever it is, nobody has the machine yet who could close it.
+        _require_complete_log(journal, machine)
+    except BaseException:  # The caller does not have the state machine yet, so close it here.
         machine.close()
         raise
     return Opened(journal, snapshots, machine)
 
 
 def _open_machine(state: Path, open_machine: Callable[[Path], Machine], snapshots: SnapshotStore) -> Machine:
-    """The state as it is; a damaged one that came from a snapshot gives way to the newest snapshot."""
+    """Open the state machine. A damaged state that came from a snapshot is restored from the newest one."""
     try:
         return open_machine(state)
     except StateIncomplete:
         newest = snapshots.newest
         if newest is None:
             raise
-        log.warning("the state is damaged and becomes that of the newest snapshot", index=newest.header.index)
+        log.warning("the state is damaged; restoring the newest snapshot", index=newest.header.index)
         with _restoring():
             db_files.put_in_place(state, extract(snapshots, newest, state))
         return open_machine(state)
 
 
 def _is_ahead(journal: Journal, newest: Stored) -> bool:
-    """Whether the journal does not contain, or have behind it, the entry the snapshot ends with."""
+    """Whether the snapshot's last entry is beyond the end of the log, or conflicts with the log."""
     index, term = newest.header.index, newest.header.term
     return index >= journal.first_index and journal.term_at(index) != term
 
 
-def _require_sound(snapshots: SnapshotStore, newest: Stored) -> None:
-    """Read all of it before the journal gives way to it: what that has may be all that is left."""
+def _verify_snapshot(snapshots: SnapshotStore, newest: Stored) -> None:
+    """Verify the whole snapshot before it replaces the log, which may be the only good data left."""
     try:
         snapshots.check(newest.name)
     except (CorruptSnapshot, SnapshotFailed) as error:
@@ -149,10 +149,10 @@ def _require_sound(snapshots: SnapshotStore, newest: Stored) -> None:
         ) from error
 
 
-def _begin_after(journal: Journal, newest: Stored) -> None:
-    """The end of an installation: what a snapshot contains is agreed on, whatever the journal has there."""
+def _reset_log_to(journal: Journal, newest: Stored) -> None:
+    """Finish an interrupted installation: reset the log to the snapshot, whose entries are committed."""
     header = newest.header
-    log.info("the journal begins after the newest snapshot", index=header.index, was_at=journal.last_index)
+    log.info("resetting the log to the newest snapshot", index=header.index, was_at=journal.last_index)
     journal.install(header.index, header.term, header.configuration or None)
     if journal.term < header.term:
         journal.set_hard_state(header.term, None)
@@ -160,7 +160,7 @@ def _begin_after(journal: Journal, newest: Stored) -> None:
 
 
 def write_now(journal: Journal) -> None:
-    """Make durable what was appended, as long as nobody else uses the journal. Raises StartupError."""
+    """Write and sync the buffered records. Only for use while no driver runs. Raises StartupError."""
     write = journal.take()
     if write is None:
         return
@@ -174,14 +174,14 @@ def write_now(journal: Journal) -> None:
     journal.finish(write)
 
 
-def _restore(machine: Machine, snapshots: SnapshotStore, newest: Stored | None, least_index: int) -> None:
-    if newest is None or newest.header.index < least_index:
+def _restore(machine: Machine, snapshots: SnapshotStore, newest: Stored | None, min_index: int) -> None:
+    if newest is None or newest.header.index < min_index:
         raise StartupError(
-            f"the log begins after entry {least_index}, but the state ends at {machine.applied_index} and "
-            "no snapshot covers the gap; remove this member and let it rejoin under a new id with an empty "
+            f"the log begins after entry {min_index}, but the state ends at {machine.applied_index} and no "
+            "snapshot covers the gap; remove this member and let it rejoin under a new id with an empty "
             "data directory"
         )
-    log.info("the state becomes that of the newest snapshot", index=newest.header.index)
+    log.info("restoring the state from the newest snapshot", index=newest.header.index)
     with _restoring():
         machine.replace(extract(snapshots, newest, machine.folder))
 
@@ -209,7 +209,7 @@ def _require_readable(journal: Journal) -> None:
         ) from error
 
 
-def _require_whole(journal: Journal, machine: Machine) -> None:
+def _require_complete_log(journal: Journal, machine: Machine) -> None:
     if journal.last_index < machine.applied_index:
         raise StartupError(
             f"the journal ends at entry {journal.last_index}, but the state has applied "

@@ -1,33 +1,31 @@
-"""The durable Raft log and the hard state (term and vote), in one append-only stream.
+"""The write-ahead log: Raft entries and the hard state (term and vote) in one append-only stream.
 
-One stream, so that one `fdatasync` covers both: whatever was mutated since the last sync becomes
-durable together and in order.
+Because there is one stream, one `fdatasync` makes all changes since the last sync durable, in order.
 
     event loop                                disk thread
     append, truncate_from, set_hard_state
-      (memory only, at once visible)
+      (in memory, visible immediately)
     write = journal.take()            ---->   journal.writer.write(write)     pwrite, fdatasync
     journal.finish(write)             <----
-      (synced_index, synced_term ... move)
+      (advances synced_index, synced_term ...)
 
-The two sides share nothing but the immutable `Write`, which already says where its bytes go. A full
-disk (`DiskFull`) therefore is simply answered by writing the same `Write` again. A failed sync
-(`JournalFailed`) is never tried again, because the kernel may have dropped the pages: the process
-has to stop.
+The two threads share only the immutable `Write`, which includes its file position. After `DiskFull` the
+caller can therefore retry the same `Write`. A failed sync (`JournalFailed`) is never retried, because the
+kernel may have dropped the dirty pages; the process must stop.
 
-The journal is bounded by snapshots: `trim` forgets the head that one covers, `install` begins the log behind
-one that was received. Trimmed files go by `take_removals` and `writer.remove`, on the disk thread too.
+Snapshots bound the journal's size: `trim` compacts the prefix that a snapshot covers, and `install` resets
+the log to a received snapshot. The disk thread deletes compacted files (`take_removals`, `writer.remove`).
 
-    errors.py     why opening is refused, and why writing fails
-    storage.py    the narrow port to a folder of files, and the real one
-    records.py    the format: records, segment headers, checksums, what a torn record looks like
-    log.py        the log in memory: compact arrays for all of it, payloads of the recent part
-    marks.py      the marked entries: consensus keeps its configuration in them
-    segment_set.py       the segments on the disk, and those let go of
-    segment.py    reading one segment; decides between torn and corrupt
-    recovery.py   reading the segments back; repairs only what is torn
-    writer.py     what the disk thread does
-    journal.py    the object that brings them together
+    errors.py       errors from opening and writing
+    storage.py      the interface to a directory of files, and its implementation
+    records.py      the file format: records, segment headers, checksums, torn writes
+    log.py          the in-memory index of all entries, and a cache of recent payloads
+    marks.py        marked entries, which hold the Raft configuration
+    segment_set.py  live segments, and those waiting to be deleted
+    segment.py      reads one segment, and tells a torn write from corruption
+    recovery.py     replays the segments at startup, and repairs a torn tail
+    writer.py       writes, syncs and deletes on the disk thread
+    journal.py      the `Journal` class, used on the event loop
 """
 
 from raftos.consensus.journal.errors import (

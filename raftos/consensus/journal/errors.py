@@ -1,7 +1,7 @@
-"""Why a journal refuses to open, and why writing to it fails.
+"""Errors from opening and writing the journal.
 
-The first three end the start of the daemon and are read by a person. The last two are read by the
-consensus driver only: `DiskFull` is waited out, `JournalFailed` stops the process.
+The `StartupError` subclasses abort the daemon's start and are shown to the operator. The consensus driver
+handles the other two: it retries after `DiskFull`, and stops the process after `JournalFailed`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from raftos.errors import StartupError
 
 
 class CorruptJournal(StartupError):
-    """Bytes that were durable are not what was written. Nothing was modified."""
+    """Durable journal data failed validation. The files were not modified."""
 
     def __init__(self, name: str, offset: int, what: str) -> None:
         super().__init__(
@@ -31,8 +31,8 @@ class NewerFormat(StartupError):
 
 
 class DiskFull(Exception):
-    """No space or quota left: nothing counts as written; write the same `Write` again later."""
+    """The disk or quota is full. Nothing counts as written; retry the same `Write` later."""
 
 
 class JournalFailed(Exception):
-    """The disk failed: what is durable is unknown, so the process has to stop without another try."""
+    """An I/O error left it unknown what is durable. The process must stop, and must not retry."""

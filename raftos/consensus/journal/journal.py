@@ -1,19 +1,17 @@
-"""The journal as its owner uses it, on the event loop.
+"""The journal's interface on the event loop: buffers changes and tracks which are durable.
 
-Mutations go to memory (`Log`, term, vote) and, encoded, to a buffer. `take` joins the buffer into one
-`Write`; everything mutated meanwhile gathers for the next one. The place of every record is known the
-moment it is buffered, because only here is decided where a write goes: the segment that the next write
-belongs to is fixed when the previous one is taken. A new segment's header is simply the first thing in
-its first write, and so the first segment of a new member needs no special case either.
+Each change updates memory (`Log`, term, vote) and adds an encoded record to a buffer. `take` turns the buffer
+into one `Write`; later changes are batched into the next one. A record's file position is known as soon as it
+is buffered, because the segment for the next write is chosen when the previous write is taken. A new
+segment's header is simply the start of its first write, so a new journal needs no special case.
 
-Truncation is a record of its own. Leaving it to be concluded from the next entry's index would bring the
-dropped entries back if no entry followed before the next segment or a crash.
+Truncation has its own record. If it were inferred from the next entry's index, the dropped entries would
+reappear whenever a crash or a new segment came before that entry.
 
-What bounds the journal: `trim` forgets the head that a snapshot covers, in whole segments. In memory that is
-done at once; the files are removed on the disk thread, and may be after a crash, or never, because a
-journal that still has them is as good. Only what a crash cannot bring back may be relied on for it: the
-segment that the journal begins with from then on is durable, and so are the TRUNCATE and BASE records by
-which entries of older segments are live no more.
+`trim` compacts the prefix that a snapshot covers, in whole segments. It takes effect in memory immediately,
+and the disk thread deletes the files; files that survive a crash are harmless. Compaction relies only on
+durable data: the new first segment must be synced, and so must the TRUNCATE and BASE records that invalidated
+entries of older segments.
 
     event loop                                disk thread
     journal.trim(index)
@@ -45,16 +43,16 @@ from raftos.consensus.journal.writer import GROWTH_BYTES, Write, Writer
 from raftos.errors import StartupError
 
 SEGMENT_BYTES: Final = 16 << 20
-"""Large enough for few files, small enough to trim by."""
+"""The size at which a new segment starts: a trade-off between file count and compaction granularity."""
 CACHE_BYTES: Final = 16 << 20
 
 
 class Journal:
-    """The log and the hard state of one member. Made by `open`.
+    """The Raft log and hard state of one member. Create it with `open`.
 
-    `position` counts mutations since opening; `synced_position` says how many of them are durable.
-    `synced_index`, `synced_term` and `synced_vote` are the durable part of `last_index`, `term` and `vote`.
-    After `install`, `synced_index` stays below the snapshot's index until its record is durable.
+    `position` counts the changes since opening, and `synced_position` those that are durable. `synced_index`,
+    `synced_term` and `synced_vote` are the durable values of `last_index`, `term` and `vote`. After
+    `install`, `synced_index` stays below the snapshot's index until the BASE record is durable.
     """
 
     def __init__(self, storage: Storage, identity: Identity, recovered: Recovery, segment_bytes: int) -> None:
@@ -78,7 +76,7 @@ class Journal:
         self._taken_index = self.synced_index
         self._outstanding: Write | None = None
         self._cut_position = 0
-        """The position of the newest mutation that took entries from the log's end."""
+        """The `position` of the latest change that removed entries from the end of the log."""
         self._held = Held(recovered.closed_ends, recovered.segment)
         self._choose_segment()
 
@@ -91,10 +89,10 @@ class Journal:
         segment_bytes: int = SEGMENT_BYTES,
         cache_bytes: int = CACHE_BYTES,
     ) -> Journal:
-        """Recover what is durable. An empty storage is a new journal, and stays empty until the first write.
+        """Open the journal and replay its segments. Empty storage stays empty until the first write.
 
-        Raises CorruptJournal, WrongIdentity, NewerFormat, or a plain StartupError where the disk does not
-        answer. Nothing is modified when it raises one of the first three.
+        Raises CorruptJournal, WrongIdentity or NewerFormat without modifying anything, and a plain
+        StartupError after an I/O error.
         """
         recovered = Recovery(storage, identity, cache_bytes)
         try:
@@ -103,7 +101,7 @@ class Journal:
             raise StartupError(f"the journal cannot be opened: {error}; fix that and start again") from error
         return cls(storage, identity, recovered, segment_bytes)
 
-    # The log, what is not durable yet included.
+    # Reading the log, including entries that are not durable yet.
 
     @property
     def first_index(self) -> int:
@@ -120,7 +118,7 @@ class Journal:
         return self._log.last_term
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry or of the one before the first (0 for index 0), None of any other."""
+        """The term of entry `index`, also for `first_index - 1` (0 for index 0); None outside that range."""
         return self._log.term_at(index)
 
     @property
@@ -130,7 +128,7 @@ class Journal:
 
     @property
     def mark(self) -> Mark | None:
-        """The newest marked entry, also where a snapshot covers it; None if there is none."""
+        """The newest marked (configuration) entry, even if it is compacted; None if there is none."""
         return self._log.marks.newest
 
     def mark_at(self, index: int) -> Mark | None:
@@ -141,35 +139,37 @@ class Journal:
 
     @property
     def is_new(self) -> bool:
-        """Whether nothing was ever written: there is no file, or a first one without its header."""
+        """Whether the journal has never been written: it has no segment with a complete header."""
         return self._segment == 1 and not self._offset
 
     @property
     def size_bytes(self) -> int:
-        """How much of the disk the segments take that are not trimmed."""
+        """The total size of the segments that are not compacted."""
         return self._held.closed_bytes + self._offset
 
     def bytes_since(self, index: int) -> int:
-        """How many bytes of records hold the entries after `index`."""
+        """The total size of the records of the entries after `index`."""
         return self._log.bytes_since(index)
 
     def index_before_bytes(self, tail_bytes: int) -> int:
-        """The largest index that at least so many bytes of entries follow; else `first_index - 1`."""
+        """The largest index followed by at least `tail_bytes` of records, or else `first_index - 1`."""
         return self._log.index_before_bytes(tail_bytes)
 
     def entry(self, index: int) -> Entry:
-        """One entry. Raises IndexError where there is none, JournalFailed where it cannot be read back."""
+        """Return entry `index`. Raises IndexError if it is not in the log, JournalFailed if it is
+        unreadable.
+        """
         return self._log.entry(index)
 
     def entries(self, start: int, stop: int | None = None, max_bytes: int | None = None) -> list[Entry]:
-        """The entries of `start <= index < stop`, as far as they exist.
+        """Return the log's entries with `start <= index < stop`.
 
-        With `max_bytes`, as many as have that much payload together, but at least one. Old entries are
-        read from the disk, only those returned. Raises JournalFailed where one cannot be read back.
+        `max_bytes` limits their total payload, but one entry is always allowed. Uncached entries are read
+        from disk. Raises JournalFailed if one is unreadable.
         """
         return self._log.entries(start, stop, max_bytes)
 
-    # Mutations: memory only.
+    # Changes. They are only buffered until `take`.
 
     def append(self, payload: bytes, index: int, term: int) -> None:
         """Add the entry `last_index + 1`. Raises ValueError for another index."""
@@ -179,7 +179,7 @@ class Journal:
         self._buffer_record(ENTRY, index, term, payload)
 
     def truncate_from(self, index: int) -> None:
-        """Drop the entry `index` and everything after it; nothing happens where there is none."""
+        """Drop entry `index` and all later ones. Does nothing if `index` is beyond the log."""
         if index > self._log.last_index:
             return
         if index < self._log.first_index:
@@ -189,10 +189,10 @@ class Journal:
         self._buffer_record(TRUNCATE, index, self.last_term, encode_mark(self.mark))
 
     def install(self, index: int, term: int, mark: bytes | None) -> None:
-        """Begin behind a snapshot that ends with this entry; a log that has the entry is kept as it is.
+        """Reset the log to follow a snapshot whose last entry is (`index`, `term`), unless it has that entry.
 
-        The snapshot has to be durable. `mark` is the payload of the newest marked entry it covers. Raises
-        ValueError where the log begins behind the snapshot, or the mark is empty.
+        The snapshot must already be durable. `mark` is the payload of the newest marked entry that it covers.
+        Raises ValueError if the snapshot is older than the compacted prefix, or if `mark` is empty.
         """
         if index < max(self._log.first_index - 1, 1):
             raise ValueError(
@@ -207,27 +207,27 @@ class Journal:
         self._buffer_record(BASE, index, term, mark or b"")
 
     def set_hard_state(self, term: int, vote: str | None) -> None:
-        """Remember the term and whom this member voted for in it."""
+        """Record the current term and this member's vote in it."""
         if (term, vote) == (self.term, self.vote):
             return
         self.term, self.vote = term, vote
         self._buffer_record(HARD_STATE, 0, term, (vote or "").encode())
 
     def begin(self) -> None:
-        """Let the next write make a new journal's file, though nothing is in it; another one has its file.
+        """Make the next write create a new journal's first segment, even if there are no records.
 
-        Once it is durable, an empty folder is a journal that was lost, and not one that has promised nothing.
+        After that, an empty directory means a lost journal rather than a member that has never voted.
         """
         if self.is_new:
             self.position += 1
 
-    # The head.
+    # Compaction.
 
     def trim(self, index: int) -> int:
-        """Forget whole segments of which no entry after `index` is live; returns the `first_index` reached.
+        """Compact the segments that have no live entry after `index`, and return the new `first_index`.
 
-        Forgets less, or nothing, while a crash could still undo a truncation or `install`; later calls make
-        up for it. Raises ValueError where the entry is not durable.
+        Compacts less, or nothing, while a truncation or `install` is not durable; a later call catches up.
+        Raises ValueError if entry `index` is not durable.
         """
         if index > self.synced_index:
             raise ValueError(f"entry {index} is not durable yet, only {self.synced_index} is")
@@ -238,13 +238,13 @@ class Journal:
         return self.first_index
 
     def take_removals(self) -> list[str]:
-        """The files trimmed since the last call, for `writer.remove` on the disk thread; they may be none."""
+        """Return and clear the names of compacted files, for `writer.remove` on the disk thread."""
         return self._held.take_removals()
 
     # Durability.
 
     def take(self) -> Write | None:
-        """Everything buffered since the last `take`; None if that is nothing, or a write is outstanding."""
+        """Return the buffered records as one `Write`; None if there are none or a write is outstanding."""
         if self._outstanding or self.position == self._taken_position:
             return None
         data = b"".join(self._buffer)
@@ -259,7 +259,7 @@ class Journal:
         return write
 
     def finish(self, write: Write) -> None:
-        """Take note that the outstanding write is durable. Raises ValueError for any other."""
+        """Mark the outstanding write as durable. Raises ValueError for any other write."""
         if write is not self._outstanding:
             raise ValueError("this write is not the outstanding one")
         self._outstanding = None
@@ -270,7 +270,7 @@ class Journal:
         self._log.forget(self.synced_index)
 
     def close(self) -> None:
-        """Close the files. What was not written is lost, as in a crash."""
+        """Close the files without flushing. Buffered changes are lost, as in a crash."""
         self._storage.close()
 
     def _buffer_record(self, kind: int, index: int, term: int, payload: bytes) -> None:
@@ -279,13 +279,13 @@ class Journal:
         self.position += 1
 
     def _cut_before(self, index: int) -> None:
-        """The entry `index` and those after it are not in the log any more, whatever is being written."""
+        """Stop counting the entries from `index` on as durable, including those in the outstanding write."""
         self.synced_index = min(self.synced_index, index - 1)
         self._taken_index = min(self._taken_index, index - 1)
         self._cut_position = self.position + 1
 
     def _choose_segment(self) -> None:
-        """Begin a new segment for the next write if the present one is full, or there is none."""
+        """Start a new segment for the next write if the current one is full, or if there is none."""
         if self._segment and self._offset < self._segment_bytes:
             return
         header = SegmentHeader(

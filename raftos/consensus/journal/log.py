@@ -1,18 +1,16 @@
-"""The log in memory, as the consensus engine sees it.
+"""The in-memory index of the log, with a cache of recent payloads.
 
-Of every entry it keeps the term, the place on disk and the size, in compact arrays (24 bytes an
-entry). Of the recent entries it keeps the payload too, up to a number of bytes; entries that are not
-durable yet are always kept, for they can be read nowhere else. Older payloads are read back from the
-storage when asked for, and checked.
+For every entry, compact arrays store the term, the position on disk and the size (24 bytes per entry).
+Payloads of recent entries are cached up to a size limit. Those that are not durable yet are never evicted,
+since there is no other copy. Older payloads are read from storage on demand and verified.
 
-The kept payloads are always the end of the log, `_kept_from` to `last_index`. Sizes are kept as running
-totals, so that how many bytes lie between two entries is one subtraction, and where so many bytes end is
-one bisection.
+The cache always holds a suffix of the log, `_cached_from` to `last_index`. Sizes are stored as running
+totals, so the size of a range takes one subtraction, and finding an index by size takes one bisection.
 
-    append, extend   the log grows at its end
-    truncate_from    it is cut back; below what is held, it becomes empty and begins there
-    trim             it forgets its head, as far as that lies in segments let go of
-    reset            it becomes empty, and begins behind a snapshot
+    append, extend   add entries at the end
+    truncate_from    drop a suffix
+    trim             drop the prefix that is stored in released segments
+    reset            drop everything, and continue after a snapshot
 """
 
 from __future__ import annotations
@@ -38,30 +36,30 @@ from raftos.consensus.journal.records import (
 from raftos.consensus.journal.storage import Storage
 
 _OFFSET_BITS: Final = 40
-_KEPT_OVERHEAD_BYTES: Final = 128
-"""What keeping a payload costs beside its bytes, roughly: many small entries count too."""
+_CACHE_OVERHEAD_BYTES: Final = 128
+"""The approximate memory overhead per cached payload, so that many small entries count too."""
 
 
 class Entry(NamedTuple):
     """One log entry."""
 
     payload: bytes
-    index: int  # type: ignore[assignment]  # Hides tuple.index, which nobody wants of an entry.
+    index: int  # type: ignore[assignment]  # Shadows the unused tuple.index.
     term: int
 
 
 def place(segment: int, offset: int) -> int:
-    """Where a record begins, in one number: offsets below 1 TiB, segments below 16 million."""
+    """Pack a record's segment number (under 16 million) and offset (under 1 TiB) into one integer."""
     return segment << _OFFSET_BITS | offset
 
 
 class Log:
-    """Entries `first_index` to `last_index`. Indexes rise by one; there are no gaps."""
+    """The consecutive log entries from `first_index` to `last_index`."""
 
     def __init__(self, storage: Storage, cache_bytes: int) -> None:
         self.first_index = 1
         self.previous_term = 0
-        """The term of the entry before the first, which is known although the entry is gone."""
+        """The term of entry `first_index - 1`, which is retained after that entry is compacted."""
         self.last_index = 0
         """The index of the last entry; `first_index - 1` when there is none."""
         self.marks = Marks()
@@ -70,11 +68,13 @@ class Log:
         self._terms = array("Q")
         self._places = array("Q")
         self._totals = array("Q")
-        """Of each entry: the payload bytes up to its end, counted from some entry that was once first."""
+        """For each entry, the running total of payload bytes including it. Only differences are
+        meaningful.
+        """
         self._total_before = 0
-        """The total of the entry before the first."""
+        """The running total of payload bytes at `first_index - 1`."""
         self._kept: dict[int, bytes] = {}
-        self._kept_from = self.first_index
+        self._cached_from = self.first_index
 
     @property
     def last_term(self) -> int:
@@ -91,7 +91,7 @@ class Log:
             self.marks.append(Mark(self.last_index, payload))
 
     def extend(self, payloads: Sequence[bytes], terms: Sequence[int], places: Sequence[int]) -> None:
-        """Add many entries that are durable, and have no marks, at once."""
+        """Append a batch of durable, unmarked entries. Used during recovery."""
         start, count = self.last_index + 1, len(payloads)
         totals = accumulate(map(len, payloads), initial=self._total(self.last_index))
         next(totals)
@@ -104,16 +104,16 @@ class Log:
 
     def truncate_from(self, index: int) -> None:
         """Drop the entry `index` and everything after it."""
-        for dropped in range(max(index, self._kept_from), self.last_index + 1):
+        for dropped in range(max(index, self._cached_from), self.last_index + 1):
             del self._kept[dropped]
-        self._kept_from = min(self._kept_from, index)
+        self._cached_from = min(self._cached_from, index)
         self.last_index = index - 1
         keep = index - self.first_index
         del self._terms[keep:], self._places[keep:], self._totals[keep:]
         self.marks.truncate_from(index)
 
     def trim(self, segment: int) -> None:
-        """Forget the entries in segments before this one."""
+        """Drop the entries stored in the segments before `segment`."""
         count = bisect_left(self._places, place(segment, 0))
         first_index = self.first_index + count
         previous_term = self.term_at(first_index - 1)
@@ -121,38 +121,38 @@ class Log:
         self._total_before = self._total(first_index - 1)
         self.first_index, self.previous_term = first_index, previous_term
         del self._terms[:count], self._places[:count], self._totals[:count]
-        self._forget_before(first_index)
+        self._evict_before(first_index)
         self.marks.trim(first_index)
 
     def reset(self, index: int, term: int, mark: Mark | None) -> None:
-        """Become empty, with the next entry to come after `index`."""
+        """Empty the log, so that the next entry is `index + 1`."""
         self.first_index, self.previous_term, self.last_index = index + 1, term, index
         self._total_before = 0
         del self._terms[:], self._places[:], self._totals[:]
         self._kept.clear()
-        self._kept_from = index + 1
+        self._cached_from = index + 1
         self.marks.reset(mark)
 
     def forget(self, durable_index: int) -> None:
-        """Let go of the oldest payloads beyond the cache's size, of durable entries only."""
-        if self._kept_bytes(self._kept_from) <= self._cache_bytes:
+        """Evict the oldest cached payloads until the cache fits, but none after `durable_index`."""
+        if self._cached_bytes(self._cached_from) <= self._cache_bytes:
             return
-        candidates = range(self._kept_from, durable_index + 1)
-        count = bisect_left(candidates, -self._cache_bytes, key=lambda index: -self._kept_bytes(index))
-        self._forget_before(self._kept_from + count)
+        candidates = range(self._cached_from, durable_index + 1)
+        count = bisect_left(candidates, -self._cache_bytes, key=lambda index: -self._cached_bytes(index))
+        self._evict_before(self._cached_from + count)
 
-    def _forget_before(self, index: int) -> None:
-        for dropped in range(self._kept_from, index):
+    def _evict_before(self, index: int) -> None:
+        for dropped in range(self._cached_from, index):
             del self._kept[dropped]
-        self._kept_from = max(self._kept_from, index)
+        self._cached_from = max(self._cached_from, index)
 
-    def _kept_bytes(self, index: int) -> int:
-        """What the payloads from `index` on take in memory."""
+    def _cached_bytes(self, index: int) -> int:
+        """The approximate memory used by the cached payloads from `index` on."""
         payload_bytes = self._total(self.last_index) - self._total(index - 1)
-        return payload_bytes + _KEPT_OVERHEAD_BYTES * (self.last_index + 1 - index)
+        return payload_bytes + _CACHE_OVERHEAD_BYTES * (self.last_index + 1 - index)
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry, or of the one before the first (0 at the very beginning); else None."""
+        """The term of entry `index`, also for `first_index - 1` (0 for index 0); None outside that range."""
         if self.first_index <= index <= self.last_index:
             return self._terms[index - self.first_index]
         return self.previous_term if index == self.first_index - 1 else None
@@ -169,13 +169,15 @@ class Log:
         return payload_bytes + record_bytes(0) * (self.last_index - index)
 
     def index_before_bytes(self, tail_bytes: int) -> int:
-        """The largest index that so many bytes of records follow; where there is none, the one before all."""
+        """The largest index followed by at least `tail_bytes` of records, or else `first_index - 1`."""
         candidates = range(self.first_index - 1, self.last_index + 1)
         count = bisect_right(candidates, -tail_bytes, key=lambda index: -self.bytes_since(index))
         return candidates[max(count - 1, 0)]
 
     def entry(self, index: int) -> Entry:
-        """One entry. Raises IndexError where there is none, JournalFailed where it cannot be read back."""
+        """Return entry `index`. Raises IndexError if it is not in the log, JournalFailed if it is
+        unreadable.
+        """
         if not self.first_index <= index <= self.last_index:
             raise IndexError(f"entry {index} is outside {self.first_index} to {self.last_index}")
         term = self._terms[index - self.first_index]
@@ -184,20 +186,20 @@ class Log:
 
     def entries(self, start: int, stop: int | None, max_bytes: int | None) -> list[Entry]:
         """The entries of `start <= index < stop`, up to `max_bytes` of payload but at least one."""
-        beyond = self.last_index + 1 if stop is None else min(stop, self.last_index + 1)
+        end = self.last_index + 1 if stop is None else min(stop, self.last_index + 1)
         first = max(start, self.first_index)
-        if max_bytes is not None and first < beyond:
-            beyond = self._cut(first, beyond, max_bytes)
-        return [self.entry(index) for index in range(first, beyond)]
+        if max_bytes is not None and first < end:
+            end = self._cut(first, end, max_bytes)
+        return [self.entry(index) for index in range(first, end)]
 
     def _cut(self, first: int, beyond: int, max_bytes: int) -> int:
-        """The first index after `first` that does not fit any more."""
-        most = self._total(first - 1) + max_bytes
-        at = bisect_right(self._totals, most, first - self.first_index, beyond - self.first_index)
+        """The exclusive end of the range from `first` that fits into `max_bytes`; at least `first + 1`."""
+        limit = self._total(first - 1) + max_bytes
+        at = bisect_right(self._totals, limit, first - self.first_index, beyond - self.first_index)
         return max(self.first_index + at, first + 1)
 
     def _total(self, index: int) -> int:
-        """The running total of an entry, or of the one before the first."""
+        """The running total of payload bytes at `index`, which may be `first_index - 1`."""
         return self._totals[index - self.first_index] if index >= self.first_index else self._total_before
 
     def _read(self, index: int, term: int) -> bytes:

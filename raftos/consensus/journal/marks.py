@@ -1,8 +1,8 @@
-"""The marked entries of the log, so that the newest at any index is known without reading the log.
+"""An index of the log's marked entries, which hold the Raft configuration.
 
-Consensus keeps its configuration in marked entries, and needs the one in force at an index: at the end of
-the log, to know who its peers are; at a snapshot's index, to say it there. Of the marks that the log has
-forgotten, only the newest stays, because it is in force where the log begins.
+Consensus needs the configuration at the end of the log, to know its peers, and at a snapshot's index, to
+store it in the snapshot. Of the compacted marks only the newest is retained, because it still applies at the
+start of the log.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _index_of = attrgetter("index")
 
 
 class Marks:
-    """Marks in the order of their indexes; all but the first belong to entries that the log holds."""
+    """The log's marks, ordered by index. Only the first can belong to a compacted entry."""
 
     def __init__(self) -> None:
         self._marks: list[Mark] = []
@@ -39,10 +39,10 @@ class Marks:
             self._marks.pop()
 
     def trim(self, first_index: int) -> None:
-        """Drop those before the newest one below `first_index`."""
+        """Drop the marks before `first_index`, except for the newest of them."""
         below = bisect_right(self._marks, first_index - 1, key=_index_of)
         del self._marks[: max(below - 1, 0)]
 
     def reset(self, mark: Mark | None) -> None:
-        """Know one mark, or none, and forget all others."""
+        """Replace all marks with `mark`, or clear them if it is None."""
         self._marks = [mark] if mark else []

@@ -1,36 +1,35 @@
-"""The format on disk: segments of checksummed records.
+"""The journal's file format: segments of checksummed records.
 
-The stream is cut into segments, files named `00000000000000000001.log` by their number. Numbers, not
-first indexes: after a truncation across segments the log is shorter than the newest segment's first
-index, and the next segment would sort before it, or even have its name.
+Segment files are named by sequence number, as in `00000000000000000001.log`. Naming them by first index would
+not work: after a truncation across segments, the next segment could sort before the newest one, or even have
+the same name.
 
-A segment is a preamble (magic, format version, checksum: all that a newer format has to keep), one
-SEGMENT record and then any others. Integers are little-endian.
+A segment consists of a preamble (magic, format version and checksum, which future formats must preserve), one
+SEGMENT record, and then other records. Integers are little-endian.
 
     | payload length u32 | kind u32 | index u64 | term u64 | crc32 of these u32 | payload | crc32 u32 | END |
 
-    kind        index           term    payload
-    SEGMENT     0               0       SegmentHeader: whose it is, and the state the stream has reached
-    ENTRY       last + 1        its     the entry's
-    HARD_STATE  0               its     the vote, empty for none
-    TRUNCATE    first to drop   of the entry before that    the newest mark that is left, in msgpack
-    BASE        a snapshot's    a snapshot's                the snapshot's mark, empty for none
+    kind        index           term                 payload
+    SEGMENT     0               0                    SegmentHeader: the identity and the state so far
+    ENTRY       last + 1        the entry's          the command
+    HARD_STATE  0               the current term     the vote, empty for none
+    TRUNCATE    first to drop   of the entry before  the newest remaining mark, in msgpack
+    BASE        the snapshot's  the snapshot's       the snapshot's mark, empty for none
 
-BASE empties the log and lets it begin behind a snapshot. A **mark** is an entry whose payload begins with
-the byte MARK: consensus keeps its configuration in such entries, and the journal remembers the newest.
+BASE resets the log to follow a snapshot. A **mark** is an entry whose payload starts with the byte MARK.
+Consensus stores its configuration in marks, and the journal always retains the newest.
 
-Headers and TRUNCATE records state what the log becomes, not only what goes: any segment can be the first
-that is left of a journal, and replay reaches the same state from there, also where a record behind it
-drops entries that were written before it.
+Segment headers and TRUNCATE records include the resulting state of the log. After compaction any segment can
+be the first, and replay from there reaches the same state, even if a later record truncates entries of a
+deleted segment.
 
-The header has a checksum of its own, so that a damaged length cannot make a record look as if the file
-ended inside it. The second checksum continues the first, which ties a payload to its header.
+A record's header has its own checksum, so that a corrupt length cannot look like a torn write. The payload's
+checksum is seeded with the header's, which ties the two together.
 
-**Torn** means: the file ends inside its last record, or the rest of it is zeros (files are grown ahead
-of their records). These are one rule if a file is thought to be followed by zeros for ever: a record
-is torn if the zeros begin inside it. The four bytes of END, none of them zero, make that decidable: a
-checksum may end in zero bytes by chance, and then a damaged byte in a whole record would be taken for
-a tear, and an entry that was durable silently dropped. With END present, a failed checksum is damage.
+A record is **torn** if the file ends inside it, or if only zeros follow from some point inside it (files are
+extended ahead of their records). The four non-zero bytes of END make this decidable. Without them, a checksum
+could end in zeros by chance, so a corrupt record would look torn and a durable entry would be silently
+dropped. If END is present, a failed checksum is corruption.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ import msgspec
 
 FORMAT: Final = 1
 FIRST_RELEASE_FORMAT: Final = 2
-"""The same layout under the number that the first release gave it. The next format is 3."""
+"""The first release's number for the same layout as FORMAT. The next new format must be 3."""
 
 SEGMENT: Final = 1
 ENTRY: Final = 2
@@ -71,16 +70,16 @@ _NAME: Final = re.compile(r"(\d{20})\.log")
 
 
 class Identity(NamedTuple):
-    """Whose journal it is."""
+    """The cluster and member that a journal belongs to."""
 
     cluster_id: str
     member_id: str
 
 
 class Mark(NamedTuple):
-    """The payload of a marked entry, or of the newest one that a snapshot covers."""
+    """A marked (configuration) entry. For one that came with a snapshot, `index` is the snapshot's."""
 
-    index: int  # type: ignore[assignment]  # Hides tuple.index, which nobody wants of a mark.
+    index: int  # type: ignore[assignment]  # Shadows the unused tuple.index.
     payload: bytes
 
 
@@ -91,17 +90,17 @@ class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
     member_id: str
     number: int
     previous_end: int
-    """Where the last record of the segment before this one ends, in bytes."""
+    """The offset in bytes at which the previous segment's last record ends."""
     last_index: int
     last_term: int
     term: int
     vote: str | None
     mark: Mark | None
-    """The newest mark of the log."""
+    """The log's newest marked (configuration) entry at the start of this segment."""
 
 
 class Head(msgspec.Struct, frozen=True, gc=False):
-    """The checked header of a record."""
+    """A record header whose checksum has been verified."""
 
     length: int
     kind: int
@@ -115,13 +114,13 @@ def segment_name(number: int) -> str:
 
 
 def segment_number(name: str) -> int | None:
-    """The number of a segment, None for a file that is not one."""
+    """Parse a segment's number from its file name; None if the file is not a segment."""
     match = _NAME.fullmatch(name)
     return int(match[1]) if match else None
 
 
 def encode(kind: int, index: int, term: int, payload: bytes) -> tuple[bytes, bytes, bytes]:
-    """A record in three pieces, to be joined with many others at once."""
+    """Encode a record as (header, payload, trailer), so that a whole batch needs only one join."""
     head = _HEAD.pack(len(payload), kind, index, term)
     checksum = crc32(head)
     return head + _CHECKSUM.pack(checksum), payload, _TAIL.pack(crc32(payload, checksum), END)
@@ -133,7 +132,7 @@ def record_bytes(payload_bytes: int) -> int:
 
 
 def decode_head(raw: bytes) -> Head | None:
-    """The header at the beginning of `raw`; None where it is cut short or its checksum fails."""
+    """Decode the record header at the start of `raw`; None if it is truncated or fails its checksum."""
     if len(raw) < HEAD_BYTES:
         return None
     (checksum,) = _CHECKSUM.unpack_from(raw, _HEAD.size)
@@ -144,7 +143,7 @@ def decode_head(raw: bytes) -> Head | None:
 
 
 def split_body(head: Head, body: bytes) -> tuple[bytes, bytes] | None:
-    """The payload and the end mark as found; None where they are cut short or the checksum fails."""
+    """Split a record's body into payload and end marker; None if it is truncated or fails its checksum."""
     payload = body[: head.length]
     checksum = body[head.length : head.length + _CHECKSUM.size]
     if checksum != _CHECKSUM.pack(crc32(payload, head.checksum)):
@@ -160,7 +159,7 @@ def encode_segment_start(header: SegmentHeader) -> bytes:
 
 
 def decode_preamble(raw: bytes) -> int | None:
-    """The format version of a segment; None where the preamble is cut short or fails its check."""
+    """Return a segment's format version; None if the preamble is truncated or invalid."""
     if len(raw) < PREAMBLE_BYTES:
         return None
     magic, version = _PREAMBLE.unpack_from(raw)
@@ -169,7 +168,7 @@ def decode_preamble(raw: bytes) -> int | None:
 
 
 def decode_segment_header(payload: bytes) -> SegmentHeader | None:
-    """The header of a segment; None where it is none."""
+    """Decode the payload of a SEGMENT record; None if it is invalid."""
     try:
         return msgspec.msgpack.decode(payload, type=SegmentHeader)
     except msgspec.MsgspecError:
@@ -177,10 +176,10 @@ def decode_segment_header(payload: bytes) -> SegmentHeader | None:
 
 
 def encode_mark(mark: Mark | None) -> bytes:
-    """A mark as a TRUNCATE record carries it."""
+    """Encode a mark as the payload of a TRUNCATE record."""
     return msgspec.msgpack.encode(mark)
 
 
 def decode_mark(payload: bytes) -> Mark | None:
-    """A TRUNCATE record's mark. Raises msgspec.MsgspecError where it is none."""
+    """Decode the mark in a TRUNCATE record. Raises msgspec.MsgspecError if it is invalid."""
     return msgspec.msgpack.decode(payload, type=Mark | None)

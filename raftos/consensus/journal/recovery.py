@@ -1,20 +1,19 @@
-"""Reading the segments back: what was durable, what was torn, and what is damaged.
+"""Replays the journal's segments at startup, repairing a torn tail and rejecting corruption.
 
-Segments are replayed in order. Whatever fails a check is damage and refuses the start, with one
-exception: a record torn at the end of the **last** segment (the rule is in `records.py`), which a crash
-in the middle of a write leaves behind. A tear in the last segment's header means a crash in the middle
-of a rotation: that segment does not count, and the one before it is the last.
+Any failed check aborts the start, with one exception: a torn record at the end of the last segment (defined
+in `records.py`), left by a crash during a write. If the last segment's header is torn, the crash happened
+during rotation, and that segment is discarded.
 
-Nothing is modified before everything has checked out. Then the torn end is cut off and the last
-segment synced, also when nothing was torn: records that were read may so far have been only in the
-operating system's memory, and are about to be called durable.
+Nothing is modified until every check has passed. Then the torn tail is truncated and the last segment is
+synced. The sync is needed even without a tear: the records may have been read from the page cache, and from
+now on count as durable.
 
-Each segment's header states what the replay of the segments before it must have reached. A segment
-that is missing in the middle, exchanged or shortened does not agree with the next one's header.
+Each segment's header records the state that replaying the earlier segments must produce, which detects a
+missing, swapped or shortened segment.
 
-The first segment may have any number, for the oldest are removed when a snapshot covers them, one after
-another. Its header then is where replay begins; no check can tell a segment that was lost in front of it
-from one that was removed. So whoever opens the journal compares `first_index` with its snapshot.
+The first segment may have any number, because compaction deletes the oldest ones. Replay starts from its
+header, and cannot tell a lost earlier segment from a compacted one. The caller must therefore compare
+`first_index` with its snapshot.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ from raftos.consensus.journal.storage import Storage
 
 
 class Recovery:
-    """The state that the segments read so far have reached; at last, that of the whole journal."""
+    """Replays the segments. After `run`, the attributes hold the journal's recovered state."""
 
     def __init__(self, storage: Storage, identity: Identity, cache_bytes: int) -> None:
         self.log = Log(storage, cache_bytes)
@@ -55,16 +54,16 @@ class Recovery:
         self.segment = 0
         """The number of the last segment, 0 where there is none."""
         self.end = 0
-        """Where its last record ends."""
+        """The offset at which the last segment's last record ends."""
         self.closed_ends: dict[int, int] = {}
-        """Where the last records of the segments before it end."""
+        """For each earlier segment, by number, the offset at which its last record ends."""
         self._storage = storage
         self._identity = identity
-        self._is_headless = False
-        """Whether entries from before the first segment are gone, and may still be dropped by a record."""
+        self._starts_compacted = False
+        """Whether replay started after compacted segments, whose entries a later record may truncate."""
 
     def run(self) -> None:
-        """Replay everything, then repair the end. Raises StartupError and OSError."""
+        """Replay all segments, then repair a torn tail. Raises StartupError and OSError."""
         numbers = sorted(filter(None, map(segment_number, self._storage.names())))
         for expected, number in enumerate(numbers, start=numbers[0] if numbers else 1):
             if number != expected:
@@ -76,7 +75,7 @@ class Recovery:
             self._repair(reader, is_header_torn=self.segment != numbers[-1])
 
     def _replay(self, reader: SegmentReader, number: int) -> None:
-        """Take over all records of a segment; nothing happens where its header is torn."""
+        """Replay the records of one segment. Does nothing if the segment's header is torn."""
         if not self._check_header(reader, number):
             return
         if self.segment:
@@ -99,7 +98,7 @@ class Recovery:
             )
         record = reader.next() if version else None
         if record is None:
-            # The first segment may be torn only where nothing can have been before it.
+            # Only the last segment may have a torn header, and not if its predecessors are all deleted.
             if not reader.is_last or (number > 1 and not self.segment):
                 raise reader.damage("the segment's header is missing")
             return False
@@ -108,28 +107,30 @@ class Recovery:
             raise reader.damage("the segment's header is invalid", PREAMBLE_BYTES)
         self._check_identity(header)
         if not self.segment and number > 1:
-            self._begin(header)
+            self._start_from(header)
         if header != self._expected(number):
             raise reader.damage("the segment does not continue the one before it", PREAMBLE_BYTES)
         return True
 
-    def _begin(self, header: SegmentHeader) -> None:
-        """Take over from its header what the segments before the first one had reached."""
+    def _start_from(self, header: SegmentHeader) -> None:
+        """Initialize the state from the first remaining segment's header, after earlier ones were
+        compacted.
+        """
         self.log.reset(header.last_index, header.last_term, header.mark)
         self.term, self.vote, self.end = header.term, header.vote, header.previous_end
-        self._is_headless = True
+        self._starts_compacted = True
 
     def _check_identity(self, header: SegmentHeader) -> None:
-        found = Identity(header.cluster_id, header.member_id)
-        if found != self._identity:
+        identity = Identity(header.cluster_id, header.member_id)
+        if identity != self._identity:
             raise WrongIdentity(
-                f"the journal belongs to member {found.member_id!r} of cluster {found.cluster_id!r}, not to "
-                f"member {self._identity.member_id!r} of cluster {self._identity.cluster_id!r}; correct "
-                "`data_dir`, or start the member that it belongs to"
+                f"the journal belongs to member {identity.member_id!r} of cluster {identity.cluster_id!r}, "
+                f"not to member {self._identity.member_id!r} of cluster {self._identity.cluster_id!r}; "
+                "correct `data_dir`, or start the member that it belongs to"
             )
 
     def _expected(self, number: int) -> SegmentHeader:
-        """The header with which segment `number` has to continue the state reached so far."""
+        """The header that segment `number` must have, given the state replayed so far."""
         return SegmentHeader(
             *self._identity,
             number=number,
@@ -149,37 +150,39 @@ class Recovery:
             self.term, self.vote = record.term, record.payload.decode() or None
         elif record.kind == TRUNCATE and 0 < record.index <= self.log.last_index:
             self._truncate(record, reader)
-        elif record.kind == BASE and self._is_base(record):
+        elif record.kind == BASE and self._is_valid_base(record):
             mark = Mark(record.index, record.payload) if record.payload else None
             self.log.reset(record.index, record.term, mark)
-            self._is_headless = False
+            self._starts_compacted = False
         else:
-            raise self._disorder(reader)
+            raise self._inconsistent(reader)
 
-    def _is_base(self, record: Record) -> bool:
-        """Whether a snapshot may empty the log here: it ends neither before it nor at an entry of it."""
-        if self._is_headless:
+    def _is_valid_base(self, record: Record) -> bool:
+        """Whether a BASE record is valid: it is not before the log's start and matches no entry in the
+        log.
+        """
+        if self._starts_compacted:
             return True
         log = self.log
         return record.index >= log.first_index - 1 and log.term_at(record.index) != record.term
 
     def _truncate(self, record: Record, reader: SegmentReader) -> None:
-        if self._is_headless and record.index < self.log.first_index:
+        if self._starts_compacted and record.index < self.log.first_index:
             self.log.reset(record.index - 1, record.term, self._mark_of(record, reader))
             return
         if record.index < self.log.first_index:
-            raise self._disorder(reader)
+            raise self._inconsistent(reader)
         self.log.truncate_from(record.index)
         if (record.term, self._mark_of(record, reader)) != (self.log.last_term, self.log.marks.newest):
-            raise self._disorder(reader)
+            raise self._inconsistent(reader)
 
     def _mark_of(self, record: Record, reader: SegmentReader) -> Mark | None:
         try:
             return decode_mark(record.payload)
         except msgspec.MsgspecError as error:
-            raise self._disorder(reader) from error
+            raise self._inconsistent(reader) from error
 
-    def _disorder(self, reader: SegmentReader) -> CorruptJournal:
+    def _inconsistent(self, reader: SegmentReader) -> CorruptJournal:
         return reader.damage("the record ending here is inconsistent with those before it")
 
     def _repair(self, reader: SegmentReader, *, is_header_torn: bool) -> None:

@@ -1,11 +1,11 @@
-"""Reading one segment: its records one after another, and where they end.
+"""Reads the records of one segment, and distinguishes a torn write from corruption.
 
-This is where torn is told from damaged. Only the last segment may be torn, by the rule in `records.py`;
-whatever else fails a check raises CorruptJournal with the file and the offset.
+Only the last segment may be torn, as defined in `records.py`. Any other failed check raises CorruptJournal
+with the file name and offset.
 
-A journal is nearly all entries, and a start waits until they are read. So `run` reads as many ordinary
-ones as follow one another, in one tight loop, checking each as strictly as `next` does. It decides
-nothing: at the first record that is not whole, good and ordinary it stops, and leaves it to `next`.
+Nearly all records are plain entries, and startup waits for them to be read. So `run` is a fast path that
+reads consecutive entries in a tight loop, with the same checks as `next`. It stops at the first record that
+is incomplete, invalid or of another kind, and leaves that record to `next`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from raftos.consensus.journal.storage import Storage
 
 _WINDOW_BYTES: Final = 1 << 20
 
-# A record's two ends, each read at once.
+# A record's header and trailer including their checksums, so that each takes one unpack.
 _CHECKED_HEAD: Final = struct.Struct("<IIQQI")
 _CHECKED_TAIL: Final = struct.Struct("<II")
 _UNCHECKED_BYTES: Final = HEAD_BYTES - 4
@@ -50,7 +50,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):
 
 
 class Run(NamedTuple):
-    """Entries that passed their checks and follow one another, without marks."""
+    """A batch of consecutive, verified, unmarked entries."""
 
     payloads: list[bytes]
     terms: list[int]
@@ -58,10 +58,10 @@ class Run(NamedTuple):
 
 
 class SegmentReader:
-    """Reads the records of one segment, one after another, through a window.
+    """Reads the records of one segment sequentially, through a buffer.
 
-    `end` is where the last good record ends. After `next` has returned None, `is_torn` says whether a
-    torn record follows, and `is_unmarked` whether the last good one lacks (part of) its end mark.
+    `end` is the offset after the last valid record. Once `next` has returned None, `is_torn` says whether a
+    torn record follows, and `is_unmarked` whether the last valid record's end marker is incomplete.
     """
 
     def __init__(self, storage: Storage, name: str, *, is_last: bool) -> None:
@@ -98,13 +98,13 @@ class SegmentReader:
             return None
         payload, mark = found
         if mark != END:
-            self._expect_unfinished(mark, end)
+            self._accept_torn_marker(mark, end)
         self.end = end
         return Record(head.kind, head.index, head.term, payload)
 
     def run(self, index: int, segment_place: int) -> Run:
-        """The entries from `index` on, as many as are whole in the window and carry no mark; often none."""
-        window, at = self._look(self.end, HEAD_BYTES + TAIL_BYTES)
+        """Read the consecutive unmarked entries from `index` that are complete in the buffer, if any."""
+        window, at = self._fill_window(self.end, HEAD_BYTES + TAIL_BYTES)
         window_place = segment_place + self.end - at
         self.end -= at
         last_at, last_tail = len(window) - HEAD_BYTES - TAIL_BYTES, len(window) - TAIL_BYTES
@@ -137,14 +137,17 @@ class SegmentReader:
         return CorruptJournal(self.name, self.end if offset is None else offset, what)
 
     def _end_at(self, limit: int, what: str) -> None:
-        """Accept that the records end here: only zeros follow, or begin by `limit` where a tear may be."""
+        """Check that the records end here, or raise CorruptJournal.
+
+        Only zeros may follow, except in the last segment, where a torn record may extend up to `limit`.
+        """
         zeros_from = self._zeros_from(self.end)
         if zeros_from > (limit if self.is_last else self.end):
             raise self.damage(what)
         self.is_torn = zeros_from > self.end
 
-    def _expect_unfinished(self, mark: bytes, end: int) -> None:
-        """Accept a whole record whose end mark alone is torn: nobody can tell that it was not durable."""
+    def _accept_torn_marker(self, mark: bytes, end: int) -> None:
+        """Accept a valid record at the journal's end whose end marker is torn, since it may be durable."""
         written = mark.rstrip(b"\0")
         zeros_from = self._zeros_from(self.end)
         if not self.is_last or not END.startswith(written) or zeros_from > end - len(END) + len(written):
@@ -152,7 +155,7 @@ class SegmentReader:
         self.is_unmarked = True
 
     def _zeros_from(self, offset: int) -> int:
-        """Where the zeros begin that last to the end of the file, `offset` at the least."""
+        """The offset at which the file's trailing zeros start, but at least `offset`."""
         stop = self._size
         while stop > offset:
             start = max(offset, stop - _WINDOW_BYTES)
@@ -163,11 +166,13 @@ class SegmentReader:
         return offset
 
     def _at(self, offset: int, size: int) -> bytes:
-        window, at = self._look(offset, size)
+        window, at = self._fill_window(offset, size)
         return window[at : at + size]
 
-    def _look(self, offset: int, size: int) -> tuple[bytes, int]:
-        """A window in which so many bytes are, as far as the file has them, and where in it they begin."""
+    def _fill_window(self, offset: int, size: int) -> tuple[bytes, int]:
+        """Buffer `size` bytes from `offset`, or up to the file's end. Returns the buffer and their
+        position.
+        """
         at = offset - self._window_start
         if at < 0 or at + size > len(self._window):
             self._window = self._storage.read(self.name, offset, max(size, _WINDOW_BYTES))

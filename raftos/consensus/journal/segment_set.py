@@ -1,8 +1,8 @@
 """Tracks the journal's live and released segments and their sizes.
 
-A segment is *closed* when the next write goes to a later one. Only closed segments are let go of, always
-the oldest ones, and only as far as the newest segment that is durable: what is left begins with a segment
-that is on the disk, whatever happens to the ones after it.
+A segment is closed once writes go to a later one. Only closed segments are released for deletion, oldest
+first, and never the newest durable one. The remaining journal therefore starts with a durable segment, even
+if a crash loses the later ones.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from raftos.consensus.journal.records import segment_name
 
 
 class Held:
-    """`ends` says where the last record of each closed segment ends, by number, oldest first."""
+    """The journal's live segments. `ends` maps closed segments' numbers, oldest first, to their sizes."""
 
     def __init__(self, ends: dict[int, int], synced: int) -> None:
         self.synced = synced
-        """The newest segment that is durable, 0 where there is none."""
+        """The number of the newest durable segment, or 0 if there is none."""
         self.closed_bytes = sum(ends.values())
         self._ends = dict(ends)
         self._removals: list[str] = []
@@ -24,9 +24,12 @@ class Held:
         self._ends[number] = end
         self.closed_bytes += end
 
-    def release(self, wanted: int) -> int | None:
-        """Let go of the segments before `wanted`, or fewer. The first that stays; None where none goes."""
-        start = min(wanted, self.synced)
+    def release(self, keep_from: int) -> int | None:
+        """Release the segments numbered below `keep_from`, but never the newest durable one.
+
+        Returns the number of the first remaining segment, or None if nothing was released.
+        """
+        start = min(keep_from, self.synced)
         released = [number for number in self._ends if number < start]
         for number in released:
             self.closed_bytes -= self._ends.pop(number)
@@ -34,6 +37,6 @@ class Held:
         return start if released else None
 
     def take_removals(self) -> list[str]:
-        """The names of the segments let go of since the last call, oldest first."""
+        """Return and clear the file names of the released segments, oldest first."""
         removals, self._removals = self._removals, []
         return removals

@@ -1,11 +1,11 @@
-"""The narrow port to a flat folder of files, for journal and snapshots, and the one on a real disk.
+"""The `Storage` interface to a flat directory, used by the journal and snapshots, and its implementation.
 
-The port is small so that a simulation can stand in for the disk and lose whatever was not synced.
-Nothing here is mapped into memory: on a full disk a mapping dies of SIGBUS, a write says ENOSPC.
+The interface is small so that the simulation can replace the disk and drop unsynced data. Files are not
+memory-mapped, because on a full disk a mapping raises SIGBUS, whereas a write returns ENOSPC.
 
-`FileStorage` is used by two threads, the event loop (reading old entries) and the disk thread. They
-share the table of descriptors, which is why it has a lock; descriptors themselves are used with
-explicit offsets and so need none. Nobody may remove or replace a file that another thread reads.
+`FileStorage` is used by the event loop (reading old entries) and by the disk thread. A lock guards the table
+of descriptors; reads and writes use explicit offsets and need none. A file must not be removed or replaced
+while another thread reads it.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from raftos.common.durable import sync_folder
 
 
 class Storage(Protocol):
-    """A flat folder of files. Every method may raise `OSError`; sizes and offsets are bytes."""
+    """A flat directory of files. Every method may raise `OSError`; sizes and offsets are in bytes."""
 
     def names(self) -> list[str]:
         """The names of all files, in no particular order."""
 
     def size(self, name: str) -> int:
-        """The present size of a file."""
+        """The current size of a file, in bytes."""
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        """Up to `size` bytes: fewer only where the file ends."""
+        """Read `size` bytes at `offset`, or fewer at the end of the file."""
 
     def create(self, name: str) -> None:
-        """Make an empty file; one of that name is emptied."""
+        """Create an empty file, truncating any existing file of that name."""
 
     def write(self, name: str, offset: int, data: bytes) -> None:
         """Write all of `data`, growing the file where needed. After an error any prefix may be written."""
@@ -40,30 +40,30 @@ class Storage(Protocol):
         """Make the content and size of a file durable."""
 
     def truncate(self, name: str, size: int) -> None:
-        """Cut a file, or grow it with zeros that take no space yet."""
+        """Shrink a file to `size`, or extend it sparsely with zeros."""
 
     def remove(self, name: str) -> None:
         """Remove a file."""
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file another name, at once; a file that had it is gone. Durable by `sync_directory`."""
+        """Rename a file atomically, replacing any file named `new`. Durable after `sync_directory`."""
 
     def sync_directory(self) -> None:
         """Make created, renamed and removed names durable."""
 
     def close(self) -> None:
-        """Let go of everything held open."""
+        """Close all open files."""
 
 
 class FileStorage:
-    """A folder on a local disk. The folder is made if it is missing; its parent has to exist."""
+    """`Storage` in a local directory, which is created if missing. Its parent must exist."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._lock = threading.Lock()
         self._descriptors: dict[str, int] = {}
         folder.mkdir(mode=0o700, exist_ok=True)
-        # Without this a power cut could take the whole folder away, and every vote with it.
+        # Otherwise a power failure could lose the new directory, and the votes stored in it.
         sync_folder(folder.parent)
 
     def names(self) -> list[str]:
@@ -82,7 +82,7 @@ class FileStorage:
         descriptor = self._descriptor(name)
         written = os.pwrite(descriptor, data, offset)
         while written < len(data):
-            # A disk that fills up takes a part first and says ENOSPC to the rest.
+            # A nearly full disk first accepts a short write, and only then returns ENOSPC.
             written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
     def sync(self, name: str) -> None:
@@ -125,7 +125,7 @@ class FileStorage:
 
 def _open(path: Path, flags: int) -> int:
     descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC | flags, 0o600)
-    # A failed sync leaves pages in the cache that look clean and are not on the disk. Forgetting
-    # them makes a restarted member read what the disk really has.
+    # A failed sync leaves cached pages that are marked clean but are not on disk. Dropping them makes a
+    # restarted member read the disk's real contents.
     os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
     return descriptor

@@ -1,12 +1,11 @@
-"""What the disk thread does: put the bytes of one `Write` in their place and make them durable.
+"""Writes, syncs and deletes journal segments, on the disk thread.
 
-A file is grown ahead of its records in steps of 1 MiB (its size only: it takes no space before it is
-written). A sync then rarely has a new file size to commit, which makes the small writes of a quiet
-cluster a third faster (`bench/journal.py`) and leaves the large ones as they are. The zeros between
-the last record and the end of the file are part of the format, see `records.py`.
+Files are extended sparsely ahead of their records, 1 MiB at a time. A sync then rarely has to commit a new
+file size, which makes small writes a third faster (`bench/journal.py`) and does not affect large ones. The
+trailing zeros are part of the format; see `records.py`.
 
-Trimmed segments are removed here as well, oldest first and each for good before the next: at any moment
-what is left is one run of segments up to the newest. A gap would be damage.
+Compacted segments are deleted oldest first, with a directory sync after each. The remaining segments are thus
+always consecutive; recovery would treat a gap as corruption.
 """
 
 from __future__ import annotations
@@ -26,20 +25,20 @@ _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class Write(NamedTuple):
-    """Everything that was buffered at one moment, with its place. An offset of 0 begins a new segment."""
+    """A batch of encoded records and its file position. An offset of 0 starts a new segment."""
 
     segment: int
     offset: int
     data: bytes
     position: int
-    """The journal's position that is durable once this is."""
+    """The value that `Journal.synced_position` takes once this write is durable."""
     last_index: int
     term: int
     vote: str | None
 
 
 class Writer:
-    """Used by one thread; keeps only what it has seen of the current file."""
+    """Performs the journal's disk writes. Not thread-safe; caches the current segment's name and size."""
 
     def __init__(self, storage: Storage, growth_bytes: int) -> None:
         self._storage = storage
@@ -49,10 +48,10 @@ class Writer:
         self._failure: JournalFailed | None = None
 
     def write(self, write: Write) -> None:
-        """Return once `write` is durable.
+        """Write and sync `write`.
 
-        Raises DiskFull (nothing counts as written, the same `write` may be tried again) and
-        JournalFailed (what is durable is unknown; every later call raises it again).
+        Raises DiskFull (nothing counts as written; retry the same `write`) and JournalFailed (durability is
+        unknown; every later call raises it again).
         """
         if self._failure:
             raise self._failure
@@ -71,10 +70,10 @@ class Writer:
             raise self._fail("synced", error) from error
 
     def remove(self, names: Sequence[str]) -> None:
-        """Return once the files, oldest first, are gone for good. Those that are gone already do no harm.
+        """Delete the files durably, in order. Missing files are ignored.
 
-        Raises DiskFull (some file systems need space to remove a file: try the same names again later, and
-        go on writing meanwhile) and JournalFailed, as `write` does.
+        Raises DiskFull, since some file systems need space to delete: retry the same names later, and
+        continue writing meanwhile. Raises JournalFailed as `write` does.
         """
         if self._failure:
             raise self._failure
@@ -99,7 +98,7 @@ class Writer:
     def _put(self, write: Write) -> None:
         name = segment_name(write.segment)
         if name != self._name:
-            self._enter(name, is_new=write.offset == 0)
+            self._switch_segment(name, is_new=write.offset == 0)
         end = write.offset + len(write.data)
         if end > self._size_bytes:
             grown_bytes = -(-end // self._growth_bytes) * self._growth_bytes
@@ -107,7 +106,7 @@ class Writer:
             self._size_bytes = grown_bytes
         self._storage.write(name, write.offset, write.data)
 
-    def _enter(self, name: str, *, is_new: bool) -> None:
+    def _switch_segment(self, name: str, *, is_new: bool) -> None:
         if is_new:
             self._storage.create(name)
         self._size_bytes = self._storage.size(name)

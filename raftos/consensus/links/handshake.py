@@ -1,4 +1,4 @@
-"""How two members prove to each other that they belong together, before any frame is believed.
+"""The handshake by which two members authenticate each other before exchanging Raft messages.
 
     dialler                                                            acceptor
        | -- Hello      version, cluster, both ids, nonce, offer, about ---> |
@@ -7,34 +7,32 @@
        | <- Welcome    HMAC(secret, "acceptor", Hello, Challenge) --------- |
     linked
 
-Each side proves that it knows the cluster's secret by authenticating (HMAC-SHA256, RFC 2104) the
-two messages that carry both fresh nonces, both ids and the generation; the secret itself never
-crosses the wire. The role inside the MAC keeps a proof from being reflected, the fresh nonces keep
-it from being replayed. The dialler proves itself first, so the acceptor computes nothing with the
-secret for a stranger to collect.
+Each side proves that it knows the cluster secret with an HMAC-SHA256 (RFC 2104) over the two messages that
+carry both nonces, both ids and the generation. The secret itself is never sent. The role in the MAC prevents
+reflection, and the nonces prevent replay. The dialler authenticates first, so an unauthenticated client
+obtains no MAC from the acceptor.
 
-The **generation** names one link between two members, alike on both ends, and rises from link to
-link. The dialler offers its wall clock (so that it rises across restarts without being stored),
-each side raises it above the last one it knows, and both check once more, at the end, that it
-still rises. Either member of a pair may dial, even both at once. Generations of links that the lower
-id dialled are odd, those of the higher id even, so two handshakes that cross never agree on the same
-one: the higher wins on both ends, in whatever order they are done. A dialler that sees another link
-made before it has sent its proof gives way, which no acceptor can have believed in by then.
+The **generation** identifies one link between two members. It is the same at both ends and increases with
+each new link. The dialler offers a value derived from its wall clock, so that it increases across restarts
+without being stored. Each side raises it above the last one it knows, and checks that again when the
+handshake ends.
 
-**About** is what a member tells of itself: its feature level, its build, and the address its peers
-shall dial. It travels in the two messages the MACs cover, and counts only once the handshake is
-done. A stranger may read it, as whoever reaches this port may: it has nothing secret. Arrays may grow at
-their end: an older version passes over the rest. Whoever proves the secret is let in while there is room,
-although its id may be new to us: the acceptor's `last` decides about room. A dialler dials only whom it
-knows.
+Both members may dial, even concurrently. Links dialled by the lower id have odd generations and the others
+even ones, so crossing handshakes never tie, and the higher generation wins at both ends. A dialler aborts if
+another link is established before it sends its proof; the acceptor cannot have accepted this one by then.
 
-While the cluster's secret changes, members have two: a dialler proves the first of its own, and the acceptor
-believes each it has, and answers with the one that was proved.
+**About** holds a member's feature level, build and advertised address. The MACs cover it, and it is used only
+after the handshake. It contains nothing secret, because unauthenticated clients can read it. Messages may
+gain trailing fields, which older versions ignore. The acceptor admits an authenticated member with an unknown
+id too, unless its `last` callback reports that the limit is reached.
 
-What this does not do: the frames after the handshake are neither encrypted nor authenticated one
-by one. That is enough on loopback, where nobody sits between two members; elsewhere it happens within TLS.
+During secret rotation, members have two secrets. The dialler uses its first; the acceptor accepts either and
+responds with the one that matched.
 
-Pure: no I/O, no clock; fresh nonces are the only thing it asks of the world.
+Frames after the handshake are neither encrypted nor authenticated individually. That suffices on loopback;
+elsewhere the link runs over TLS.
+
+This module does no I/O and reads no clock. Its only outside input is random nonces.
 """
 
 from __future__ import annotations
@@ -63,7 +61,7 @@ MAX_CLUSTER_ID_BYTES = 256
 NONCE_BYTES = 32
 MAC_BYTES = 32
 HANDSHAKE_FRAME_BYTES = 1024
-"""The longest frame anyone may send before authentication."""
+"""The maximum frame size before authentication."""
 
 _PURPOSE = "raftos peer link"
 _encode = msgspec.msgpack.Encoder().encode
@@ -76,17 +74,17 @@ Level = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Build = Annotated[str, msgspec.Meta(max_length=MAX_BUILD_LENGTH, pattern=r"\A[ -~]*\Z")]
 
 LastGeneration = Callable[[str], int | None]
-"""The last generation of the link with a peer, 0 before the first; None when no link with it is wanted."""
+"""Returns the last link generation for a peer: 0 before the first link, None if it must be rejected."""
 
 SUPERSEDED = "another link with it was made during the handshake"
 
 
 class Refused(Exception):
-    """The other side is not who it has to be. The message is one fixed sentence about "it"."""
+    """The peer failed the handshake or broke the protocol. The fixed message calls the peer "it"."""
 
 
 class About(msgspec.Struct, frozen=True, array_like=True):
-    """What a member tells of itself. An empty address says that the one known shall stay."""
+    """The details that a member advertises to peers. An empty address leaves the known one unchanged."""
 
     level: Level = LEVEL
     build: Build = ""
@@ -125,7 +123,7 @@ Message = TypeVar("Message", Hello, Challenge, Proof, Welcome)
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A member as its peers know it. The secrets, the one in use first, stay out of every representation."""
+    """A member's identity in handshakes. `secrets` lists the active secret first and is not in `repr`."""
 
     member_id: str
     cluster_id: str
@@ -134,7 +132,7 @@ class Identity:
     min_peer_level: int = FIRST_LEVEL
 
     def check_peer(self, about: About) -> None:
-        """Raises Refused for a peer that could not read this member's log entries."""
+        """Raise Refused if the peer's feature level is too low to read this member's log entries."""
         if about.level < self.min_peer_level:
             raise Refused(
                 "it runs the first release of raftos, which cannot share a cluster with this version; "
@@ -142,12 +140,12 @@ class Identity:
             )
 
     def dials(self, peer: str) -> bool:
-        """Whether this member normally dials `peer`: the lower id of a pair does, the other if it has to."""
+        """Whether this member is the pair's regular dialler, the lower id. The other dials as a fallback."""
         return self.member_id < peer
 
 
 def checked_identity(member_id: str, cluster_id: str, secrets: tuple[bytes, ...], about: About) -> Identity:
-    """An identity that every peer will understand. Raises StartupError with a sentence."""
+    """Build an `Identity`. Raises StartupError if peers would reject one of its fields."""
     check_member_id(member_id)
     if len(cluster_id.encode()) > MAX_CLUSTER_ID_BYTES:
         raise StartupError(f"a cluster_id has at most {MAX_CLUSTER_ID_BYTES} bytes; choose a shorter one")
@@ -162,7 +160,7 @@ def checked_identity(member_id: str, cluster_id: str, secrets: tuple[bytes, ...]
 
 
 def first_offer(last: int, now_ms: int) -> int:
-    """The generation a dialler offers: above its last, and above all of earlier milliseconds."""
+    """The generation for a dialler to offer: above `last`, and above those of earlier milliseconds."""
     return max(last + 1, now_ms << 16)
 
 
@@ -179,7 +177,7 @@ class Dialling:
         self._last_before = last(peer)
         self._offer = offer
         self._challenge = b""
-        self._agreed = 0
+        self._negotiated = 0
         self._claimed = About()
         nonce = os.urandom(NONCE_BYTES)
         member_id, cluster_id = identity.member_id, identity.cluster_id
@@ -188,12 +186,12 @@ class Dialling:
         )
 
     def receive(self, frame: bytes) -> bytes:
-        """The reply to one frame, b"" when there is none. Raises Refused."""
+        """Process one handshake frame and return the reply, or b"" if there is none. Raises Refused."""
         if not self._challenge:
             return self._prove(frame)
         welcome = _expect(Welcome, frame)
-        _proved(welcome.mac, (self._secret,), "acceptor", self.hello, self._challenge)
-        self.generation = _still_rising(self._last, self.peer, self._agreed)
+        _verify_mac(welcome.mac, (self._secret,), "acceptor", self.hello, self._challenge)
+        self.generation = _require_newer(self._last, self.peer, self._negotiated)
         self.about = self._claimed
         return b""
 
@@ -202,7 +200,7 @@ class Dialling:
         self._identity.check_peer(challenge.about)
         if challenge.generation < self._offer:
             raise Refused("it answered with an older generation than it was offered")
-        self._agreed = _still_rising(self._last, self.peer, challenge.generation)
+        self._negotiated = _require_newer(self._last, self.peer, challenge.generation)
         if self._last(self.peer) != self._last_before:
             raise Refused(SUPERSEDED)
         self._claimed = challenge.about
@@ -221,31 +219,31 @@ class Accepting:
         self._last = last
         self._hello = b""
         self._challenge = b""
-        self._agreed = 0
+        self._negotiated = 0
         self._claimed = About()
 
     def receive(self, frame: bytes) -> bytes:
-        """The reply to one frame. Raises Refused."""
+        """Process one handshake frame and return the reply. Raises Refused."""
         if not self._challenge:
-            return self._answer(frame)
+            return self._handle_hello(frame)
         proof = _expect(Proof, frame)
-        secret = _proved(proof.mac, self._identity.secrets, "dialler", self._hello, self._challenge)
-        self.generation = _still_rising(self._last, self.peer, self._agreed)
+        secret = _verify_mac(proof.mac, self._identity.secrets, "dialler", self._hello, self._challenge)
+        self.generation = _require_newer(self._last, self.peer, self._negotiated)
         self.about = self._claimed
         return _encode(Welcome(_mac(secret, "acceptor", self._hello, self._challenge)))
 
-    def _answer(self, frame: bytes) -> bytes:
+    def _handle_hello(self, frame: bytes) -> bytes:
         hello = _expect(Hello, frame)
         last = self._check(hello)
         self.peer = hello.dialler
         self._claimed = hello.about
-        self._agreed = _agreed_generation(hello.offer, last, reverse=self._identity.dials(hello.dialler))
+        self._negotiated = _choose_generation(hello.offer, last, reverse=self._identity.dials(hello.dialler))
         self._hello = frame
-        self._challenge = _encode(Challenge(os.urandom(NONCE_BYTES), self._agreed, self._identity.about))
+        self._challenge = _encode(Challenge(os.urandom(NONCE_BYTES), self._negotiated, self._identity.about))
         return self._challenge
 
     def _check(self, hello: Hello) -> int:
-        """The last generation with the dialler, once everything it says of itself is right."""
+        """Validate a `Hello`, and return the last link generation with its sender. Raises Refused."""
         if hello.version != PROTOCOL_VERSION:
             raise Refused(f"it does not use version {PROTOCOL_VERSION} of the peer protocol")
         if hello.cluster_id != self._identity.cluster_id:
@@ -275,15 +273,15 @@ def _mac(secret: bytes, role: str, hello: bytes, challenge: bytes) -> bytes:
     return hmac.digest(secret, _encode((_PURPOSE, role, hello, challenge)), "sha256")
 
 
-def _proved(mac: bytes, secrets: tuple[bytes, ...], role: str, hello: bytes, challenge: bytes) -> bytes:
-    """The secret that a proof was made with. Raises Refused."""
+def _verify_mac(mac: bytes, secrets: tuple[bytes, ...], role: str, hello: bytes, challenge: bytes) -> bytes:
+    """Return the secret that `mac` was computed with. Raises Refused if none matches."""
     for secret in secrets:
         if hmac.compare_digest(mac, _mac(secret, role, hello, challenge)):
             return secret
     raise Refused("authentication failed: the two cluster secrets differ")
 
 
-def _still_rising(last: LastGeneration, peer: str, generation: int) -> int:
+def _require_newer(last: LastGeneration, peer: str, generation: int) -> int:
     newest = last(peer)
     if newest is None:
         raise Refused("the peer was dropped, or the link limit reached, during the handshake")
@@ -292,7 +290,7 @@ def _still_rising(last: LastGeneration, peer: str, generation: int) -> int:
     return generation
 
 
-def _agreed_generation(offer: int, last: int, *, reverse: bool) -> int:
-    """At least the offer and above the last; odd where the lower id dials, even in reverse."""
+def _choose_generation(offer: int, last: int, *, reverse: bool) -> int:
+    """Choose a generation of at least `offer` and above `last`: even if `reverse`, otherwise odd."""
     lowest = max(offer, last + 1)
     return lowest + (lowest % 2 == reverse)

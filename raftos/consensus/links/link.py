@@ -1,18 +1,17 @@
-"""One TCP connection between two members: first a handshake, then the frames of one generation.
+"""One TCP connection between two members: a handshake, then the frames of one generation.
 
-On the wire a frame is four bytes of length, big-endian, and that many bytes. A frame of length
-zero is a ping: it says "still here" and is shown to nobody. Before authentication a frame is at
-most 1 KiB and the handshake has to end within two seconds; afterwards a frame is at most 16 MiB.
-Whatever breaks a rule closes the connection; there is no other reaction to a fault.
+A frame is a 4-byte big-endian length followed by that many bytes. An empty frame is a keepalive ping and is
+not delivered. Before authentication, frames are limited to 1 KiB and the handshake to two seconds; afterwards
+frames are limited to 16 MiB. Any protocol violation closes the connection.
 
-A link's life: `opened` -> `agreed` (handshake done) -> (`received` | `hearing`)* -> `lost`, each told
-to its owner on the event loop; `opened` and `lost` come exactly once. `hearing` says that bytes of a
-frame arrive which is not whole yet, at most every 50 ms: over a slow link a long frame takes longer
-than an election timeout, and its sender is alive all the while. Frames are never reordered for that.
-A frame that takes more than 30 s is no sign of life any more, or a trickle could keep a useless leader.
+The owner's callbacks run on the event loop in the order `opened`, `established`, any number of `received` and
+`receiving`, and `lost`. `opened` and `lost` are called exactly once. `receiving` reports progress on an
+incomplete frame, at most every 50 ms, because on a slow link a large frame can take longer than an election
+timeout although its sender is alive. These reports stop after 30 s for one frame, or a trickle of bytes could
+keep a useless leader in place. Frames are never reordered.
 
-Closing is always an abort: what matters is sent again over the next link, and a peer that stopped
-reading must not hold this one open.
+Closing always aborts the connection, so that a peer that stopped reading cannot hold it open. Senders resend
+what matters on the next link.
 """
 
 from __future__ import annotations
@@ -31,16 +30,16 @@ MAX_FRAME_BYTES = 16 * 1024 * 1024
 _length = struct.Struct(">I")
 _PING = _length.pack(0)
 _TLS_HANDSHAKE = 0x160301
-"""How every TLS client begins (RFC 8446, 5.1): as a length it is far above any limit."""
+"""The first bytes of a TLS ClientHello (RFC 8446, 5.1). As a frame length, they exceed every limit."""
 
 CLOSED_EARLY = "it closed the connection during the handshake; its log may say why"
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The times and sizes of links. The defaults are the design's; tests shorten them."""
+    """Timeouts and size limits of peer links. Only tests change the defaults."""
 
     handshake_s: float = 2.0
-    """To connect, and again to authenticate."""
+    """The timeout for connecting, and separately for authenticating."""
     ping_after_s: float = 1.0
     """A link on which nothing was sent for this long carries a ping."""
     silent_after_s: float = 3.0
@@ -48,26 +47,26 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     redial_first_s: float = 0.02
     redial_longest_s: float = 0.5
     reverse_after_s: float = 1.0
-    """Without a link for this long, or up to half as long again, also the higher id of a pair dials."""
+    """The higher id of a pair also dials after being disconnected for 1 to 1.5 times this long."""
     hearing_every_s: float = 0.05
     hearing_longest_s: float = 30.0
-    """For so long the bytes of one unfinished frame are a sign of life."""
+    """How long progress on one incomplete frame counts as a sign that the peer is alive."""
     overflow_bytes: int = 32 * 1024 * 1024
-    """A link with more than this waiting to be written is closed: its peer does not read."""
+    """A link is closed if its write buffer exceeds this size, because the peer is not reading."""
 
 
 DEFAULT_SETTINGS = Settings()
 
 
 class Traffic(NamedTuple):
-    """What passed over one link so far, the handshake and the lengths of frames included."""
+    """The bytes transferred over one link so far, including the handshake and length prefixes."""
 
     sent_bytes: int
     received_bytes: int
 
 
 class Owner(Protocol):
-    """What a link tells whoever holds it."""
+    """The callbacks through which a link reports its life cycle and frames."""
 
     def opened(self, link: Link) -> None: ...
     def agreed(self, link: Link) -> None: ...
@@ -77,7 +76,7 @@ class Owner(Protocol):
 
 
 def join_frames(frames: Iterable[bytes]) -> bytes:
-    """The frames as they go over the wire. Raises ValueError for an empty or an oversize one."""
+    """Concatenate frames with their length prefixes. Raises ValueError for an empty or oversized frame."""
     parts: list[bytes] = []
     for frame in frames:
         size_bytes = len(frame)
@@ -89,27 +88,28 @@ def join_frames(frames: Iterable[bytes]) -> bytes:
 
 
 class FrameReader:
-    """Cuts a stream of bytes, however it was chopped up on its way, back into frames."""
+    """Reassembles length-prefixed frames from arbitrarily split reads."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self._rest = bytearray()
-        self._wanted_bytes = 0
+        self._needed_bytes = 0
 
     @property
     def unfinished(self) -> bool:
-        """Whether some bytes of a frame have arrived and others have not."""
+        """Whether an incomplete frame is buffered."""
         return bool(self._rest)
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The frames completed by `data`, without pings. Raises Refused for one above the limit.
+        """Yield the frames that `data` completes, except pings. Raises Refused for an oversized frame.
 
-        To be iterated to its end. The limit is looked at for each frame, so it may be raised in between.
+        The caller must exhaust the iterator. `limit_bytes` is checked per frame, so it may be raised during
+        iteration.
         """
         if self._rest:
             self._rest += data
-            # Looking only once the frame is whole keeps a long frame in many reads linear.
-            if len(self._rest) < self._wanted_bytes:
+            # Parse only once the frame is complete, so that a large frame in many reads takes linear time.
+            if len(self._rest) < self._needed_bytes:
                 return
             data = bytes(self._rest)
             self._rest.clear()
@@ -121,7 +121,7 @@ class FrameReader:
             if end > start + 4:
                 yield data[start + 4 : end]
             start = end
-        self._keep(data[start:])
+        self._buffer_rest(data[start:])
 
     def _length_at(self, data: bytes, start: int) -> int:
         length_bytes: int = _length.unpack_from(data, start)[0]
@@ -131,10 +131,10 @@ class FrameReader:
             raise Refused(f"it sent a frame longer than {self.limit_bytes} bytes")
         return length_bytes
 
-    def _keep(self, rest: bytes) -> None:
+    def _buffer_rest(self, rest: bytes) -> None:
         if rest:
             self._rest += rest
-            self._wanted_bytes = 4 if len(rest) < 4 else 4 + self._length_at(rest, 0)
+            self._needed_bytes = 4 if len(rest) < 4 else 4 + self._length_at(rest, 0)
 
 
 class Link(asyncio.Protocol):
@@ -150,15 +150,15 @@ class Link(asyncio.Protocol):
         self._settings = settings
         self._reader = FrameReader(HANDSHAKE_FRAME_BYTES)
         self._loop = asyncio.get_running_loop()
-        self._heard_at_s = self._sent_at_s = self._loop.time()
+        self._received_at_s = self._sent_at_s = self._loop.time()
         self._sent_bytes = self._received_bytes = 0
         self._unfinished_since_s = 0.0
-        """When a frame was first seen unfinished; 0 while none is."""
-        self._hearing_at_s = 0.0
+        """When the current incomplete frame was first seen; 0 if there is none."""
+        self._progress_reported_at_s = 0.0
 
     @property
     def about(self) -> About:
-        """What the other side tells of itself; nothing until `generation` is set."""
+        """The peer's advertised details; defaults until the handshake has set `generation`."""
         return self._handshake.about
 
     @property
@@ -167,7 +167,7 @@ class Link(asyncio.Protocol):
 
     @property
     def peer(self) -> str:
-        """The id of the other side; "" while it is not known, a mere claim until `generation` is set."""
+        """The peer's id: "" until it is known, and unauthenticated until `generation` is set."""
         return self._handshake.peer
 
     @property
@@ -176,7 +176,7 @@ class Link(asyncio.Protocol):
         return str(self._socket.get_extra_info("peername"))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Both asyncio and uvloop have set TCP_NODELAY already; a test holds them to it.
+        # asyncio and uvloop both set TCP_NODELAY already; a test checks that.
         self._socket = cast("asyncio.Transport", transport)
         self._deadline = self._loop.call_later(
             self._settings.handshake_s, self.close, "it did not finish the handshake in time"
@@ -188,50 +188,51 @@ class Link(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.closed:
             return
-        self._heard_at_s = self._loop.time()
+        self._received_at_s = self._loop.time()
         self._received_bytes += len(data)
         arriving = self._reader.feed(data)
         try:
             if not self.generation:
                 self._shake_hands(arriving)
             frames = list(arriving)
-        except Refused as refusal:
-            self.close(str(refusal))
+        except Refused as error:
+            self.close(str(error))
             return
         if frames:
             self._unfinished_since_s = 0.0
             self._owner.received(self, frames)
         elif self.generation:
-            self._hear(self._heard_at_s)
+            self._report_progress(self._received_at_s)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.ended.is_set():
-            # A reset is how an aborted connection ends: no more news than an orderly end.
+            # Peers close by aborting, so a connection reset is a normal end.
             is_plain_end = exc is None or isinstance(exc, ConnectionError)
             self.close(self.reason if is_plain_end else f"the connection broke: {exc}")
             self.ended.set()
             self._owner.lost(self)
 
     def send(self, frames: Sequence[bytes]) -> bool:
-        """Hand the frames to the socket in one write; False when the link is, or thereby gets, closed."""
+        """Send the frames in one write. Returns False if the link is closed, or overflows and closes."""
         if self.closed:
             return False
         self._write(join_frames(frames))
         return not self.closed
 
     def keep_alive(self, now_s: float, paused_s: float = 0.0) -> None:
-        """Close the link if its peer is silent, or ping if we are. `now_s` is the loop's time.
+        """Close the link if the peer is unresponsive, or send a ping if idle. `now_s` is the loop's time.
 
-        For `paused_s` since the last call nothing could be read here: that was no silence of the peer.
+        `paused_s` is how long this process was stalled since the last call, which is not held against the
+        peer.
         """
-        self._heard_at_s = min(now_s, self._heard_at_s + paused_s)
-        if now_s - self._heard_at_s >= self._settings.silent_after_s:
+        self._received_at_s = min(now_s, self._received_at_s + paused_s)
+        if now_s - self._received_at_s >= self._settings.silent_after_s:
             self.close(f"it sent nothing for {self._settings.silent_after_s:g} s")
         elif now_s - self._sent_at_s >= self._settings.ping_after_s:
             self._write(_PING)
 
     def close(self, reason: str) -> None:
-        """Drop the connection now, with all that waits to be written. `lost` follows later, not within."""
+        """Abort the connection, discarding unsent data. The owner's `lost` is called later, from the loop."""
         if not self.closed:
             self.closed = True
             self.reason = reason
@@ -240,19 +241,21 @@ class Link(asyncio.Protocol):
             # uvloop never calls connection_lost when connecting is cancelled after connection_made.
             self._loop.call_soon(self.connection_lost, None)
 
-    def _hear(self, now_s: float) -> None:
-        """A read that completed no frame: part of a long one, or no more than a ping."""
+    def _report_progress(self, now_s: float) -> None:
+        """Handle a read that completed no frame: report progress if it was part of one, and not just a
+        ping.
+        """
         if not self._reader.unfinished:
             self._unfinished_since_s = 0.0
             return
         self._unfinished_since_s = self._unfinished_since_s or now_s
-        is_due = now_s - self._hearing_at_s >= self._settings.hearing_every_s
+        is_due = now_s - self._progress_reported_at_s >= self._settings.hearing_every_s
         if is_due and now_s - self._unfinished_since_s <= self._settings.hearing_longest_s:
-            self._hearing_at_s = now_s
+            self._progress_reported_at_s = now_s
             self._owner.hearing(self)
 
     def _shake_hands(self, arriving: Iterator[bytes]) -> None:
-        """Take the frames of the handshake and leave those after it, which may come in the same read."""
+        """Consume the handshake's frames, leaving any later frames of the same read in the iterator."""
         for frame in arriving:
             reply = self._handshake.receive(frame)
             if reply:

@@ -1,27 +1,26 @@
-"""One authenticated, ordered link for each pair of members, carrying opaque frames.
+"""Maintains one authenticated, ordered link between each pair of members, carrying opaque frames.
 
-The transport knows nothing of Raft. Its rules:
+The transport is independent of Raft. Its rules:
 
-- Of each pair the member with the lower id dials; the other does once it has had no link for a
-  second: it may be the only one that knows where the other is. Both may then dial at once. A newer
-  authenticated link replaces an older one, at both ends the same (see `handshake.py`); `unlinked`
-  is told of the old before `linked` of the new. While a link stands, nobody dials.
-- Each side tells, authenticated, where its peers shall dial it. What a peer tells replaces what was
-  known (`moved`, before `linked`): a member that came back elsewhere is known again by everybody it reaches.
+- The member with the lower id dials. The other also dials after a second without a link, since it may be the
+  only one that knows the current address. Neither dials while a link is up.
+- A newer link replaces an older one, consistently at both ends (see `handshake.py`). The listener gets
+  `unlinked` for the old link before `linked` for the new one.
+- Each side advertises its address in the handshake. That address replaces the known one (`moved`, before
+  `linked`), so every peer that a relocated member reaches learns where it is.
 - A peer that is not at its known address is also dialled at the configured one: all members may have moved.
-- A **guest** proves the secret, but its id is not among `peers`: it may belong to a configuration not
-  heard of yet. It is linked as others are, and never dialled; 64 guests are the limit.
-- A link has a generation, the same on both ends and rising (see `handshake.py`). Frames are sent
-  to, and reported from, a generation: what belongs to a link that is gone is dropped, never
-  delivered over the next one. Within a generation frames arrive in order, each at most once.
-- Nothing is queued for a peer that is not linked, and a link whose peer does not read is closed:
-  whoever sends has to be able to send again. A peer that falls silent is found by pings; a while in
-  which this process itself did not run is no silence.
-- A long frame on a slow link shows that its sender lives before it is whole (`hearing`, see `link.py`).
-- The listener is called on the event loop, never from within `send` or `set_peer`, and never once
-  `stop` was called. An exception it raises is logged, and closes the link it concerns.
+- A **guest** is an authenticated member that is not in `peers`; it may belong to a configuration not received
+  yet. Up to 64 guests are accepted, but never dialled.
+- Each link has an increasing generation, the same at both ends. Frames are addressed to a generation, so
+  those for a closed link are dropped and never delivered on the next one. Within a generation, frames arrive
+  in order and at most once.
+- Nothing is queued for a disconnected peer, and a link whose peer does not read is closed, so senders must be
+  able to resend. Pings detect an unresponsive peer; time in which this process was stalled does not count.
+- Progress on a large frame shows that its sender is alive (`receiving`; see `link.py`).
+- The listener is called on the event loop, never from within `send` or `set_peer`, and never after `stop`. An
+  exception from the listener is logged and closes the link concerned.
 
-Ids are minted and stay; addresses are attributes and may change (`set_peer`, or as the peer tells).
+Member ids are permanent. Addresses may change, through `set_peer` or a handshake.
 """
 
 from __future__ import annotations
@@ -57,34 +56,36 @@ from raftos.security import tls
 from raftos.security.acceptor import Acceptor, bind
 
 MAX_HANDSHAKES = 256
-"""Connections not yet authenticated. With one more the oldest is closed: strangers neither use up descriptors
-nor keep a member out, which never takes long."""
+"""Maximum unauthenticated connections; one more closes the oldest.
+
+Unauthenticated clients can thus neither exhaust descriptors nor lock out a member, whose handshake is quick.
+"""
 MAX_GUESTS = 64
-"""Links with ids outside `peers`; the handshake of more is refused."""
-REPEAT_COMPLAINT_S = 60.0
+"""Maximum links with members that are not in `peers`. Further handshakes are rejected."""
+REPEAT_WARNING_S = 60.0
 
 log = structlog.get_logger()
 
 
 class Listener(Protocol):
-    """Who hears of links and frames. Each call comes on the event loop and must not block."""
+    """Callbacks for link changes and frames. They run on the event loop and must not block."""
 
     def linked(self, peer: str, generation: int) -> None:
-        """Frames may now be sent to this generation."""
+        """Handle a new link to `peer`. Frames can now be sent to this `generation`."""
 
     def unlinked(self, peer: str, generation: int) -> None:
-        """The link is gone; some of the frames sent last may never have arrived."""
+        """Handle a closed link. The most recently sent frames may have been lost."""
 
     def received(self, peer: str, generation: int, frames: list[bytes]) -> None:
-        """All whole frames of one read, in order."""
+        """Handle the complete frames from one read, in order."""
 
     def hearing(self, peer: str, generation: int) -> None:
-        """Bytes of a frame that is not whole yet arrive: the peer lives. Told at most every 50 ms."""
+        """Handle progress on an incomplete frame, which shows that the peer is alive. At most every 50 ms."""
 
     def moved(self, peer: str, address: str) -> None:
-        """The peer tells that it is to be dialled at another address than the one known.
+        """Handle a peer that advertised an address other than the known one.
 
-        Of a peer the transport has noted it already. A guest's is always news, and not kept.
+        The transport has already stored it, except for a guest, whose address is reported on every new link.
         """
 
 
@@ -109,17 +110,17 @@ class Transport:
         refused: Callable[[], None] = lambda: None,
         configured: Mapping[str, str] | None = None,
     ) -> None:
-        """Nothing is opened yet. Peers are told to dial `advertise_address`, by default `listen_address`.
+        """Set up the transport without opening sockets. Peers are told to dial `advertise_address`.
 
-        With an empty one they are told nothing, and keep the address that they were given. `contexts` are for
-        TLS, which every link is within then; `refused()` is called for each stranger that was turned away.
-        `configured` has a second address for some peers, which is dialled when the known one fails.
+        That address defaults to `listen_address`; if it is empty, peers keep the address they have. With
+        `contexts`, every link uses TLS. `refused()` is called for each rejected unauthenticated client.
+        `configured` holds fallback addresses, dialled when a peer's known address fails.
 
-        Raises StartupError for an address that is not host:port, and for what no peer would accept.
+        Raises StartupError for an address that is not host:port, or an identity that peers would reject.
         """
-        told = _dialable(listen_address) if advertise_address is None else advertise_address
-        self._tells_nothing = advertise_address == ""
-        identity = checked_identity(member_id, cluster_id, secrets, About(level, build, told))
+        advertised = _dialable(listen_address) if advertise_address is None else advertise_address
+        self._advertises_nothing = advertise_address == ""
+        identity = checked_identity(member_id, cluster_id, secrets, About(level, build, advertised))
         self._identity = replace(identity, min_peer_level=min_peer_level)
         self._settings = settings
         self._listen_address = listen_address
@@ -129,7 +130,7 @@ class Transport:
         self._diallers: dict[str, asyncio.Task[None]] = {}
         self._tls = contexts
         self._listener: socket.socket | None = None
-        self._arrivals: Acceptor | None = None
+        self._acceptor: Acceptor | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_due_s = 0.0
         for peer, address in peers.items():
@@ -137,7 +138,7 @@ class Transport:
 
     @property
     def address(self) -> str:
-        """The host:port listened on; the real port once started, where port 0 was asked for."""
+        """The host:port to listen on. After `start`, port 0 is replaced by the port that was bound."""
         if self._listener is None:
             return self._listen_address
         host, port, *_ = self._listener.getsockname()
@@ -145,12 +146,12 @@ class Transport:
 
     @property
     def told_address(self) -> str:
-        """Where peers are told to dial this member; "" when it has nothing to tell."""
+        """The address that this member advertises to its peers, or "" if there is none."""
         return self._identity.about.address
 
     @property
     def connected(self) -> frozenset[str]:
-        """The ids of the peers and guests with a link right now."""
+        """The ids of the currently connected peers and guests."""
         return self._links.connected()
 
     def level(self, peer: str) -> int | None:
@@ -159,26 +160,26 @@ class Transport:
         return None if link is None else link.about.level
 
     def traffic(self, peer: str) -> Traffic | None:
-        """The bytes that passed over the present link with a peer; None without one."""
+        """The bytes transferred over the current link with `peer`; None without a link."""
         link = self._links.standing(peer)
         return None if link is None else link.traffic
 
     async def start(self) -> None:
-        """Listen, and begin to dial. Raises StartupError when the address cannot be listened on."""
+        """Start listening and dialling. Raises StartupError if the address cannot be bound."""
         host, port = split_address(self._listen_address)
         try:
             self._listener = bind(host, port)
         except OSError as error:
             raise StartupError(_why_not_listening(self._listen_address, error)) from error
-        self._arrivals = Acceptor(
+        self._acceptor = Acceptor(
             self._listener,
             self._accepted,
             lambda remote, reason: self._links.complain("", remote, reason),
             context=self._tls and self._tls.accepting,
             patience_s=self._settings.handshake_s,
         )
-        self._arrivals.start()
-        if not self._identity.about.address and not self._tells_nothing:
+        self._acceptor.start()
+        if not self._identity.about.address and not self._advertises_nothing:
             about = msgspec.structs.replace(self._identity.about, address=_dialable(self.address))
             self._identity = replace(self._identity, about=about)
         for peer in self._peers:
@@ -196,32 +197,32 @@ class Transport:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        arrivals, self._arrivals, self._listener = self._arrivals, None, None
+        arrivals, self._acceptor, self._listener = self._acceptor, None, None
         if arrivals:
             await arrivals.close()
             await self._links.close_all()
 
     def send(self, peer: str, generation: int, frames: Sequence[bytes]) -> bool:
-        """Send frames over exactly this link, in one write; True says nothing about their arrival.
+        """Send frames on the link `generation`, in one write. True does not guarantee delivery.
 
-        False when `generation` is not the current link with `peer`: the frames are dropped. Raises
-        ValueError for an empty frame or one above `link.MAX_FRAME_BYTES` (16 MiB); nothing is sent then.
+        Returns False and drops the frames if `generation` is not the current link with `peer`. Raises
+        ValueError, sending nothing, if a frame is empty or exceeds `link.MAX_FRAME_BYTES` (16 MiB).
         """
         link = self._links.current.get(peer)
         return link is not None and link.generation == generation and link.send(frames)
 
     def set_peer(self, peer: str, address: str) -> None:
-        """Add a peer or change its address. A link that stands is used until the next one replaces it.
+        """Add a peer or change its address. An existing link stays in use until a new one replaces it.
 
-        What the peer told before no longer counts; what it tells with its next link will.
-        Raises StartupError for an address that is not host:port or too long, and for an id out of its limits.
+        This overrides the address that the peer advertised, until its next handshake. Raises StartupError for
+        an invalid id or address.
         """
         check_peer(peer, address)
         known = self._peers.get(peer)
         if peer == self._identity.member_id or known == address:
             return
         self._peers[peer] = address
-        if self._arrivals:
+        if self._acceptor:
             link = self._links.standing(peer)
             self._dial(
                 peer, replacing=known is not None and link is not None and link.about.address != address
@@ -245,33 +246,39 @@ class Transport:
         if task := self._diallers.pop(peer, None):
             task.cancel()
         if self._identity.dials(peer):
-            keeping = self._keep_linked(peer, replacing=replacing)
+            dialler = self._keep_linked(peer, replacing=replacing)
         else:
-            keeping = self._keep_linked_in_reverse(peer)
-        self._diallers[peer] = asyncio.create_task(keeping)
+            dialler = self._keep_linked_in_reverse(peer)
+        self._diallers[peer] = asyncio.create_task(dialler)
 
     async def _keep_linked(self, peer: str, *, replacing: bool) -> None:
-        """Dial whenever there is no link; at once, even over a standing one, when that is to be replaced."""
-        pause_s = self._settings.redial_first_s
+        """Dial `peer` with backoff whenever it has no link. With `replacing`, dial despite an existing
+        link.
+        """
+        backoff_s = self._settings.redial_first_s
         while True:
-            stood = not replacing and await self._links.until_none(peer)
+            was_linked = not replacing and await self._links.until_none(peer)
             replacing = False
-            if stood or await self._dial_once(peer):
-                pause_s = self._settings.redial_first_s
-            # Jitter: members that lost the same peer shall not come back in step.
-            await asyncio.sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311 - nothing secret
-            pause_s = min(2 * pause_s, self._settings.redial_longest_s)
+            if was_linked or await self._dial_once(peer):
+                backoff_s = self._settings.redial_first_s
+            # Jitter, so that members that lost the same peer do not all redial together.
+            # Jitter needs no secure randomness
+            await asyncio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311
+            backoff_s = min(2 * backoff_s, self._settings.redial_longest_s)
 
     async def _keep_linked_in_reverse(self, peer: str) -> None:
-        """Dial, although the other shall, after each while in which there was no link."""
+        """Dial `peer` as a fallback, whenever it has not dialled this member within `reverse_after_s`."""
         while True:
             await self._links.until_none(peer)
-            await asyncio.sleep(self._settings.reverse_after_s * random.uniform(1, 1.5))  # noqa: S311 - the same
+            # Only jitter
+            await asyncio.sleep(self._settings.reverse_after_s * random.uniform(1, 1.5))  # noqa: S311
             if not self._links.standing(peer):
                 await self._dial_once(peer)
 
     async def _dial_once(self, peer: str) -> bool:
-        """Make one link and wait for its end; False if there was none or it fell at once."""
+        """Establish one link and wait until it closes. Returns False if dialling failed or the link was
+        brief.
+        """
         known, loop = self._peers[peer], asyncio.get_running_loop()
         for address in dict.fromkeys((known, self._configured.get(peer, known))):
             started_s = loop.time()
@@ -285,7 +292,7 @@ class Transport:
         """Connect and wait for the end of the connection; True if the handshake succeeded."""
         host, port = split_address(address)
         loop = asyncio.get_running_loop()
-        # Begun before connecting, so that it gives way to a link made in the meantime.
+        # Created before connecting, so that the handshake aborts if another link is established meanwhile.
         handshake = self._dialling(peer)
         try:
             async with asyncio.timeout(self._settings.handshake_s):
@@ -304,14 +311,14 @@ class Transport:
     def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
         now_s = loop.time()
-        # Late only if this process could not run: what has arrived meanwhile may not have been read yet.
+        # A late sweep means that this process was stalled, and peers' data may still be unread.
         self._links.keep_alive(now_s, paused_s=max(0.0, now_s - self._sweep_due_s))
         self._sweep_due_s = now_s + min(self._settings.ping_after_s, self._settings.silent_after_s) / 4
         self._sweeper = loop.call_at(self._sweep_due_s, self._sweep)
 
 
 def check_peer(peer: str, address: str) -> None:
-    """Raise StartupError for what `Transport.set_peer` refuses: who cannot be dialled."""
+    """Raise StartupError if a peer's id or address is invalid, as `Transport.set_peer` would."""
     check_member_id(peer)
     if len(address) > MAX_ADDRESS_LENGTH:
         raise StartupError(f"address {address[:80]!r}... is longer than {MAX_ADDRESS_LENGTH} characters")
@@ -319,19 +326,19 @@ def check_peer(peer: str, address: str) -> None:
 
 
 class _Links:
-    """Every connection of one member, the current link with each peer, and what the listener is told."""
+    """Tracks all of a member's connections and each peer's current link, and notifies the listener."""
 
     def __init__(self, listener: Listener, peers: dict[str, str], refused: Callable[[], None]) -> None:
         self._refused = refused
         self.current: dict[str, Link] = {}
         self.generations: dict[str, int] = {}
-        """The last of each peer and of each guest that is here."""
+        """The last link generation of each peer and of each connected guest."""
         self._forgotten = 0
-        """Above this whoever comes back begins: the highest generation that was forgotten."""
+        """The highest generation deleted from `generations`. A returning member's link must exceed it."""
         self._peers = peers
         self._listener = listener
         self._open: dict[Link, None] = {}
-        """In the order they were opened."""
+        """All open connections, as an ordered set, oldest first."""
         self._muted = False
         self._complaints: dict[tuple[str, str], float] = {}
 
@@ -343,18 +350,18 @@ class _Links:
         return None if link is None or link.closed else link
 
     async def until_none(self, peer: str) -> bool:
-        """Wait for the end of the link with a peer and of those that replaced it; False if there was none."""
-        stood = False
+        """Wait until `peer` has no link, following replacements. Returns whether it had one."""
+        was_linked = False
         while link := self.current.get(peer):
-            stood = True
+            was_linked = True
             await link.ended.wait()
-        return stood
+        return was_linked
 
     def last_of_peer(self, peer: str) -> int | None:
         return self.generations.get(peer, self._forgotten) if peer in self._peers else None
 
     def last_of_anyone(self, peer: str) -> int | None:
-        """None only for a guest too many."""
+        """The last link generation of a peer or guest; None for a new guest beyond MAX_GUESTS."""
         if peer not in self._peers and peer not in self.current:
             guests = sum(linked not in self._peers for linked in self.current)
             if guests >= MAX_GUESTS:
@@ -368,7 +375,7 @@ class _Links:
             self._forget(peer)
 
     def _forget(self, peer: str) -> None:
-        """Ids come and go for years: of those that are neither peers nor here only a maximum is kept."""
+        """Delete a departed member's generation, retaining only the maximum so that memory stays bounded."""
         self._forgotten = max(self._forgotten, self.generations.pop(peer, 0))
 
     def opened(self, link: Link) -> None:
@@ -396,30 +403,30 @@ class _Links:
             guest=peer not in self._peers,
         )
         self._note_address(link)
-        self._tell(link, lambda: self._listener.linked(peer, generation))
+        self._notify(link, lambda: self._listener.linked(peer, generation))
 
     def _note_address(self, link: Link) -> None:
         peer, address = link.peer, link.about.address
         if address and address != self._peers.get(peer):
             if peer in self._peers:
                 self._peers[peer] = address
-            log.info("peer tells its address", peer=peer, address=address)
-            self._tell(link, lambda: self._listener.moved(peer, address))
+            log.info("peer advertised a new address", peer=peer, address=address)
+            self._notify(link, lambda: self._listener.moved(peer, address))
 
     def received(self, link: Link, frames: list[bytes]) -> None:
         if not link.closed:
-            self._tell(link, lambda: self._listener.received(link.peer, link.generation, frames))
+            self._notify(link, lambda: self._listener.received(link.peer, link.generation, frames))
 
     def hearing(self, link: Link) -> None:
         if not link.closed:
-            self._tell(link, lambda: self._listener.hearing(link.peer, link.generation))
+            self._notify(link, lambda: self._listener.hearing(link.peer, link.generation))
 
     def lost(self, link: Link) -> None:
         self._open.pop(link, None)
         if self.current.get(link.peer) is link:
             self._unlink(link)
         elif not link.generation and not self._muted and not self._was_superseded(link):
-            # Anybody may claim any id: repeating more than peers' would let strangers fill log and memory.
+            # The id is unauthenticated. Logging unknown ids would let any client fill the log and memory.
             claimed = link.peer if link.peer in self._peers else ""
             self.complain(claimed, link.remote, link.reason)
 
@@ -433,16 +440,16 @@ class _Links:
                 link.keep_alive(now_s, paused_s)
 
     def complain(self, peer: str, remote: str, reason: str) -> None:
-        """Log why there is no link, at most once a minute for each peer and reason: redials are many."""
+        """Log a connection failure, at most once a minute per peer and reason, since redials are frequent."""
         if not peer:
             self._refused()
         now_s = time.monotonic()
-        if now_s - self._complaints.get((peer, reason), -REPEAT_COMPLAINT_S) >= REPEAT_COMPLAINT_S:
+        if now_s - self._complaints.get((peer, reason), -REPEAT_WARNING_S) >= REPEAT_WARNING_S:
             self._complaints[peer, reason] = now_s
             log.warning("no link with peer", peer=peer or "unknown", remote=remote, reason=reason)
 
     def mute(self) -> None:
-        """From now on the listener hears nothing."""
+        """Stop calling the listener, permanently."""
         self._muted = True
 
     async def close_all(self) -> None:
@@ -456,27 +463,27 @@ class _Links:
         if link.peer not in self._peers:
             self._forget(link.peer)
         log.info("peer unlinked", peer=link.peer, generation=link.generation, reason=link.reason)
-        self._tell(link, lambda: self._listener.unlinked(link.peer, link.generation))
+        self._notify(link, lambda: self._listener.unlinked(link.peer, link.generation))
 
-    def _tell(self, link: Link, callback: Callable[[], None]) -> None:
+    def _notify(self, link: Link, callback: Callable[[], None]) -> None:
         if self._muted:
             return
         try:
             callback()
-        # The listener's bug is neither hidden nor allowed to end the loop that serves other links.
+        # Log a bug in the listener, but keep the event loop serving the other links.
         except Exception:
             log.exception("the listener of peer links failed", peer=link.peer, generation=link.generation)
             link.close("the listener failed")
 
 
 def _dialable(address: str) -> str:
-    """The address as others may be told it; "" where it names no port or no one interface."""
+    """Return `address` if peers can dial it, or "" if it has port 0 or a wildcard host."""
     host, port = split_address(address)
     return "" if not port or host in EVERYWHERE else address
 
 
 def _cause(error: OSError | UnicodeError) -> str:
-    """Why, in a few words that are the same every time."""
+    """Describe a connection error in a short, stable text, so that repeated failures can be deduplicated."""
     if isinstance(error, ssl.SSLError):
         return tls.why(error)
     number = error.errno if isinstance(error, OSError) else None
@@ -490,7 +497,7 @@ def _cause(error: OSError | UnicodeError) -> str:
 def _why_not_listening(address: str, error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return f"peer_address {address} is in use; stop the other process or choose another port"
-    # From Python 3.13 on asyncio tries the next address then, and says without a number that there is none.
+    # Since Python 3.13, asyncio reports an unavailable address with an error that has no errno.
     if error.errno in {errno.EADDRNOTAVAIL, None}:
         return f"peer_address {address} is not an address of this machine; use one that is"
     return f"cannot listen on peer_address {address}: {_cause(error)}"

@@ -1,13 +1,19 @@
-"""Read barriers: how a read knows that it sees every write acknowledged before it began.
+"""Read index (thesis section 6.4): a linearizable read sees every write acknowledged before it started.
 
-The leader takes its commit index, *then* asks the voters whether it still leads (thesis section
-6.4). All reads that wait share one round; a read that arrives while a round is under way waits for
-the next, because an answer already on its way proves nothing about it. The leader answers only
-after an entry of its own term has committed, and a confirmation counts only from a voter whose
-durable term is the leader's.
+1. The leader waits until an entry of its own term has committed. Until then its commit index may be stale.
 
-Other members ask the leader for an index in the same way: one question under way at a time, shared
-by all reads that were waiting when it was sent.
+2. The leader records its commit index as the read index, and only then sends `Confirm` to the voters.
+
+3. A voter responds with `Confirmed` if its durable term is the leader's. A quorum of responses proves that no
+   newer leader had been elected when the round started.
+
+4. The read completes once the local state machine has applied the read index.
+
+All pending reads share one round. A read that arrives during a round waits for the next one, because
+responses already in flight may predate the read.
+
+A follower replaces steps 1 to 3 with a `BarrierAsked` request to the leader. It has one such request in
+flight at a time, shared by all reads that were pending when it was sent.
 """
 
 from __future__ import annotations
@@ -27,15 +33,15 @@ from raftos.errors import NoQuorum
 class _Read:
     deadline: float
     token: Hashable = None
-    """The local call that waits, or None for a peer's question."""
+    """The local call to complete, or None if the read is a follower's read index request."""
     peer: str = ""
     generation: int = 0
-    """The link it came over, and its answer goes back over."""
+    """The generation of the link on which the follower's request arrived and the response must be sent."""
     question: int = 0
 
 
 @dataclass
-class _Round:
+class _ConfirmationRound:
     id: int
     term: int
     index: int
@@ -62,15 +68,15 @@ class _AwaitingApply(NamedTuple):
 
 
 class Barriers:
-    """The reads that wait on one member."""
+    """The linearizable reads in progress on one member, whether it is the leader or a follower."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._waiting: list[_Read] = []
-        self._round: _Round | None = None
+        self._round: _ConfirmationRound | None = None
         self._round_id = 0
-        self._asked: _IndexRequest | None = None
-        self._behind: list[_AwaitingApply] = []
+        self._index_request: _IndexRequest | None = None
+        self._awaiting_apply: list[_AwaitingApply] = []
         self._sequence = 0
         self.applied_index = 0
 
@@ -79,40 +85,44 @@ class Barriers:
 
     def asked(self, peer: str, message: BarrierAsked) -> None:
         if self._core.is_leader:
-            # It never expires: a peer asks one question at a time, and waits for the answer to each.
+            # No deadline: a follower has one request in flight and sends no other until it gets the response.
             generation = self._core.links[peer]
             self._waiting.append(_Read(math.inf, None, peer, generation, message.id))
         else:
             self._core.send(peer, BarrierAnswered(message.id, 0))
 
     def pump(self) -> None:
-        """Begin, repeat or abandon what the present role allows."""
+        """Requeue the reads affected by a leader change, then start or retry a round or read index
+        request.
+        """
         if self._round is not None and (not self._core.is_leader or self._round.term != self._core.term):
-            self._abandon_round()
-        if self._asked is not None and self._core.leader != self._asked.leader:
-            self._waiting = self._asked.reads + self._waiting
-            self._asked = None
+            self._abort_round()
+        if self._index_request is not None and self._core.leader != self._index_request.leader:
+            self._waiting = self._index_request.reads + self._waiting
+            self._index_request = None
         if self._core.is_leader:
-            self._pump_leader()
+            self._advance_leader()
         else:
-            self._pump_follower()
+            self._advance_follower()
 
-    def _pump_leader(self) -> None:
+    def _advance_leader(self) -> None:
         core = self._core
-        self._finish_if_confirmed()  # With fewer voters those who have confirmed may be a majority now.
+        self._finish_if_confirmed()  # If a voter was removed, the responses so far may now be a quorum.
         if self._round is not None and core.now - self._round.sent_at >= core.timings.heartbeat_s:
             self._send_round(self._round)
-        if self._round is None and self._waiting and self._may_answer():
+        if self._round is None and self._waiting and self._has_committed_in_term():
             self._round_id += 1
             reads, self._waiting = self._waiting, []
-            self._round = _Round(self._round_id, core.term, core.commit_index, reads, set(), core.now)
+            self._round = _ConfirmationRound(
+                self._round_id, core.term, core.commit_index, reads, set(), core.now
+            )
             self._send_round(self._round)
 
-    def _may_answer(self) -> bool:
+    def _has_committed_in_term(self) -> bool:
         core = self._core
         return not core.rules.read_own_term or core.journal.term_at(core.commit_index) == core.term
 
-    def _send_round(self, round_: _Round) -> None:
+    def _send_round(self, round_: _ConfirmationRound) -> None:
         round_.sent_at = self._core.now
         if self._core.journal.synced_term == self._core.term and self._core.is_voter:
             round_.confirmed.add(self._core.member_id)
@@ -120,9 +130,10 @@ class Barriers:
         self._finish_if_confirmed()
 
     def confirm(self, peer: str, message: Confirm) -> None:
-        """A leader asks whether its term is still ours. The answer waits for the disk.
+        """Confirm to the leader that its term is still current, once the journal is durable.
 
-        Not for one that hangs, though: the leader asks again with every heartbeat.
+        While the disk is stalled no response is queued, since the leader resends the request on every
+        heartbeat.
         """
         core = self._core
         if core.slow_disk:
@@ -147,28 +158,31 @@ class Barriers:
         for read in round_.reads:
             self._resolve(read, round_.index)
 
-    def _abandon_round(self) -> None:
+    def _abort_round(self) -> None:
         assert self._round is not None
         self._waiting = self._round.reads + self._waiting
         self._round = None
 
-    def _pump_follower(self) -> None:
+    def _advance_follower(self) -> None:
         core = self._core
-        questions = [read for read in self._waiting if read.token is None]
-        for read in questions:
+        remote_reads = [read for read in self._waiting if read.token is None]
+        for read in remote_reads:
             core.answer(read.peer, read.generation, BarrierAnswered(read.question, 0))
-        if questions:
+        if remote_reads:
             self._waiting = [read for read in self._waiting if read.token is not None]
-        if self._waiting and self._asked is None and core.leader is not None:
+        if self._waiting and self._index_request is None and core.leader is not None:
             self._round_id += 1
-            self._asked = _IndexRequest(self._round_id, core.leader, self._waiting)
+            self._index_request = _IndexRequest(self._round_id, core.leader, self._waiting)
             self._waiting = []
             core.send(core.leader, BarrierAsked(self._round_id))
 
     def answered(self, peer: str, message: BarrierAnswered) -> None:
-        if self._asked is None or (self._asked.id, self._asked.leader) != (message.id, peer):
+        if self._index_request is None or (self._index_request.id, self._index_request.leader) != (
+            message.id,
+            peer,
+        ):
             return
-        reads, self._asked = self._asked.reads, None
+        reads, self._index_request = self._index_request.reads, None
         if message.index == 0:
             self._waiting = reads + self._waiting
             return
@@ -182,36 +196,36 @@ class Barriers:
             self._core.finish(read.token, index)
         else:
             self._sequence += 1
-            heapq.heappush(self._behind, _AwaitingApply(index, self._sequence, read))
+            heapq.heappush(self._awaiting_apply, _AwaitingApply(index, self._sequence, read))
 
     def applied(self, index: int) -> None:
         self.applied_index = index
-        while self._behind and self._behind[0].read_index <= index:
-            wanted, _, read = heapq.heappop(self._behind)
-            self._core.finish(read.token, wanted)
+        while self._awaiting_apply and self._awaiting_apply[0].read_index <= index:
+            read_index, _, read = heapq.heappop(self._awaiting_apply)
+            self._core.finish(read.token, read_index)
 
     def forget_question(self, peer: str) -> None:
-        """The link to `peer` closed: its questions and our question to it are void."""
+        """Handle a closed link: drop the read index requests of `peer`, and requeue the one sent to it."""
         self._waiting = [read for read in self._waiting if read.peer != peer]
-        if self._asked is not None and self._asked.leader == peer:
-            self._waiting = self._asked.reads + self._waiting
-            self._asked = None
+        if self._index_request is not None and self._index_request.leader == peer:
+            self._waiting = self._index_request.reads + self._waiting
+            self._index_request = None
 
     def expire(self) -> None:
-        """End the reads whose deadline has passed. Called on ticks, not on every step."""
+        """Fail the reads whose deadline has passed. Called on ticks, not on every step."""
         now = self._core.now
-        self._waiting = self._keep(self._waiting, now)
+        self._waiting = self._drop_expired(self._waiting, now)
         if self._round is not None:
-            self._round.reads = self._keep(self._round.reads, now)
-        if self._asked is not None:
-            self._asked.reads = self._keep(self._asked.reads, now)
-        late = [item for item in self._behind if item.read.deadline <= now]
+            self._round.reads = self._drop_expired(self._round.reads, now)
+        if self._index_request is not None:
+            self._index_request.reads = self._drop_expired(self._index_request.reads, now)
+        late = [item for item in self._awaiting_apply if item.read.deadline <= now]
         if late:
-            self._behind = [item for item in self._behind if item.read.deadline > now]
-            heapq.heapify(self._behind)
-            self._keep([item.read for item in late], now)
+            self._awaiting_apply = [item for item in self._awaiting_apply if item.read.deadline > now]
+            heapq.heapify(self._awaiting_apply)
+            self._drop_expired([item.read for item in late], now)
 
-    def _keep(self, reads: list[_Read], now: float) -> list[_Read]:
+    def _drop_expired(self, reads: list[_Read], now: float) -> list[_Read]:
         if all(read.deadline > now for read in reads):
             return reads
         for read in reads:

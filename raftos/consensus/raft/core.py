@@ -1,9 +1,7 @@
-"""What the parts of a replica share: who we are, who is linked, and what goes out.
+"""The state shared by a replica's components: engine, journal, configuration, links and output.
 
-Elections, proposals and barriers are three separate thoughts about one member. `Core` is the
-ground they stand on: the engine, the journal, the links, and the outbox with its one important
-rule - a message that makes a promise (a vote, an acknowledgement, a confirmation) waits until
-everything it promises is durable.
+Invariant: a vote, acknowledgement or read confirmation is sent only after everything written to the journal
+before it is durable (`Core.send_after_sync`).
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from raftos.errors import RaftosError
 
 
 class Mark(Protocol):
-    """A remembered entry of the log: the configuration in force."""
+    """The latest configuration entry, which the journal retains even after compaction."""
 
     @property
     def index(self) -> int: ...
@@ -31,7 +29,7 @@ class Mark(Protocol):
 
 
 class ReplicaLog(EngineLog, Protocol):
-    """The journal, as the replica uses it: the log plus how much of it is durable."""
+    """The journal as the replica uses it: the log, and how much of it is durable."""
 
     @property
     def mark(self) -> Mark | None: ...
@@ -49,16 +47,16 @@ class ReplicaLog(EngineLog, Protocol):
 
 @dataclass(frozen=True)
 class Timings:
-    """Seconds. An election starts after one to two `election_s` without a word from a leader."""
+    """Raft timeouts in seconds. A follower campaigns after one to two `election_s` without a leader."""
 
     heartbeat_s: float = 0.1
     election_s: float = 0.5
     append_bytes: int = APPEND_BYTES
-    """About how much one append carries; the simulation uses little, to see many messages."""
+    """The approximate size limit of one append. The simulation lowers it to produce more messages."""
 
     @property
     def fallback_s(self) -> float:
-        """A leader that no majority answered for this long steps down."""
+        """The check-quorum timeout: a leader steps down if no quorum has responded for this long."""
         return 2 * self.election_s
 
 
@@ -68,34 +66,34 @@ Frame = tuple[str, int, Message]
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """A snapshot that this member lacks and its leader has."""
+    """A snapshot that the leader offered and that this member needs to download."""
 
     peer: str
     generation: int
     index: int
     term: int
-    """Of the last entry it contains."""
+    """The term of the last entry included in the snapshot."""
     size_bytes: int
 
 
 @dataclass(slots=True)
 class Output:
-    """What the outside has to do after a step: send, apply, tell."""
+    """The work that the driver must do after a step, like etcd's `Ready`."""
 
     frames: list[Frame] = field(default_factory=list)
     committed: list[tuple[int, bytes]] = field(default_factory=list)
-    """(index, command) to apply, in order; the answer comes back through `Replica.applied`."""
+    """Committed (index, command) pairs to apply in order. Report the results with `Replica.applied`."""
     done: list[tuple[Hashable, object]] = field(default_factory=list)
-    """(token, results | read index | error): calls that have ended."""
+    """Completed calls, as (token, results | read index | error)."""
     offers: list[Offer] = field(default_factory=list)
-    """Snapshots to fetch, of which the answer comes back through `Replica.install`."""
+    """Snapshots to download. After restoring one, call `Replica.install`."""
 
     def __bool__(self) -> bool:
         return bool(self.frames or self.committed or self.done or self.offers)
 
 
 class Core:
-    """The ground of one replica. Its parts read it; only the replica changes the time."""
+    """The state shared by one replica's components. Only the replica itself updates `now`."""
 
     def __init__(
         self,
@@ -106,7 +104,7 @@ class Core:
         random: Random,
         rules: Rules,
     ) -> None:
-        """`first` is in force as long as the log has no configuration of its own."""
+        """`first` is the initial configuration, used until the log contains one."""
         self.member_id = member_id
         self.journal = journal
         self.timings = timings
@@ -121,25 +119,25 @@ class Core:
         self._first = first
         self._configure()
         self.snapshot: tuple[int, int, int] | None = None
-        """(index, its term, bytes) of the newest snapshot on this member's disk."""
+        """(last index, last term, size in bytes) of the newest snapshot on this member's disk."""
         self.offered_index = 0
-        """The end of the furthest snapshot that was offered: so far is agreed on, whatever this log has."""
+        """The highest index of any snapshot offered. It is committed, even if the local log is shorter."""
         self.announced_index = 0
-        """The highest commit index that a leader sent. Only for status: this log may lack it."""
+        """The highest commit index received from a leader. For status only: the local log may be shorter."""
         self.expelled: str | None = None
-        """Why this member does not belong to the cluster any more, or None."""
+        """The error message to stop with if this member was removed from the cluster, else None."""
         self.leader: str | None = None
-        """The leader this member can reach now: itself, or a linked peer it hears from."""
+        """The currently reachable leader: this member, or a connected peer with a recent heartbeat."""
         self.trouble: str | None = None
-        """Why this member cannot keep its promises (disk full), or None."""
+        """Why this member cannot persist or apply entries (such as a full disk), or None."""
         self.slow_disk = False
-        """Whether the present write has taken longer than an election timeout."""
+        """Whether the journal write in progress has taken longer than an election timeout."""
         self._held: deque[tuple[int, str, int, Message]] = deque()
 
-    # Who belongs to the cluster. The newest configuration of the log is in force, agreed on or not yet.
+    # Membership. The latest configuration in the log takes effect even before it is committed.
 
     def adopt(self) -> None:
-        """Take over the configuration that the log has come to by now, if it is another one."""
+        """Switch to the log's latest configuration, if that has changed."""
         if self.journal.mark != self._mark:
             self._configure()
             self.engine.configure(self.now, self.others, self.learners)
@@ -148,16 +146,16 @@ class Core:
         mark = self.journal.mark
         self.configuration = configuration = decode(mark.payload) if mark else self._first
         self.configuration_index = mark.index if mark else 0
-        """Where in the log the configuration in force is; 0 for the first."""
+        """The log index of the current configuration; 0 for the initial one."""
         self.voters = configuration.voters
         self.others = tuple(voter for voter in self.voters if voter != self.member_id)
-        """The other voters: whose votes and confirmations are asked for, and count."""
+        """The voters other than this member. Only they are sent vote requests and read confirmations."""
         self.learners = tuple(each for each in configuration.learners if each != self.member_id)
         self.followers = frozenset((*self.others, *self.learners))
-        """Everybody else who is sent the log."""
+        """All other members, voters and learners, to which a leader replicates the log."""
         self.majority = len(self.voters) // 2 + 1
         self.is_voter = self.member_id in self.voters
-        self._away = frozenset(configuration.removed)
+        self._removed_ids = frozenset(configuration.removed)
         self._mark = mark
 
     @property
@@ -165,8 +163,8 @@ class Core:
         return self.configuration_index <= self.commit_index
 
     def is_gone(self, peer: str) -> bool:
-        """Whether a peer was removed for good: as long as that is not agreed on, it is a peer still."""
-        return peer in self._away and self.is_configuration_agreed
+        """Whether the removal of `peer` is committed. Until then it is still treated as a peer."""
+        return peer in self._removed_ids and self.is_configuration_agreed
 
     @property
     def term(self) -> int:
@@ -182,7 +180,7 @@ class Core:
 
     @property
     def commit_index(self) -> int:
-        """The commit index as far as this member may act on it: never past its own durable log."""
+        """The commit index that this member may act on, capped at the end of its durable log."""
         if not self.rules.durable_first:
             return min(self.engine.commit_index, self.journal.last_index)
         return min(self.engine.commit_index, self.journal.synced_index)
@@ -196,13 +194,13 @@ class Core:
         self.connected = tuple(sorted(self.links))
 
     def send(self, peer: str, message: Message) -> None:
-        """Send now, on the present link; without a link the message is dropped."""
+        """Send a message on the current link to `peer`, or drop it if there is no link."""
         generation = self.links.get(peer)
         if generation is not None:
             self.output.frames.append((peer, generation, message))
 
     def answer(self, peer: str, generation: int, message: Message) -> None:
-        """Answer on the link of the question. Over a later one the peer may count its questions anew."""
+        """Send a response only on the link of its request, since a reconnected peer may reuse request ids."""
         if self.links.get(peer) == generation:
             self.output.frames.append((peer, generation, message))
 
@@ -212,7 +210,7 @@ class Core:
             self.send(peer, message)
 
     def promise(self, peer: str, message: Message) -> None:
-        """Send once everything written so far is durable, if the link is still the same."""
+        """Send a message once everything written so far is durable, unless the link changes first."""
         if not self.rules.durable_first or self.journal.synced_position >= self.journal.position:
             self.send(peer, message)
             return
@@ -221,7 +219,7 @@ class Core:
             self._held.append((self.journal.position, peer, generation, message))
 
     def release(self) -> None:
-        """Send the promises that have become durable."""
+        """Send the held messages whose journal writes are now durable."""
         while self._held and self._held[0][0] <= self.journal.synced_position:
             _, peer, generation, message = self._held.popleft()
             if self.links.get(peer) == generation:

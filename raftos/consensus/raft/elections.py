@@ -1,18 +1,18 @@
-"""When to campaign, and whether to encourage others to.
+"""The election timer, pre-vote (thesis section 9.6) and vote counting.
 
-PySyncObj campaigns on a timer. Here the timer starts a **pre-vote** instead (thesis section 9.6):
-would a majority vote for me in the next term? Only then does the engine raise the term.
+PySyncObj would campaign whenever its timer fires. Here the timer starts a pre-vote instead, and the engine
+raises the term only if a quorum would vote for this member in the next term.
 
-    waiting --(no leader heard for 1..2 election_s, or its link closed)--> asking
-    asking  --(majority says yes)--> campaign: term + 1, real votes, which wait for the disk
-    asking  --(a leader is heard, unless it has just told us to; or a peer asks with a higher id)--> waiting
+    follower      --(no heartbeat for 1..2 election_s, or the leader's link closed)--> pre-candidate
+    pre-candidate --(a quorum grants the pre-vote)--> candidate: term + 1; real votes wait for the disk
+    pre-candidate --(a heartbeat, except in a transfer; or granting a higher id's pre-vote)--> follower
 
-Only voters ask, and only their answers count. Everybody answers, learners too: a learner may have been made a
-voter by an entry that it has not seen yet.
+Only voters start a pre-vote, and only their responses count. Learners respond too, because a learner may have
+been promoted by an entry that it has not received yet.
 
-A member says yes if it hears no live leader (or the question is marked as a transfer), the asker's
-log is at least as up to date, and the term asked for is higher than its own. Two members that ask
-at the same moment would split the votes: the one with the lower id gives way.
+A member grants a pre-vote if it has no live leader (or the request is marked as a transfer), the sender's log
+is at least as up to date as its own, and the requested term is higher than its own. To avoid a split vote
+between simultaneous pre-candidates, the one with the lower id withdraws.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from raftos.consensus.raft.core import Core
 from raftos.consensus.raft.messages import PreVote, PreVoteAnswer, TimeoutNow, VoteGranted, VoteRequest
 
 _LOST_LEADER_S = 0.02
-"""After the leader's link closed: at most this long before the first pre-vote."""
+"""The maximum random delay between losing the link to the leader and the first pre-vote."""
 _RETRIES_S = (0.03, 0.06, 0.12, 0.25)
-"""Spacing of the first pre-votes after a lost link; later ones follow the election timeout."""
+"""Backoff between the first pre-votes after losing the leader. Later ones use the election timeout."""
 
 
 class Elections:
@@ -33,30 +33,30 @@ class Elections:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._asked_term = self._question = 0
-        self._asked_at = -math.inf
-        self._granted: set[str] = set()
+        self._pre_vote_term = self._question = 0
+        self._pre_vote_at = -math.inf
+        self._pre_votes: set[str] = set()
         self._transfer = False
         self._votes: set[str] = set()
         self._electorate = core.configuration
-        """The configuration in force when the votes were asked for."""
+        """The configuration at the start of the current campaign."""
         self._attempts = 0
         self.heard_at = -math.inf
-        """When a leader of this term was last heard."""
+        """The time of the last message from the current term's leader."""
         self._due = core.now + (0.2 + core.random.random()) * core.timings.election_s
 
     def heard_leader(self) -> None:
-        """An append of the present leader arrived: it lives."""
+        """Reset the election timer after a message from the current leader."""
         self.heard_at = self._core.now
-        if not self._transfer or self._core.now - self._asked_at >= self._core.timings.election_s:
-            # In a transfer the leader lives and its heartbeats go on: they must not undo its own order, until
-            # it has long been given up.
-            self._granted.clear()
+        if not self._transfer or self._core.now - self._pre_vote_at >= self._core.timings.election_s:
+            # During a leadership transfer the old leader still sends heartbeats. They must not cancel the
+            # pre-vote that it requested, unless that pre-vote is an election timeout old.
+            self._pre_votes.clear()
         self._attempts = 0
-        self._postpone()
+        self._reset_timer()
 
     def lost_leader(self) -> None:
-        """The leader's link closed: ask at once, without waiting for the timeout."""
+        """Schedule a pre-vote almost immediately, because the leader disconnected or stepped down."""
         self.heard_at = -math.inf
         self._attempts = 0
         self._due = self._core.now + self._core.random.random() * _LOST_LEADER_S
@@ -64,11 +64,11 @@ class Elections:
     def tick(self) -> None:
         core = self._core
         if core.is_leader or not core.fit_to_lead or not core.is_voter:
-            self._postpone()
+            self._reset_timer()
         elif core.now >= self._due:
             self._ask(transfer=False)
 
-    def _postpone(self) -> None:
+    def _reset_timer(self) -> None:
         self._due = self._core.now + (1 + self._core.random.random()) * self._core.timings.election_s
 
     def _ask(self, *, transfer: bool) -> None:
@@ -76,13 +76,13 @@ class Elections:
         self._schedule_retry()
         if sum(voter in core.links for voter in core.others) + 1 < core.majority:
             return
-        self._asked_term, self._transfer, self._granted = core.term + 1, transfer, {core.member_id}
+        self._pre_vote_term, self._transfer, self._pre_votes = core.term + 1, transfer, {core.member_id}
         self._question += 1
-        self._asked_at = core.now
+        self._pre_vote_at = core.now
         if core.rules.pre_vote:
             last_index, last_term = core.journal.last_index, core.journal.last_term
-            core.broadcast(PreVote(self._asked_term, last_index, last_term, transfer, self._question))
-            self._campaign_if_wanted()
+            core.broadcast(PreVote(self._pre_vote_term, last_index, last_term, transfer, self._question))
+            self._campaign_if_quorum()
         else:
             self._campaign()
 
@@ -95,35 +95,35 @@ class Elections:
         self._attempts += 1
         self._due = core.now + wait
 
-    def _campaign_if_wanted(self) -> None:
-        if len(self._granted) >= self._core.majority:
+    def _campaign_if_quorum(self) -> None:
+        if len(self._pre_votes) >= self._core.majority:
             self._campaign()
 
     def _campaign(self) -> None:
         core = self._core
-        self._granted.clear()
+        self._pre_votes.clear()
         self._votes, self._electorate = set(), core.configuration
         self._due = core.now + (0.5 + core.random.random()) * core.timings.election_s
         core.engine.campaign(core.now)
 
     def asked(self, peer: str, question: PreVote) -> None:
-        """Answer a pre-vote; nothing about this member's term or vote changes."""
+        """Respond to a pre-vote request, without changing this member's term or vote."""
         granted = self._would_vote(question)
-        if granted and self._granted and peer > self._core.member_id:
-            self._granted.clear()
-        if granted and not self._granted:
+        if granted and self._pre_votes and peer > self._core.member_id:
+            self._pre_votes.clear()
+        if granted and not self._pre_votes:
             self._due = max(self._due, self._core.now + 0.2 * self._core.timings.election_s)
         self._core.promise(peer, PreVoteAnswer(question.term, granted, self._core.term, question.question))
 
-    def _would_vote(self, question: PreVote) -> bool:
+    def _would_vote(self, request: PreVote) -> bool:
         core = self._core
-        if question.term <= core.term or (self.hears_leader and not question.transfer):
+        if request.term <= core.term or (self.hears_leader and not request.transfer):
             return False
-        return (question.last_term, question.last_index) >= (core.journal.last_term, core.journal.last_index)
+        return (request.last_term, request.last_index) >= (core.journal.last_term, core.journal.last_index)
 
     @property
     def hears_leader(self) -> bool:
-        """Whether this member leads, or heard a leader within one election timeout."""
+        """Whether this member is the leader, or had a message from one within an election timeout."""
         core = self._core
         return core.is_leader or core.now - self.heard_at < core.timings.election_s
 
@@ -131,30 +131,31 @@ class Elections:
         core = self._core
         if answer.current_term > core.term:
             core.engine.observe_term(core.now, answer.current_term)
-            self._granted.clear()
-        elif answer.granted and self._granted and self._is_asked(answer):
+            self._pre_votes.clear()
+        elif answer.granted and self._pre_votes and self._is_current_round(answer):
             if peer in core.others:
-                self._granted.add(peer)
-            self._campaign_if_wanted()
+                self._pre_votes.add(peer)
+            self._campaign_if_quorum()
 
-    def _is_asked(self, answer: PreVoteAnswer) -> bool:
-        """Whether it answers the present question; an earlier one may have been granted for a transfer."""
+    def _is_current_round(self, response: PreVoteAnswer) -> bool:
+        """Whether a response belongs to the current round. An earlier one may have been for a transfer."""
         core = self._core
-        is_present = answer.question == self._question or not core.rules.answer_once
-        return is_present and answer.term == self._asked_term == core.term + 1
+        is_present = response.question == self._question or not core.rules.answer_once
+        return is_present and response.term == self._pre_vote_term == core.term + 1
 
     def requested(self, peer: str, request: VoteRequest) -> None:
-        """A real request: the engine decides, and its answer waits for the disk."""
+        """Pass a vote request to the engine, which responds once its vote is durable."""
         core = self._core
         if request.term > core.term:
-            self._granted.clear()
-            self._postpone()
+            self._pre_votes.clear()
+            self._reset_timer()
         core.engine.vote_requested(core.now, peer, request)
 
     def granted(self, peer: str, vote: VoteGranted) -> None:
-        """Count each voter once, and no learner: PySyncObj counts messages.
+        """Count a vote, once per voter and never from a learner. PySyncObj itself only counts messages.
 
-        None once a snapshot has brought another configuration, of which those counted may be no members.
+        Votes are ignored if a snapshot changed the configuration during the campaign, because those counted
+        so far may not be members any more.
         """
         core = self._core
         if peer not in core.others or peer in self._votes or core.configuration is not self._electorate:
@@ -164,7 +165,7 @@ class Elections:
             core.engine.vote_granted(core.now, peer, vote)
 
     def timeout_now(self, peer: str, message: TimeoutNow) -> None:
-        """The leader hands over: ask at once, marked so that the others do not protect the leader."""
+        """Start a pre-vote at the leader's request, marked as a transfer so that voters grant it anyway."""
         core = self._core
         if message.term == core.term and peer == core.leader and core.fit_to_lead and core.is_voter:
             self._ask(transfer=True)

@@ -1,24 +1,24 @@
-"""PySyncObj behind one door: the only file that touches it.
+"""The adapter around PySyncObj, and the only module that imports it.
 
-The engine keeps PySyncObj's Raft core - log matching, vote counting, the commit rule - and
-replaces everything around it: clock, codec, journal, transport, serializer, randomness, elections'
-timing, and the loop that sends appends (`replication.py`). It reads no clock (the caller says what
-time it is), does no I/O, and never sees an exception from an apply: its one replicated method does
-nothing, because the replica hands committed entries over from the journal.
+The engine uses PySyncObj's Raft core (log matching, vote counting, the commit rule) and replaces everything
+else: clock, codec, journal, transport, serializer, randomness, election timing and the loop that sends
+appends (`replication.py`). The caller passes in the time, and the engine does no I/O. Errors from the state
+machine never reach PySyncObj: its one replicated method is a no-op, and the replica reads committed entries
+from the journal itself.
 
-Seams, all in one place and each checked by a test (`PRIVATE_NAMES`, `MODULE_NAMES`). The findings
-are listed in docs/decisions/pysyncobj.md.
+These PySyncObj internals are used, and a test checks that each exists (`PRIVATE_NAMES`, `MODULE_NAMES`). The
+PySyncObj findings are listed in docs/decisions/pysyncobj.md.
 
     pysyncobj.syncobj.createJournal, .Serializer, .pickle, .monotonicTime, .random,
-    .PIPE_NOTIFIER_ENABLED          looked up in the module when used, so replaceable here
-    _SyncObj__raftNextIndex         an acknowledgement may not move it back            (finding 1)
+    .PIPE_NOTIFIER_ENABLED          module globals, looked up on each use and replaced here
+    _SyncObj__raftNextIndex         an acknowledgement must not lower it               (finding 1)
     _SyncObj__raftElectionDeadline  the replica decides when to campaign               (finding 6)
-    _SyncObj__sendAppendEntries     the replica knows what each follower can take, and sends it
+    _SyncObj__sendAppendEntries     the replica sends appends, with flow control
     _SyncObj__newAppendEntriesTime  when the next heartbeat is due
-    _SyncObj__raftLastApplied       applied state survives a restart in SQLite
-    _SyncObj__raftCommitIndex       what a snapshot holds is committed
+    _SyncObj__raftLastApplied       the applied state is in SQLite and survives a restart
+    _SyncObj__raftCommitIndex       raised when a snapshot is installed
     _SyncObj__otherNodes, .__readonlyNodes, .__raftMatchIndex, .__lastResponseTime
-                                    the configuration in force is set, never added to   (findings 21 to 24)
+                                    the configuration is replaced as a whole           (findings 21 to 24)
     _RAFT_STATE, _getLeader, _onTick, _poller, _applyCommand, _checkCommandsToApply
 """
 
@@ -72,14 +72,14 @@ MODULE_NAMES = (
 )
 
 APPEND_BYTES = 4 * 2**20
-"""About how much one append carries, and how much of the log PySyncObj sees in one look.
+"""The approximate size limit of one append, and PySyncObj's batch size.
 
-It cuts larger entries into `transmission` pieces, wrongly (finding 19).
+PySyncObj would split larger entries into `transmission` pieces, incorrectly (PySyncObj finding 19).
 """
 MAX_APPEND_ENTRIES = 2_000
-"""And so many entries at most: reading each costs 10 us, and the event loop has others to serve."""
+"""Maximum entries per append. Reading one costs about 10 us, during which the event loop is blocked."""
 MAX_ENTRY_BYTES = APPEND_BYTES // 2
-"""No log entry is larger: an append carries one at least."""
+"""The size limit of a log entry, chosen so that any entry fits into one append."""
 
 _NO_OP = bytes((NO_OP,))
 _clock = SimpleNamespace(now=0.0)
@@ -117,7 +117,7 @@ class _Codec:
 
 
 class _NoSerializer:
-    """Replaces PySyncObj's snapshots: there is nothing to load, to send or to write."""
+    """A no-op serializer that disables PySyncObj's own snapshots."""
 
     def __init__(self, *_: object) -> None: ...
 
@@ -130,26 +130,26 @@ class _NoSerializer:
 
 
 class _Node(str, Node):  # type: ignore[misc]  # PySyncObj has no types
-    """A member under PySyncObj's name for it: as a string it is hashed and compared without Python code."""
+    """A PySyncObj node that is also a `str`, so that hashing and comparison run in C."""
 
     __slots__ = ()
     id = property(attrgetter("_id"))
 
 
-_NOBODY = _Node("")
+_NO_NODE = _Node("")
 
 
 class _JournalAdapter:
-    """The journal under PySyncObj's names; its positions count from the first entry it may ask about.
+    """Presents the journal through PySyncObj's journal interface.
 
-    That is the entry before the log's first, of which only the term is known: a snapshot ends with it.
-    PySyncObj wants to know of entries where they are and of which term, never what is in them: it counts
-    on them, and what it applies does nothing. So it is given no commands.
+    Position 0 is the entry before the log's first: the snapshot's last entry, of which only the term is
+    known. PySyncObj needs only the index and term of entries, since applying them is a no-op, so the adapter
+    returns no payloads.
     """
 
     def __init__(self, log: EngineLog, committed: int) -> None:
         self.committed = committed
-        """The commit index: PySyncObj tells its journal of every change."""
+        """The commit index, which PySyncObj updates through `setRaftCommitIndex`."""
         self._log = log
 
     @property
@@ -160,15 +160,15 @@ class _JournalAdapter:
         return self._log.last_index - self._first + 1
 
     def __getitem__(self, item: int | slice) -> Any:
-        # PySyncObj asks for single entries, dozens of times a turn, only to know where the log ends
-        # and begins.
+        # Fast path: PySyncObj reads single entries dozens of times per step, only to find the log's first and
+        # last index.
         if item == -1:
             return b"", self._log.last_index, self._log.last_term
         first = self._first
         if isinstance(item, int):
             return b"", first + item, self._log.term_at(first + item)
         start = first + (item.start or 0)
-        # An open range is asked for by a follower: is the entry there, and is there anything behind it?
+        # A follower reads an open range only to see whether an entry exists and has a successor.
         stop = start + 2 if item.stop is None else min(first + item.stop, start + MAX_APPEND_ENTRIES)
         last = self._log.last_index
         return [(_NO_OP, index, self._log.term_at(index)) for index in range(start, min(stop, last + 1))]
@@ -203,9 +203,9 @@ Send = Callable[[str, Message], None]
 
 
 class _Outbox(Transport):  # type: ignore[misc]  # PySyncObj has no types
-    """PySyncObj's transport: turns its dictionaries into messages and hands them to the replica.
+    """PySyncObj's transport: converts its dictionaries into messages and passes them to the replica.
 
-    Appends do not come this way: the replica makes them (`replication.py`).
+    Appends bypass this class, because `replication.py` builds them.
     """
 
     def __init__(self, send: Send) -> None:
@@ -220,7 +220,7 @@ class _Outbox(Transport):  # type: ignore[misc]  # PySyncObj has no types
 
 
 _OUTGOING: dict[str, Callable[[dict[str, Any]], Message]] = {
-    # The replica writes its own term over the 0: PySyncObj's answer carries none (finding 3).
+    # PySyncObj's response has no term, so the replica replaces the 0 (PySyncObj finding 3).
     "next_node_idx": lambda m: Acknowledged(0, m["next_node_idx"], m["success"], m["reset"]),
     "request_vote": lambda m: VoteRequest(m["term"], m["last_log_index"], m["last_log_term"]),
     "response_vote": lambda m: VoteGranted(m["term"]),
@@ -228,7 +228,7 @@ _OUTGOING: dict[str, Callable[[dict[str, Any]], Message]] = {
 
 
 class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
-    """One member's Raft core. Every call says what time it is and returns at once."""
+    """One member's PySyncObj instance. No method blocks, and the caller supplies the current time."""
 
     _SyncObj__newAppendEntriesTime: float
     _SyncObj__raftCommitIndex: int
@@ -271,17 +271,17 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         super().__init__(_Node(member_id), [], conf, transport=self._outbox)
         self._SyncObj__raftLastApplied = committed
         self._poller = SimpleNamespace(poll=lambda _: None)
-        self._hold_elections()
+        self._disable_election_timer()
 
     @replicated  # type: ignore[untyped-decorator]  # PySyncObj has no types
     def hand_over(self, payload: bytes) -> None:
-        """The one replicated method. It does nothing: the replica reads committed entries itself."""
+        """Do nothing. PySyncObj needs a replicated method, but the replica applies entries itself."""
 
     def configure(self, now: float, voters: Iterable[str], learners: Iterable[str]) -> None:
-        """Who, besides this member, counts, and who is only sent the log.
+        """Set the other voters and the learners, retaining the progress of members that remain.
 
-        PySyncObj's own commands of membership are never used: they are pickled, applied again after a
-        restart, and a promoted learner counts without ever voting. What it knows of a member it keeps.
+        PySyncObj's own membership commands are not used: they are pickled, they are applied again after a
+        restart, and a promoted learner counts towards the quorum without ever voting.
         """
         others = {self._node(voter) for voter in voters}
         readers = {self._node(learner) for learner in learners}
@@ -309,16 +309,16 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         self._outbox._onNodeDisconnected(self._node(peer))
 
     def tick(self, now: float) -> None:
-        """Commit, step down, send a heartbeat where it is due. Never campaigns by itself."""
+        """Advance the commit index, check the quorum and send heartbeats if due. Never starts an election."""
         _clock.now = now
         self._onTick(0)
 
     def campaign(self, now: float) -> None:
-        """Raise the term and ask for votes. Only after a majority said in a pre-vote that it would vote."""
+        """Increment the term and request votes. Call only after winning a pre-vote."""
         _clock.now = now
         self._SyncObj__raftElectionDeadline = -math.inf
         self._onTick(0)
-        self._hold_elections()
+        self._disable_election_timer()
 
     def propose(self, now: float, payload: bytes) -> int:
         """Append an entry as the leader and send it; returns its index."""
@@ -329,9 +329,10 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         return self._log.last_index
 
     def append_as_leader(self, now: float, command: bytes, adopt: Callable[[], None]) -> int:
-        """Append a command that PySyncObj does not know, and send it; returns its index.
+        """Append and replicate a command that PySyncObj does not interpret, and return its index.
 
-        `adopt` is called between the two: who is sent a configuration is for that configuration to say.
+        `adopt` is called between appending and sending, so that a configuration entry is sent to the members
+        of the new configuration.
         """
         _clock.now = now
         self._log.append(command, self._log.last_index + 1, self._log.term)
@@ -340,16 +341,16 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         return self._log.last_index
 
     def installed(self, index: int) -> None:
-        """A snapshot that ends at `index` was installed: what it holds is committed and applied."""
+        """Raise the commit index and the applied index to `index`, after a snapshot was installed."""
         self._SyncObj__raftCommitIndex = max(self._SyncObj__raftCommitIndex, index)
         self._journal.committed = self._SyncObj__raftCommitIndex
         self._SyncObj__raftLastApplied = max(self._SyncObj__raftLastApplied, index)
 
     def observe_term(self, now: float, term: int) -> None:
-        """A higher term exists: move to it as a follower that has not voted."""
+        """Move to the higher `term` as a follower that has not voted."""
         self._deliver(
             now,
-            _NOBODY,
+            _NO_NODE,
             {"type": "request_vote", "term": term, "last_log_term": -1, "last_log_index": -1},
         )
 
@@ -415,18 +416,18 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
     def _deliver(self, now: float, node: Node, message: dict[str, Any]) -> None:
         _clock.now = now
         self._outbox._onMessageReceived(node, message)
-        self._hold_elections()
+        self._disable_election_timer()
 
     def next_index(self, peer: str) -> int:
-        """The first index to send to `peer` next."""
+        """The index of the next entry to send to `peer` (Raft's nextIndex)."""
         return int(self._SyncObj__raftNextIndex.get(self._node(peer), self._log.last_index + 1))
 
     def sent(self, peer: str, last_index: int) -> None:
-        """`peer` was sent all entries up to `last_index`."""
+        """Record that `peer` was sent all entries up to `last_index`."""
         self._SyncObj__raftNextIndex[self._node(peer)] = last_index + 1
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802 - PySyncObj's name
-        """In place of PySyncObj's own, which sends a follower all that it lacks, or spins (finding 18)."""
+        """Replace PySyncObj's send loop, which has no flow control and can spin (PySyncObj finding 18)."""
         self._SyncObj__newAppendEntriesTime = _clock.now + self._heartbeat_s
         self._send_appends()
 
@@ -434,11 +435,11 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         self.is_leader = state == so._RAFT_STATE.LEADER
         self.is_candidate = state == so._RAFT_STATE.CANDIDATE
 
-    def _hold_elections(self) -> None:
+    def _disable_election_timer(self) -> None:
         self._SyncObj__raftElectionDeadline = math.inf
 
 
-def _install_seams() -> None:
+def _patch_pysyncobj() -> None:
     so.Serializer = _NoSerializer
     so.pickle = _Codec
     so.monotonicTime = lambda: _clock.now
@@ -446,4 +447,4 @@ def _install_seams() -> None:
     so.PIPE_NOTIFIER_ENABLED = False
 
 
-_install_seams()
+_patch_pysyncobj()

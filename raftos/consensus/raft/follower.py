@@ -1,8 +1,12 @@
-"""The follower role: accepts appends from the leader and acknowledges them.
+"""The follower role: accepts appends and snapshots from the leader and acknowledges them.
 
-Every append passes the guard, then PySyncObj, which answers through `FollowerRole.send`; the answer says no
-more than the message proved, carries this member's term, and waits for the disk. What the leader has
-trimmed comes as a snapshot: it is offered, fetched by the outside in its own time, and `installed` here.
+An append passes through the guard to PySyncObj, which responds through `FollowerRole.send`. The response
+acknowledges only what the append proved to match, carries this member's term, and is sent after the journal
+is synced.
+
+Entries that the leader has compacted arrive as a snapshot: `handle_snapshot_offer` queues the offer, the
+snapshot manager downloads and restores the file in the background, and `installed` then resets the log and
+acknowledges.
 """
 
 from __future__ import annotations
@@ -14,7 +18,7 @@ from raftos.consensus.raft.messages import Acknowledged, Append, Message, Snapsh
 
 
 class FollowerRole:
-    """What one member does with what leaders send. On a leader it is silent."""
+    """Handles the appends and snapshot offers that a member receives. Idle on the leader."""
 
     def __init__(self, core: Core, elections: Elections) -> None:
         self._core = core
@@ -23,13 +27,13 @@ class FollowerRole:
         self._last_acknowledged: tuple[str, int | None, Acknowledged] | None = None
         self._acknowledged_at = core.now
         self.watching = False
-        """Whether somebody here waits for news; the leader learns it from the next acknowledgement."""
+        """Whether this member has watchers. The next acknowledgement reports this to the leader."""
 
     def send(self, peer: str, message: Message) -> None:
-        """PySyncObj asks for votes, grants one or acknowledges: promises wait for the disk."""
+        """Send a vote request, vote or acknowledgement from PySyncObj, once the journal is durable."""
         if isinstance(message, Acknowledged):
             message = self._acknowledgement(message)
-            if self._says_nothing_new(peer, message):
+            if self._is_duplicate(peer, message):
                 return
         self._core.promise(peer, message)
 
@@ -39,12 +43,12 @@ class FollowerRole:
             next_index = self._acknowledge_to + 1
         return Acknowledged(self._core.term, next_index, message.success, message.reset, self.watching)
 
-    def _says_nothing_new(self, peer: str, message: Acknowledged) -> bool:
-        """Whether this leader was told the same on this link less than half a heartbeat ago.
+    def _is_duplicate(self, peer: str, message: Acknowledged) -> bool:
+        """Whether an identical acknowledgement went out on this link within half a heartbeat interval.
 
-        After each commit a leader sends its new commit index around; answering that would double
-        the messages of a quiet cluster. Heartbeats are further apart, so they are answered - unless the
-        disk hangs, and with it all answers: then there must not be more of them every time.
+        The leader broadcasts each new commit index, and acknowledging that would double the messages of a
+        quiet cluster. Heartbeats are further apart, so they are acknowledged, except while the disk is
+        stalled: duplicates would then pile up behind the sync.
         """
         core = self._core
         same = (peer, core.links.get(peer), message)
@@ -70,16 +74,16 @@ class FollowerRole:
         self._elections.heard_leader()
 
     def receives(self, peer: str) -> None:
-        """Bytes of something large arrive from the leader: it lives, though the message is not here yet."""
+        """Treat a partly received large message from the leader as a heartbeat."""
         core = self._core
         if peer == core.engine.leader and not core.is_leader:
             self._elections.heard_leader()
             self._repeat_acknowledgement(peer)
 
     def _repeat_acknowledgement(self, peer: str) -> None:
-        """So that the leader hears this member too, which has nothing new to acknowledge as yet.
+        """Resend the last acknowledgement, so that the leader knows that this follower is alive.
 
-        Only a success may be said twice: a rejection would have the leader search for common ground again.
+        Only a success is resent. A repeated rejection would make the leader probe for the match index again.
         """
         core, last = self._core, self._last_acknowledged
         if last is None or core.now - self._acknowledged_at < core.timings.heartbeat_s:
@@ -97,13 +101,13 @@ class FollowerRole:
     # Snapshots.
 
     def offered(self, peer: str, offer: SnapshotOffered) -> None:
-        """Fetch what this member lacks; what it has already it acknowledges."""
+        """Queue the download of an offered snapshot, or acknowledge it if its index is already committed."""
         core = self._core
         if offer.term < core.term:
             core.promise(peer, StaleTerm(core.term))
             return
         if offer.term > core.term or core.is_leader:
-            return  # The next heartbeat settles who leads; the offer comes again.
+            return  # The next heartbeat updates the term and leader, and the offer is repeated.
         if offer.index <= core.engine.commit_index:
             self._acknowledge(peer, offer.index)
         else:
@@ -117,7 +121,10 @@ class FollowerRole:
         self._core.promise(peer, Acknowledged(self._core.term, index + 1, True, True, self.watching))
 
     def installed(self, index: int, term: int, mark: bytes | None) -> None:
-        """The state is now that of the snapshot: the log begins after it, or goes on where it matches."""
+        """Reset the log to a restored snapshot, and acknowledge its index to the leader.
+
+        Later entries are retained if the log has the snapshot's last entry with the same term.
+        """
         core = self._core
         core.journal.install(index, term, mark)
         core.engine.installed(index)

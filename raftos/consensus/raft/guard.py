@@ -1,22 +1,21 @@
-"""The guard decides, for every message, what PySyncObj may see of it.
+"""Safety checks that filter and rewrite messages before PySyncObj sees them.
 
-PySyncObj trusts its peers and its own bookkeeping more than Raft allows. The guard holds the
-repairs as pure functions over plain values: no I/O, no clock, no engine. Each rule is named in
-`Rules`, and the simulation can leave one out to show that it is needed; the shipped program never
-does. The numbers are those of the findings the rules answer.
+PySyncObj trusts its peers and its own bookkeeping more than Raft allows. The fixes here are pure functions.
+Each has a flag in `Rules`, so that the simulation can disable it and show that it is needed; in production
+all are enabled. The numbers are the PySyncObj findings in docs/decisions/pysyncobj.md.
 
-    rule                 without it
-    keep_next_index   1  an acknowledgement moves the send position back: entries travel twice
-    trim_held         2  a follower drops matching entries it has promised to keep
-    match_term        3  an acknowledgement of an earlier term counts in this one
-    durable_first     4  an acknowledgement or vote outruns the disk (27: the leader's own count)
-    pre_vote          6  a returning member deposes a healthy leader, term after term
-    members_only     20  an answer of somebody who is no member any more fails in every turn
-    one_change_at_a_time 21  two configurations under way decide without a common majority
-    answer_once       -  a late answer to an earlier pre-vote counts, and deposes a healthy leader
-    read_own_term     -  a new leader answers a read before it knows what is committed
-    read_new_round    -  a read joins a confirmation that was sent before the read began
-    read_match_term   -  a confirmation of another term counts for a deposed leader
+    rule                 failure without it
+    keep_next_index   1  an acknowledgement lowers nextIndex, so entries are sent twice
+    trim_held         2  a follower truncates matching entries that it has acknowledged
+    match_term        3  an acknowledgement from an earlier term counts in the current one
+    durable_first     4  an acknowledgement or vote is sent before the sync (27: the leader counts itself)
+    pre_vote          6  a rejoining member repeatedly deposes a healthy leader
+    members_only     20  a response from a removed member makes every tick raise
+    one_change_at_a_time 21  two uncommitted configurations have disjoint quorums
+    answer_once       -  a late response to an earlier pre-vote counts, and deposes a healthy leader
+    read_own_term     -  a new leader serves a read before it knows the commit index
+    read_new_round    -  a read joins a confirmation round that started before the read
+    read_match_term   -  a follower in another term confirms a deposed leader
 """
 
 from __future__ import annotations
@@ -32,13 +31,13 @@ FIRST_INDEX = 1
 """The index of the first entry of every log: a no-op of term 0, the same on all members."""
 
 REGULAR, NO_OP = 0, 1
-"""The kinds of log commands this version knows: the first byte of each command."""
+"""The types of log commands that this version knows. The type is a command's first byte."""
 _KINDS = frozenset((REGULAR, NO_OP, CONFIGURATION))
 
 
 @dataclass(frozen=True)
 class Rules:
-    """Which repairs are on. All of them, except where the simulation proves that one is needed."""
+    """Flags for the safety fixes. Only the simulation disables one, to prove that it is needed."""
 
     keep_next_index: bool = True
     trim_held: bool = True
@@ -54,7 +53,7 @@ class Rules:
 
 
 class Log(Protocol):
-    """What the guard needs to know of the log."""
+    """The part of the log interface that the guard reads."""
 
     @property
     def first_index(self) -> int: ...
@@ -65,20 +64,20 @@ class Log(Protocol):
 
 
 class SafetyViolation(Exception):
-    """The cluster asked this member to break a promise. It has to stop; going on would lose data."""
+    """A message contradicts a committed entry. The member must stop, or it would lose data."""
 
 
 @dataclass(frozen=True)
 class Admitted:
-    """An append that PySyncObj may see, and how far its answer may acknowledge."""
+    """An append that is safe to pass to PySyncObj, and a limit for its acknowledgement."""
 
     append: Append
     acknowledge_to: int | None = None
-    """The last index the answer may name, or None: what PySyncObj says is right."""
+    """The last index that the response may acknowledge, or None to use PySyncObj's value."""
 
 
 def well_formed(append: Append) -> bool:
-    """Whether the entries are consecutive, in order of term and of kinds this version can read."""
+    """Whether an append's entries are consecutive, have non-decreasing terms and are of known types."""
     index, term = append.prev_index, append.prev_term
     if index < FIRST_INDEX or append.commit_index < 0:
         return False
@@ -94,7 +93,7 @@ def well_formed(append: Append) -> bool:
 
 
 def _is_readable(command: bytes) -> bool:
-    """Whether a configuration can be decoded: it is in force from the moment it is in the log."""
+    """Whether a configuration entry decodes. Checked first, since it takes effect when appended."""
     try:
         decode(command)
     except UNDECODABLE:
@@ -103,15 +102,15 @@ def _is_readable(command: bytes) -> bool:
 
 
 def admit_append(log: Log, commit_index: int, append: Append, rules: Rules) -> Admitted:
-    """Drop what the log already holds, so that only a real conflict truncates it.
+    """Strip the entries that the log already has, so that only a real conflict truncates the log.
 
-    PySyncObj deletes everything after `prev_index`. If all entries of the message are held and
-    more follow them, the message is moved to the end of the log, where it truncates nothing; the
-    answer still acknowledges only the last entry *in the message*, and so does the commit index.
-    Raises SafetyViolation when a conflict reaches below the commit index.
+    PySyncObj deletes everything after `prev_index`. If the log has all of the append's entries and more after
+    them, the append is rewritten as an empty one at the end of the log, where it truncates nothing. The
+    acknowledgement and the commit index still go no further than the last entry of the original append.
+    Raises SafetyViolation if a committed entry conflicts.
     """
     if append.prev_index < log.first_index - 1:
-        return _admit_above_base(log, commit_index, append, rules)
+        return _admit_compacted(log, commit_index, append, rules)
     if not rules.trim_held or log.term_at(append.prev_index) != append.prev_term:
         return Admitted(append)
     held = _held(log, append)
@@ -123,16 +122,16 @@ def admit_append(log: Log, commit_index: int, append: Append, rules: Rules) -> A
         prev_term = append.prev_term
         if held:
             _, _, prev_term = append.entries[held - 1]
-        return Admitted(_moved(append, index, prev_term, entries, append.commit_index))
+        return Admitted(_rebase(append, index, prev_term, entries, append.commit_index))
     last = log.last_index
     if index == last:
-        return Admitted(_moved(append, index, _term(log, index), [], append.commit_index))
-    moved = _moved(append, last, _term(log, last), [], min(append.commit_index, index))
+        return Admitted(_rebase(append, index, _term(log, index), [], append.commit_index))
+    moved = _rebase(append, last, _term(log, last), [], min(append.commit_index, index))
     return Admitted(moved, acknowledge_to=index)
 
 
-def _admit_above_base(log: Log, commit_index: int, append: Append, rules: Rules) -> Admitted:
-    """What lies before this log's first entry is agreed on, and so the same everywhere: it is held."""
+def _admit_compacted(log: Log, commit_index: int, append: Append, rules: Rules) -> Admitted:
+    """Admit an append that starts in the compacted prefix, whose entries are committed and so match."""
     base = log.first_index - 1
     skipped = base - append.prev_index
     if len(append.entries) > skipped:
@@ -141,15 +140,15 @@ def _admit_above_base(log: Log, commit_index: int, append: Append, rules: Rules)
             raise SafetyViolation(
                 f"an append of term {append.term} has another entry {base} than the snapshot"
             )
-        rest = _moved(append, base, _term(log, base), append.entries[skipped:], append.commit_index)
+        rest = _rebase(append, base, _term(log, base), append.entries[skipped:], append.commit_index)
         return admit_append(log, commit_index, rest, rules)
     index, last = append.prev_index + len(append.entries), log.last_index
-    moved = _moved(append, last, _term(log, last), [], min(append.commit_index, index))
+    moved = _rebase(append, last, _term(log, last), [], min(append.commit_index, index))
     return Admitted(moved, acknowledge_to=index)
 
 
 def _held(log: Log, append: Append) -> int:
-    """How many of the message's first entries the log holds already."""
+    """Count the leading entries of the append that the log already has."""
     held = 0
     for _, index, term in append.entries:
         if log.term_at(index) != term:
@@ -158,7 +157,7 @@ def _held(log: Log, append: Append) -> int:
     return held
 
 
-def _moved(
+def _rebase(
     append: Append, prev: int, prev_term: int, entries: list[tuple[bytes, int, int]], commit: int
 ) -> Append:
     return Append(append.term, commit, prev, prev_term, entries)
@@ -172,9 +171,9 @@ def _term(log: Log, index: int) -> int:
 
 
 def acknowledgement_counts(term: int, last_index: int, acknowledged: Acknowledged, rules: Rules) -> bool:
-    """Whether an acknowledgement belongs to this leader's own term, and to entries that it has.
+    """Whether an acknowledgement is from the leader's current term and within the leader's log.
 
-    PySyncObj would send what follows an entry that it does not have, and fails at that in every turn.
+    For an index beyond the log, PySyncObj would try to send the following entries and raise on every tick.
     """
     if acknowledged.next_index > last_index + 1:
         return False
@@ -182,10 +181,10 @@ def acknowledgement_counts(term: int, last_index: int, acknowledged: Acknowledge
 
 
 def durable_part(acknowledged: Acknowledged, synced_index: int, rules: Rules) -> tuple[Acknowledged, bool]:
-    """What of an acknowledgement the leader may count now, and whether more waits for its own disk.
+    """Cap an acknowledgement at the leader's durable index. Also returns whether it was capped.
 
-    PySyncObj counts its own copy of an entry as soon as it is in memory, so a follower's
-    acknowledgement may reach it only as far as this member's own log is durable.
+    PySyncObj counts the leader's copy of an entry towards the quorum while it is only in memory, so it must
+    not see a follower's acknowledgement of that entry before the leader has synced it.
     """
     beyond = acknowledged.success and acknowledged.next_index - 1 > synced_index
     if not beyond or not rules.durable_first:

@@ -1,14 +1,14 @@
 """Raft membership changes: validation and completion on the leader.
 
-    asked --(allowed, appended)--> under way --(agreed on)--> done, with the index of the configuration
-    under way --(leadership lost)--> outcome unknown: asked again at the new leader, it is made once
+    requested --(valid, appended)--> in flight --(committed)--> done, with the configuration's index
+    in flight --(leadership lost)--> outcome unknown; retrying at the new leader is idempotent
 
-One change is under way at a time, and none before an entry of the leader's own term is agreed on: with
-both, any two majorities that could decide share a member (thesis section 4.1, and its erratum). A change is
-refused if it would leave a cluster whose voters, as far as the leader hears, are no majority.
+Only one change is in flight at a time, and none before the leader has committed an entry of its own term.
+Together these ensure that any two quorums overlap (thesis section 4.1 and its erratum). A change is rejected
+if the responsive voters would not be a quorum afterwards.
 
-A joining member becomes a voter by itself: the leader proposes it as soon as the member has nearly
-caught up, so that it does not hold the others up from the moment it counts.
+The leader promotes a joining member automatically once it has nearly caught up, so that the new voter does
+not delay commits.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from raftos.consensus.raft.replication import Replication
 from raftos.errors import Busy, Conflict, NoQuorum, OutcomeUnknown, RaftosError
 
 NEARLY_ENTRIES, NEARLY_BYTES = 200, 16 * 2**20
-"""A member that lacks no more than this, and no snapshot, has caught up: the rest is on its way."""
+"""The maximum lag at which a learner counts as caught up, provided that it needs no snapshot."""
 
 
 @dataclass
-class _UnderWay:
+class _PendingChange:
     token: Hashable
     index: int
     term: int
@@ -43,34 +43,34 @@ class _UnderWay:
 
 
 class Changes:
-    """Changes of the configuration, on whichever member leads."""
+    """Validates, appends and tracks configuration changes while this member is the leader."""
 
     def __init__(self, core: Core, replication: Replication) -> None:
         self._core = core
         self._replication = replication
-        self._waiting: list[_UnderWay] = []
+        self._waiting: list[_PendingChange] = []
         self.is_paused = False
-        """A transfer of leadership is under way: nothing is appended."""
+        """True during a leadership transfer, when changes are rejected."""
 
     def ask(self, token: Hashable, change: Change, deadline: float) -> None:
-        """Ends as `(token, index of the configuration)` or an error."""
+        """Start a change. The call completes with `(token, index of the configuration)` or an error."""
         core = self._core
         try:
             index = self._make(change)
-        except RaftosError as refusal:
-            core.finish(token, refusal)
+        except RaftosError as error:
+            core.finish(token, error)
         else:
-            self._waiting.append(_UnderWay(token, index, core.term, deadline))
+            self._waiting.append(_PendingChange(token, index, core.term, deadline))
 
     def _make(self, change: Change) -> int:
-        """Append the configuration that the change leads to; the index of the one that is then in force."""
+        """Append the configuration that results from `change`, if it differs, and return its index."""
         core = self._core
         if not core.is_leader:
             raise NoQuorum("this member is not the leader; try again")
         after = changed(core.configuration, change)
         if after == core.configuration:
             return core.configuration_index
-        self._require_calm()
+        self._require_ready()
         self._require_allowed(change, after)
         return self._append(after)
 
@@ -78,17 +78,17 @@ class Changes:
         core = self._core
         return core.engine.append_as_leader(core.now, encode(configuration), core.adopt)
 
-    def _require_calm(self) -> None:
+    def _require_ready(self) -> None:
         core = self._core
         if self.is_paused:
             raise Busy("leadership is being transferred; try again in a moment")
         if core.rules.one_change_at_a_time and not core.is_configuration_agreed:
             raise Busy("another membership change is in progress; retry when it has finished")
-        if not self._has_own_entry:
+        if not self._has_committed_in_term:
             raise Busy("this leader has just been elected; try again in a moment")
 
     @property
-    def _has_own_entry(self) -> bool:
+    def _has_committed_in_term(self) -> bool:
         return self._core.journal.term_at(self._core.commit_index) == self._core.term
 
     def _require_allowed(self, change: Change, after: Configuration) -> None:
@@ -102,63 +102,63 @@ class Changes:
 
     def _require_caught_up(self, peer: str) -> None:
         journal, matched = self._core.journal, self._replication.matched(peer)
-        if not self._is_heard(peer):
+        if not self._is_responsive(peer):
             raise Conflict(f"{peer} is not responding, so it is not promoted; see `raftos status`")
         if matched < journal.first_index - 1:
             raise Conflict(f"{peer} has not caught up yet, it needs a snapshot first; try again later")
-        lacks, size_bytes = journal.last_index - matched, journal.bytes_since(matched)
-        if lacks > NEARLY_ENTRIES or size_bytes > NEARLY_BYTES:
+        lag, size_bytes = journal.last_index - matched, journal.bytes_since(matched)
+        if lag > NEARLY_ENTRIES or size_bytes > NEARLY_BYTES:
             raise Conflict(
-                f"{peer} has not caught up yet, it is missing {lacks} entries, {size_bytes} bytes; try "
-                "again later"
+                f"{peer} has not caught up yet, it is missing {lag} entries, {size_bytes} bytes; try again "
+                "later"
             )
 
     def _require_majority(self, after: Configuration) -> None:
-        """Adding one that only learns changes no majority, and is allowed with any number of voters down."""
+        """Raise Conflict if `after` has no responsive quorum. Changes to learners only always pass."""
         if after.voters == self._core.voters:
             return
-        heard = [voter for voter in after.voters if self._is_heard(voter)]
+        responsive = [voter for voter in after.voters if self._is_responsive(voter)]
         needed = len(after.voters) // 2 + 1
-        if len(heard) < needed:
+        if len(responsive) < needed:
             raise Conflict(
                 f"the cluster would lose its quorum: {needed} of the resulting {len(after.voters)} voters "
-                f"are needed and {len(heard)} respond; bring members back first, or see the disaster "
+                f"are needed and {len(responsive)} respond; bring members back first, or see the disaster "
                 "recovery guide"
             )
 
-    def _is_heard(self, peer: str) -> bool:
+    def _is_responsive(self, peer: str) -> bool:
         core = self._core
         return peer == core.member_id or (peer in core.links and self._replication.answers(peer))
 
-    # As time passes.
+    # Periodic work.
 
     def pump(self) -> None:
-        """End what was agreed on, or what this member cannot see the end of any more."""
+        """Complete the committed changes, and fail the rest with OutcomeUnknown if leadership was lost."""
         if not self._waiting:
             return
         core, waiting = self._core, self._waiting
         self._waiting = []
         for each in waiting:
             if not core.is_leader or core.term != each.term:
-                core.finish(each.token, _unknown())
+                core.finish(each.token, _outcome_unknown())
             elif each.index <= core.commit_index:
                 core.finish(each.token, each.index)
             else:
                 self._waiting.append(each)
 
     def tick(self) -> None:
-        """End what is late, let joining members vote, and tell those who were removed."""
+        """Expire overdue changes, promote a joining member that has caught up, and notify removed peers."""
         core = self._core
         for late in [each for each in self._waiting if each.deadline <= core.now]:
             self._waiting.remove(late)
-            core.finish(late.token, _unknown())
+            core.finish(late.token, _outcome_unknown())
         if core.is_leader:
             self._promote_one()
         for peer in core.connected:
             self.tell_if_gone(peer)
 
     def tell_if_gone(self, peer: str) -> None:
-        """Who was removed for good would go on asking for votes, and not know why nobody listens."""
+        """Notify `peer` if its removal is committed. Otherwise it would keep campaigning in vain."""
         if self._core.is_gone(peer):
             self._core.send(peer, Removed(self._core.configuration_index, self._core.term))
 
@@ -168,9 +168,9 @@ class Changes:
                 try:
                     self._make(Promote(peer.id))
                 except RaftosError:
-                    continue  # Not yet: a refusal changes nothing, and the next tick asks again.
+                    continue  # Not promotable yet. The next tick retries.
                 return
 
 
-def _unknown() -> OutcomeUnknown:
+def _outcome_unknown() -> OutcomeUnknown:
     return OutcomeUnknown("the membership change may or may not be applied; it is safe to retry")

@@ -1,21 +1,21 @@
-"""What members say to each other: frozen values, msgpack arrays on the wire, never pickle.
+"""The messages that members exchange: frozen structs, encoded as msgpack arrays and never as pickle.
 
-    Append        -> Acknowledged       replication and heartbeat (Raft section 5.3)
-    VoteRequest   -> VoteGranted        election (section 5.2)
-    PreVote       -> PreVoteAnswer      would you vote? raises no term (thesis section 9.6)
-    StaleTerm                           your term is over
-    Confirm       -> Confirmed          a round of a read barrier (thesis section 6.4)
-    BarrierAsked  -> BarrierAnswered    a member asks the leader for a read index
-    Forwarded     -> ForwardAnswered    requests handed to the leader, their results handed back
+    Append          -> Acknowledged     AppendEntries: replication and heartbeat (Raft section 5.3)
+    VoteRequest     -> VoteGranted      RequestVote (section 5.2)
+    PreVote         -> PreVoteAnswer    pre-vote, which does not raise the term (thesis section 9.6)
+    StaleTerm                           rejects a message from an older term
+    Confirm         -> Confirmed        read index: the leader checks that it still leads (thesis section 6.4)
+    BarrierAsked    -> BarrierAnswered  read index: a follower requests the index from the leader
+    Forwarded       -> ForwardAnswered  a follower forwards proposals to the leader and gets their results
     TimeoutNow                          leadership transfer (thesis section 3.10)
-    SnapshotOffered -> SnapshotWanted   the log does not reach back to what a follower lacks (section 7)
-    SnapshotWanted  -> SnapshotPiece    a part of the leader's snapshot file, asked for by its place
-    Removed                             you do not belong to the cluster any more
-    Asked         -> Answered           soft questions between members (status, load)
+    SnapshotOffered -> SnapshotWanted   InstallSnapshot: the follower needs compacted entries (section 7)
+    SnapshotWanted  -> SnapshotPiece    the follower downloads the snapshot file, by offset
+    Removed                             the receiver was removed from the cluster
+    Asked           -> Answered         best-effort RPCs between members (status, load)
 
-What the log depends on carries the sender's term. What only asks and answers has a number of the asker
-instead (`Barrier...`, `Forward...`, `Asked`, `Answered`) or names the piece of a file. The link generation is
-the transport's: it drops what belongs to an older link before it gets here.
+Messages that affect the log carry the sender's term. The others carry a request id (`Barrier...`,
+`Forward...`, `Asked`, `Answered`) or identify a piece of a snapshot file. No message carries the link
+generation: the transport drops frames from an older connection before they are decoded.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ import msgspec
 from raftos.errors import UNDECODABLE
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
-"""An index, a term, an offset: so that one more of it still fits into 64 bits, wherever it is written."""
+"""An index, term or offset, bounded so that its successor still fits into 64 bits wherever it is stored."""
 
 
 class Malformed(msgspec.DecodeError):
-    """What came over a link is no message; the link is to be closed."""
+    """A frame is not a valid message. The caller must close the link."""
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -49,7 +49,7 @@ class Append(Message, frozen=True, tag=1):
     prev_index: Number
     prev_term: Number
     entries: list[Entry]
-    """Consecutive, beginning at prev_index + 1."""
+    """Consecutive log entries, starting at `prev_index + 1`."""
 
 
 class Acknowledged(Message, frozen=True, tag=2):
@@ -58,7 +58,7 @@ class Acknowledged(Message, frozen=True, tag=2):
     success: bool
     reset: bool
     watching: bool = False
-    """Whether somebody at the sender waits for news: then commits are told to it at once."""
+    """Whether the follower has watchers. If so, the leader sends it each new commit index without delay."""
 
 
 class VoteRequest(Message, frozen=True, tag=3):
@@ -73,17 +73,17 @@ class VoteGranted(Message, frozen=True, tag=4):
 
 class PreVote(Message, frozen=True, tag=5):
     term: Number
-    """The term the sender would campaign in: its own plus one."""
+    """The term in which the sender would campaign: its current term plus one."""
     last_index: Number
     last_term: Number
     transfer: bool
     question: int
-    """Its number: an answer that comes late must not count for the next question."""
+    """The id of this pre-vote round, so that a late response is not counted in the next round."""
 
 
 class PreVoteAnswer(Message, frozen=True, tag=6):
     term: Number
-    """The term that was asked for."""
+    """The term from the `PreVote` request."""
     granted: bool
     current_term: Number
     question: int
@@ -110,7 +110,7 @@ class BarrierAsked(Message, frozen=True, tag=10):
 class BarrierAnswered(Message, frozen=True, tag=11):
     id: int
     index: Number
-    """The read index, or 0: not the leader (any more), ask another."""
+    """The read index, or 0 if the responder is not the leader and the request must be retried elsewhere."""
 
 
 class Forwarded(Message, frozen=True, tag=12):
@@ -122,9 +122,9 @@ class Forwarded(Message, frozen=True, tag=12):
 class Outcome(IntEnum):
     RESULTS = 0
     NOT_LEADER = 1
-    """Not agreed here as far as this member knows: send the same requests to the leader."""
+    """The responder is not the leader and knows of no commit of these requests. Resend them to the leader."""
     LATE = 2
-    """Certainly not proposed: the deadline passed first."""
+    """The deadline passed while the requests were queued, so they were not proposed."""
 
 
 class ForwardAnswered(Message, frozen=True, tag=13):
@@ -150,14 +150,17 @@ class Answered(Message, frozen=True, tag=16):
 
 
 class SnapshotOffered(Message, frozen=True, tag=17):
-    """What you lack is not in my log any more, but in this file. Repeated until it is acknowledged."""
+    """The leader offers a snapshot, as it has compacted entries that the follower needs.
+
+    The leader repeats the offer until the follower acknowledges the snapshot's index.
+    """
 
     term: Number
     index: Number
     index_term: Number
-    """The last entry the snapshot contains, and that entry's term."""
+    """The term of entry `index`, the last entry included in the snapshot."""
     size_bytes: Number
-    """Of the file."""
+    """The size of the snapshot file."""
 
 
 class SnapshotWanted(Message, frozen=True, tag=18):
@@ -171,14 +174,14 @@ class SnapshotPiece(Message, frozen=True, tag=19):
     index_term: Number
     offset: Number
     data: bytes
-    """Empty: the file is not there any more."""
+    """The file's bytes at `offset`. Empty if the sender no longer has the snapshot."""
 
 
 class Removed(Message, frozen=True, tag=20):
     index: Number
-    """The configuration without the receiver, which is agreed on."""
+    """The index of the committed configuration that excludes the receiver."""
     term: Number
-    """The sender's."""
+    """The sender's current term."""
 
 
 AnyMessage = (
@@ -209,7 +212,7 @@ _decoder = msgspec.msgpack.Decoder(AnyMessage)
 
 
 def decode(frame: bytes) -> AnyMessage:
-    """The message in a frame. Raises Malformed for anything else."""
+    """Decode one frame into a message. Raises Malformed if the frame is invalid."""
     try:
         return _decoder.decode(frame)  # type: ignore[no-any-return]  # the decoder is typed by the union
     except UNDECODABLE as error:

@@ -1,14 +1,14 @@
 """Replication progress and flow control for each follower.
 
-PySyncObj sends a follower everything it lacks at once, and again for every rejection. A follower
-that is far behind would be sent the whole log in one turn; worse, when its log conflicts, the
-rejections of the messages already under way overwrite each other's advice, and it never catches
-up. So each follower is in one of two states, as in etcd's `tracker.Progress`:
+PySyncObj sends a follower all missing entries in one go, and again after every rejection. A follower that is
+far behind would be sent the whole log in one step. If its log conflicts, the rejections of the appends in
+flight overwrite each other's hints, and it never catches up. So each follower is in one of two states, as in
+etcd's `tracker.Progress`:
 
-    probing      one message under way; its answer says where the logs agree
-    replicating  a window of two appends' bytes under way
+    probing      one append in flight; the response shows where the logs match
+    replicating  up to twice `append_bytes` in flight
 
-    probing --(success for what is under way)--> replicating
+    probing --(the append in flight succeeds)--> replicating
     either  --(rejection, new link, new term)--> probing
 """
 
@@ -28,38 +28,38 @@ class FollowerProgress:
 
     window_bytes: int
     matched: int = FIRST_INDEX
-    """The last index known to be on the follower's disk, in this term."""
+    """The highest index known to be durable on the follower in this term (Raft's matchIndex)."""
     told: int = 0
-    """The commit index it was sent last, as far as it is not known to have missed it."""
+    """The commit index last sent to the follower. Reset to 0 when that message may have been lost."""
     sent_at: float = 0.0
     answered_at: float = -math.inf
-    """When it answered last, in this term."""
+    """The time of the follower's last response in this term."""
     offered_at: float = -math.inf
-    """When it was offered a snapshot last."""
+    """The time at which the follower was last offered a snapshot."""
     _probing: bool = True
     _under_way: deque[tuple[int, int]] = field(default_factory=deque)
-    """(last index, bytes) of every message not yet answered."""
+    """(last index, size in bytes) of each unacknowledged append."""
     _under_way_bytes: int = 0
 
     @property
     def full(self) -> bool:
-        """Whether nothing may be sent until it answers."""
+        """Whether the window is full, so that no entries may be sent until the follower responds."""
         return bool(self._under_way) and (self._probing or self._under_way_bytes >= self.window_bytes)
 
     def probe(self) -> None:
-        """Begin anew: where the logs agree, and what the follower was told, is not known."""
+        """Enter the probing state, and treat the appends in flight and the last commit index as lost."""
         self._probing, self._under_way_bytes, self.told = True, 0, 0
         self._under_way.clear()
 
     def sent(self, now: float, append: Append, size_bytes: int) -> None:
-        """`append` is on its way, with so many bytes of commands."""
+        """Record that `append`, with `size_bytes` of commands, was sent to the follower."""
         if append.entries or self._probing:
             self._under_way.append((append.prev_index + len(append.entries), size_bytes))
             self._under_way_bytes += size_bytes
         self.told, self.sent_at = append.commit_index, now
 
     def acknowledged(self, message: Acknowledged) -> None:
-        """An answer of this leader's term."""
+        """Update the progress from a response of the current term. A rejection restarts probing."""
         if not message.success:
             self.probe()
             return
@@ -72,7 +72,7 @@ class FollowerProgress:
 
 
 class ProgressTracker:
-    """The followers' progress, as the leader of one term sees it."""
+    """The leader's record of every follower's progress in the current term."""
 
     def __init__(self, append_bytes: int) -> None:
         self._window_bytes = 2 * append_bytes
@@ -80,7 +80,7 @@ class ProgressTracker:
         self._followers: dict[str, FollowerProgress] = {}
 
     def follower(self, term: int, peer: str) -> FollowerProgress:
-        """The progress of `peer` in this term; of a new term nothing is known."""
+        """Return the progress of `peer`. All progress is reset when the term changes."""
         if term != self._term:
             self._term, self._followers = term, {}
         follower = self._followers.get(peer)
@@ -89,7 +89,7 @@ class ProgressTracker:
         return follower
 
     def linked(self, peer: str) -> None:
-        """A new link: whatever was under way on the old one is lost."""
+        """Restart probing after `peer` reconnected, since appends on the old link may be lost."""
         follower = self._followers.get(peer)
         if follower is not None:
             follower.probe()

@@ -1,16 +1,15 @@
-"""Requests on their way into the log, and their results on the way back.
+"""Batches write requests into log entries, or forwards them to the leader, and returns their results.
 
-    pending --(this member leads)--> in flight in an entry --(applied)--> done
-    pending --(a peer leads)-------> forwarded ---------------(answered)--> done
+    pending --(this member leads)--> in flight in an entry --(applied)---> done
+    pending --(a peer leads)-------> forwarded --------------(response)--> done
     in flight | forwarded --(leadership or link lost)--> pending again, marked as sent
 
-The leader gathers everything pending into one entry while fewer than two are in flight: an idle
-leader proposes at once, a busy one makes larger entries. The second of two waits until it is worth
-its syncs. Sending again after a lost leader is safe because the machine remembers request ids:
-whichever copy is applied first counts.
+The leader batches all pending requests into one entry while fewer than two entries are in flight. An idle
+leader thus proposes immediately, and a busy one writes larger entries. The second entry waits until it is
+large enough to justify a sync. Retrying after a leader change is safe, because the state machine deduplicates
+by request id.
 
-At its deadline a call that was never sent ends with `NoQuorum`, one that was with
-`OutcomeUnknown`.
+At its deadline a call fails with `NoQuorum` if it was never sent, and otherwise with `OutcomeUnknown`.
 """
 
 from __future__ import annotations
@@ -29,14 +28,17 @@ from raftos.state.command import encode_entry
 
 MAX_ENTRIES_IN_FLIGHT = 2
 ENOUGH_REQUESTS = 32
-"""So many, or as many as are in flight, are worth an entry of their own: each costs every member a sync."""
+"""The pending requests that justify a second entry in flight, which costs every member a sync.
+
+Fewer suffice if they are as many as the first entry has.
+"""
 MAX_FORWARDS_IN_FLIGHT = 4
 MAX_BATCH_REQUESTS = 2_000
 MAX_BATCH_BYTES = 2**20
 MAX_PROPOSAL_BYTES = MAX_ENTRY_BYTES - 64
-"""The most one call may propose: an entry of its own, with its envelope."""
+"""The size limit of one proposal: the largest entry, less its header."""
 MAX_PENDING_BYTES = 64 * 2**20
-"""More than this waiting on one member is refused as `NoQuorum`: it would not be proposed in time."""
+"""The size limit of a member's proposal queue. Further writes would time out, so they get `NoQuorum`."""
 
 
 @dataclass(slots=True)
@@ -45,16 +47,16 @@ class _Proposal:
     size_bytes: int
     deadline: float
     token: Hashable = None
-    """The local call that waits, or None for a peer's."""
+    """The local call to complete, or None if a peer forwarded the proposal."""
     peer: str = ""
     generation: int = 0
-    """The link it came over, and its answer goes back over."""
+    """The generation of the link on which a forwarded proposal arrived and the response must be sent."""
     forward_id: int = 0
     sent: bool = False
 
 
 class Proposals:
-    """The writes that wait on one member."""
+    """The writes that are queued, forwarded or in flight on one member."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -67,9 +69,9 @@ class Proposals:
         self._forward_id = 0
         self._next_expiry = math.inf
         self.paused = False
-        """A leadership transfer is under way: nothing new is proposed."""
+        """True during a leadership transfer, when no new entries are proposed."""
         self.stamp: tuple[int, int] | None = None
-        """Cluster time and wall clock of the next entry, in ms; None while the replica does not know them."""
+        """(cluster time, wall clock) in ms for the next entry; None until the replica knows cluster time."""
 
     def propose(self, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
         size = sum(map(len, requests))
@@ -84,7 +86,7 @@ class Proposals:
         self._add(_Proposal(requests, size, deadline, token))
 
     def forwarded(self, peer: str, message: Forwarded) -> None:
-        """A peer hands over requests: propose them here, or say that another leads."""
+        """Queue the requests that a peer forwarded, or respond NOT_LEADER."""
         if not self._core.is_leader:
             self._core.send(peer, ForwardAnswered(message.id, Outcome.NOT_LEADER, []))
             return
@@ -100,7 +102,7 @@ class Proposals:
 
     @property
     def waiting(self) -> bool:
-        """Whether something waits to be proposed or forwarded."""
+        """Whether any proposal is queued to be appended or forwarded."""
         return bool(self._pending)
 
     def pump(self) -> None:
@@ -108,7 +110,7 @@ class Proposals:
         if self._leading_term and (not core.is_leader or core.term != self._leading_term):
             self._lost_leadership()
         if self._forwarded_to is not None and core.leader != self._forwarded_to:
-            self._take_back()
+            self._requeue_forwarded()
         if core.is_leader:
             self._leading_term = core.term
             if not self.paused and core.trouble is None and self.stamp is not None:
@@ -118,14 +120,14 @@ class Proposals:
 
     def _propose_pending(self, time_ms: int, wall_ms: int) -> None:
         core = self._core
-        while self._pending and self._is_worth_an_entry():
-            batch = self._gather()
+        while self._pending and self._should_append():
+            batch = self._next_batch()
             requests = [request for proposal in batch for request in proposal.requests]
             payload = encode_entry(time_ms, requests, wall_ms)
             self._in_flight[core.engine.propose(core.now, payload)] = batch
 
-    def _is_worth_an_entry(self) -> bool:
-        """Whether what is pending goes now, or with what comes while the entry in flight is agreed on."""
+    def _should_append(self) -> bool:
+        """Whether to append the pending requests now, or to keep batching until an entry commits."""
         if not self._in_flight:
             return True
         if len(self._in_flight) >= MAX_ENTRIES_IN_FLIGHT:
@@ -133,8 +135,8 @@ class Proposals:
         enough = min(ENOUGH_REQUESTS, *map(_count, self._in_flight.values()))
         return _count(self._pending) >= enough
 
-    def _gather(self) -> list[_Proposal]:
-        """The next proposals that fit into one entry or one forward; at least one."""
+    def _next_batch(self) -> list[_Proposal]:
+        """Dequeue as many proposals as fit into one entry or `Forwarded` message, and at least one."""
         batch: list[_Proposal] = []
         count = size = 0
         while self._pending:
@@ -152,7 +154,7 @@ class Proposals:
         core = self._core
         self._forwarded_to = leader
         while self._pending and len(self._forwards) < MAX_FORWARDS_IN_FLIGHT:
-            batch = self._gather()
+            batch = self._next_batch()
             self._forward_id += 1
             self._forwards[self._forward_id] = batch
             requests = [request for proposal in batch for request in proposal.requests]
@@ -168,10 +170,10 @@ class Proposals:
         if message.outcome == Outcome.RESULTS:
             self._finish(batch, message.results)
         else:
-            self._again(batch)
+            self._requeue(batch)
 
     def applied(self, index: int, results: list[bytes]) -> None:
-        """Entry `index` was applied here; if it carries our proposals, they are done."""
+        """Complete the proposals that this member batched into entry `index`, which has been applied."""
         batch = self._in_flight.pop(index, None)
         if batch is not None:
             self._finish(batch, results)
@@ -183,53 +185,55 @@ class Proposals:
             own = results[start:end] if len(batch) > 1 else results
             start = end
             if proposal.token is None:
-                self._answer(proposal, Outcome.RESULTS, own)
-            elif proposal.token is not _NOBODY:
+                self._respond(proposal, Outcome.RESULTS, own)
+            elif proposal.token is not _EXPIRED:
                 self._core.finish(proposal.token, own)
 
-    def _answer(self, proposal: _Proposal, outcome: Outcome, results: list[bytes]) -> None:
+    def _respond(self, proposal: _Proposal, outcome: Outcome, results: list[bytes]) -> None:
         message = ForwardAnswered(proposal.forward_id, outcome, results)
         self._core.answer(proposal.peer, proposal.generation, message)
 
     def lost_link(self, peer: str) -> None:
-        """`peer` is gone: what it forwarded and still waits here, it will send again to whoever leads."""
+        """Handle a closed link: drop the queued proposals of `peer`, which it resends, and requeue ours."""
         self._drop_pending_of(peer)
         if peer == self._forwarded_to:
-            self._take_back()
+            self._requeue_forwarded()
 
     def _drop_pending_of(self, peer: str) -> None:
         if any(proposal.peer == peer for proposal in self._pending):
             self._pending = deque(proposal for proposal in self._pending if proposal.peer != peer)
             self._pending_bytes = sum(proposal.size_bytes for proposal in self._pending)
 
-    def _take_back(self) -> None:
-        """Whoever it was forwarded to is gone, or leads no more: it has to be sent again."""
+    def _requeue_forwarded(self) -> None:
+        """Requeue all forwarded proposals, because their leader disconnected or stepped down."""
         batches, self._forwards, self._forwarded_to = self._forwards, {}, None
         for batch in reversed(list(batches.values())):
-            self._again(batch)
+            self._requeue(batch)
 
     def _lost_leadership(self) -> None:
         batches = [*self._in_flight.values(), list(self._pending)]
         self._in_flight, self._leading_term = {}, 0
         self._pending, self._pending_bytes = deque(), 0
         for batch in reversed(batches):
-            self._again(batch)
+            self._requeue(batch)
 
-    def _again(self, batch: list[_Proposal]) -> None:
-        """Back to the head of the queue, in order; a peer's is handed back instead."""
+    def _requeue(self, batch: list[_Proposal]) -> None:
+        """Put local proposals back at the front of the queue, in order. Reject forwarded ones as
+        NOT_LEADER.
+        """
         for proposal in reversed(batch):
             if proposal.token is None:
-                self._answer(proposal, Outcome.NOT_LEADER, [])
-            elif proposal.token is not _NOBODY:
+                self._respond(proposal, Outcome.NOT_LEADER, [])
+            elif proposal.token is not _EXPIRED:
                 self._pending.appendleft(proposal)
                 self._pending_bytes += proposal.size_bytes
 
     def expire(self) -> None:
-        """End the calls whose deadline has passed. Called on ticks, not on every step."""
+        """Fail the calls whose deadline has passed. Called on ticks, not on every step."""
         now = self._core.now
         if now < self._next_expiry:
             return
-        self._pending = deque(self._keep(self._pending, now))
+        self._pending = deque(self._drop_expired(self._pending, now))
         self._pending_bytes = sum(proposal.size_bytes for proposal in self._pending)
         for batches in (self._in_flight, self._forwards):
             for key in list(batches):
@@ -240,23 +244,23 @@ class Proposals:
         ]
         self._next_expiry = min((p.deadline for p in waiting if p.deadline > now), default=math.inf)
 
-    def _keep(self, proposals: Sequence[_Proposal], now: float) -> list[_Proposal]:
+    def _drop_expired(self, proposals: Sequence[_Proposal], now: float) -> list[_Proposal]:
         for proposal in proposals:
             if proposal.deadline <= now:
                 if proposal.token is None:
-                    # Silence would hold one of the peer's forwards in flight for ever.
-                    self._answer(proposal, Outcome.LATE, [])
+                    # Without a response, the peer would count this forward as in flight forever.
+                    self._respond(proposal, Outcome.LATE, [])
                 else:
-                    self._core.finish(proposal.token, _late(proposal))
+                    self._core.finish(proposal.token, _timeout_error(proposal))
         return [proposal for proposal in proposals if proposal.deadline > now]
 
     def _expire_within(self, batch: list[_Proposal], now: float) -> None:
-        """End late calls of a batch on its way; the batch keeps its shape for the results to come."""
+        """Fail the overdue calls of a batch in flight, leaving placeholders so that results still line up."""
         for position, proposal in enumerate(batch):
             if proposal.deadline <= now and proposal.token is not None:
-                self._core.finish(proposal.token, _late(proposal))
+                self._core.finish(proposal.token, _timeout_error(proposal))
                 batch[position] = _Proposal(
-                    proposal.requests, proposal.size_bytes, math.inf, _NOBODY, sent=True
+                    proposal.requests, proposal.size_bytes, math.inf, _EXPIRED, sent=True
                 )
 
 
@@ -264,11 +268,11 @@ def _count(proposals: Iterable[_Proposal]) -> int:
     return sum(len(proposal.requests) for proposal in proposals)
 
 
-_NOBODY = object()
-"""The token of a call that has ended already while its batch is still on its way."""
+_EXPIRED = object()
+"""The placeholder token of a call that timed out while its batch is still in flight."""
 
 
-def _late(proposal: _Proposal) -> NoQuorum | OutcomeUnknown:
+def _timeout_error(proposal: _Proposal) -> NoQuorum | OutcomeUnknown:
     if proposal.sent:
         return OutcomeUnknown("the write may or may not be applied; retry with the same request id")
     return NoQuorum(
@@ -277,5 +281,5 @@ def _late(proposal: _Proposal) -> NoQuorum | OutcomeUnknown:
 
 
 def entry_payload(command: bytes) -> bytes:
-    """What the machine applies of a log command: nothing for a no-op."""
+    """Return the payload that the state machine applies; empty for a no-op or a configuration."""
     return command[1:] if command[0] == REGULAR else b""

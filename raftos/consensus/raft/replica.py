@@ -1,16 +1,17 @@
-"""One member's replica: tick | frame | proposal | synced in; frames, entries and results out.
+"""One member's Raft state machine: takes ticks, messages and proposals; outputs messages, entries and
+results.
 
-The replica does no I/O, starts nothing, awaits nothing and reads no clock: every input says what
-time it is, `step` finishes the work and `take` hands out what the outside has to do. The same code
-runs in the daemon (`driver.py`) and in the simulation, where time is virtual.
+The replica does no I/O, starts no tasks and reads no clock. As with etcd's `RawNode`, the caller feeds it
+inputs, each with the current time, calls `step` to process them, and calls `take` to get the work to be done.
+The same code runs in the daemon (`driver.py`) and, on virtual time, in the simulation.
 
-Between PySyncObj (`engine.py`) and the world stand the guard's rules and seven parts that share a
-`Core`: `Elections` (when to campaign), `FollowerRole` (what a follower takes and answers), `Replication`
-(what followers are sent), `Proposals` (writes), `Barriers` (linearizable reads), `Transfer` (leadership
-handed over) and `Changes` (members that come and go).
+PySyncObj (`engine.py`) is wrapped by the safety checks in `guard.py` and by seven components that share a
+`Core`: `Elections` (timer and pre-vote), `FollowerRole` (accepting appends and snapshots), `Replication`
+(sending to followers), `Proposals` (writes), `Barriers` (read index), `Transfer` (leadership transfer) and
+`Changes` (membership changes).
 
-    input ──> guard ──> engine (PySyncObj) ──> journal (buffered) ──> disk ──> synced ──> promises
-                                         └──> committed and durable here ──> apply ──> results
+    input ──> guard ──> engine (PySyncObj) ──> journal (buffered) ──> disk ──> synced ──> votes and acks
+                                         └──> committed and locally durable ──> apply ──> results
 """
 
 from __future__ import annotations
@@ -53,15 +54,18 @@ from raftos.consensus.raft.replication import NOTICE_S, Replication
 from raftos.consensus.raft.transfer import Transfer
 
 ANSWERS = frozenset((Acknowledged, Confirmed, PreVoteAnswer, StaleTerm, VoteGranted))
-"""What counts only from members of the configuration in force. Questions and appends of others are heard:
-they may belong to a later configuration, and this member learns of it only from them."""
+"""Response types, which count only if the sender is in the current configuration.
+
+Requests and appends are accepted from any sender, because the sender may belong to a newer configuration that
+this member can learn of only through those messages.
+"""
 SYNCING_DELAY_S = 0.02
 MAX_APPLY_BYTES, MAX_APPLY_ENTRIES = 2**20, 1_000
-"""About how much is handed over for applying at once."""
+"""Approximate limits of one batch of committed entries passed to the state machine."""
 
 
 class Replica:
-    """The deterministic core of one member."""
+    """The deterministic Raft core of one member."""
 
     def __init__(
         self,
@@ -77,10 +81,10 @@ class Replica:
         timings: Timings | None = None,
         rules: guard.Rules | None = None,
     ) -> None:
-        """`configuration` is the first one, in force until the log has one of its own.
+        """Create a replica. `configuration` is the initial one, used until the log contains a configuration.
 
-        `applied_index` and `time_ms` are the machine's; the journal's entries beyond are handed over.
-        `wall_ms` is what the wall clock shows, and where cluster time begins if no entry has a stamp yet.
+        `applied_index` and `time_ms` (cluster time) come from the state machine; later entries are applied
+        again. `wall_ms` is the wall clock, from which cluster time starts if no entry has a timestamp yet.
         """
         self.core = core = Core(
             member_id, configuration, journal, timings or Timings(), random, rules or guard.Rules()
@@ -107,42 +111,42 @@ class Replica:
         self.handover = Transfer(core, self.replication, self.proposals)
         self.changes = Changes(core, self.replication)
         self.barriers.applied_index = applied_index
-        self._handed_over, self._handed_over_at = applied_index, -math.inf
+        self._queued_index, self._queued_at = applied_index, -math.inf
         self._called_at = -math.inf
-        """When the last write or read barrier began on this member."""
+        """The time of the last proposal or linearizable read on this member."""
         self._stamp_ms = time_ms
         self._time_ms, self._time_at = time_ms or wall_ms, now
         self._wall_ms, self._wall_at = wall_ms, now
         self._unsynced_since: float | None = None
         self._tick_needed = True
-        self._handlers: dict[type[Message], Callable[..., None]] = self._protocol()
+        self._handlers: dict[type[Message], Callable[..., None]] = self._message_handlers()
 
-    def _protocol(self) -> dict[type[Message], Callable[..., None]]:
+    def _message_handlers(self) -> dict[type[Message], Callable[..., None]]:
         return {
             Append: self.following.append,
-            Acknowledged: self._acknowledged,
+            Acknowledged: self._handle_acknowledged,
             PreVote: self.elections.asked,
             PreVoteAnswer: self.elections.answered,
             VoteRequest: self.elections.requested,
             VoteGranted: self.elections.granted,
-            StaleTerm: self._stale_term,
-            Confirm: self._confirm,
+            StaleTerm: self._handle_stale_term,
+            Confirm: self._handle_confirm,
             Confirmed: self.barriers.confirmed,
             BarrierAsked: self.barriers.asked,
-            BarrierAnswered: self._barrier_answered,
+            BarrierAnswered: self._handle_read_index_response,
             Forwarded: self.proposals.forwarded,
-            ForwardAnswered: self._forward_answered,
+            ForwardAnswered: self._handle_forward_response,
             TimeoutNow: self.elections.timeout_now,
             SnapshotOffered: self.following.offered,
-            Removed: self._removed,
+            Removed: self._handle_removed,
         }
 
-    # Inputs. Each may only change state and fill the outbox; `step` concludes.
+    # Inputs. Each only updates state and queues output; `step` completes the work.
 
     def linked(self, now: float, peer: str, generation: int) -> None:
-        """A link to `peer` is up. A newer generation replaces the older one.
+        """Record that a link to `peer` is up. A newer generation replaces the older link.
 
-        It may be a stranger: one that a configuration names which this member has not heard of yet.
+        The peer may be unknown, if it was added by a configuration that this member has not received yet.
         """
         self.core.now = now
         if peer != self.core.member_id:
@@ -169,84 +173,90 @@ class Replica:
             self.elections.lost_leader()
 
     def received(self, now: float, peer: str, generation: int, message: Message) -> bool:
-        """A message of the link `generation`; anything older is dropped, and answers of strangers.
+        """Handle a message, and return whether `step` has work to do. A redundant acknowledgement causes
+        none.
 
-        Whether a step has something to conclude: the last acknowledgements of an entry change nothing.
+        Messages from an older link `generation`, and responses from non-members, are dropped.
         """
         self.core.now = now
         handler = self._handlers.get(type(message))
         if handler is None or self.core.links.get(peer) != generation:
             return False
-        if peer not in self.core.followers and self._is_to_be_dropped(peer, message):
+        if peer not in self.core.followers and self._should_drop(peer, message):
             return False
         handler(peer, message)
         return self._tick_needed or not isinstance(message, Acknowledged)
 
-    def _is_to_be_dropped(self, peer: str, message: Message) -> bool:
-        """Answers of those whom no configuration in force names; everything of those that are gone."""
+    def _should_drop(self, peer: str, message: Message) -> bool:
+        """Whether to drop a non-member's message: any response, and everything from a removed member."""
         return self.core.rules.members_only and (type(message) in ANSWERS or self.core.is_gone(peer))
 
     def propose(self, now: float, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
-        """Agree on `requests`; ends as `(token, [result, ...])` or `(token, error)`."""
+        """Propose `requests`. The call completes with `(token, [result, ...])` or `(token, error)`."""
         self.core.now = self._called_at = now
         self.proposals.propose(token, requests, deadline)
 
     def read_barrier(self, now: float, token: Hashable, deadline: float) -> None:
-        """Ends as `(token, index)` once this member has applied that read index, or `(token, NoQuorum)`."""
+        """Start a linearizable read.
+
+        The call completes with `(token, read index)` once that index is applied locally, or with `(token,
+        NoQuorum)`.
+        """
         self.core.now = self._called_at = now
         self.barriers.read(token, deadline)
 
     def transfer(self, now: float, token: Hashable, target: str | None, deadline: float) -> None:
-        """Hand leadership over; only on the leader. Ends as `(token, new leader id)` or an error.
+        """Transfer leadership; leader only. The call completes with `(token, new leader id)` or an error.
 
-        Nothing is proposed meanwhile, so it may take as long as a leader may be out of touch, not longer.
+        Proposals are paused meanwhile, so the transfer is aborted after at most `Timings.fallback_s`.
         """
         self.core.now = now
         self.handover.ask(token, target, deadline)
 
     def change(self, now: float, token: Hashable, change: Change, deadline: float) -> None:
-        """Change the members; only on the leader. Ends as `(token, index in the log)` or an error."""
+        """Change the membership; leader only. The call completes with `(token, log index)` or an error."""
         self.core.now = now
         self.changes.is_paused = self.handover.is_under_way
         self.changes.ask(token, change, deadline)
-        self._tick_needed = True  # With fewer voters a majority may have what it had not before.
+        self._tick_needed = True  # Removing a voter shrinks the quorum, which may commit more entries.
 
     def snapshot_made(self, now: float, index: int, term: int, size_bytes: int) -> None:
-        """This member has a snapshot on its disk, for those who lack what it contains; the newest counts."""
+        """Record a snapshot on the local disk that can be offered to lagging followers. The newest wins."""
         self.core.now = now
         if self.core.snapshot is None or index > self.core.snapshot[0]:
             self.core.snapshot = (index, term, size_bytes)
 
     def snapshot_lost(self, now: float) -> None:
-        """The snapshot that this member offers is gone; `snapshot_made` tells of another, if there is one."""
+        """Stop offering the current snapshot, whose file is gone. `snapshot_made` registers a replacement."""
         self.core.now = now
         self.core.snapshot = None
 
     def wants_snapshot(self, index: int) -> bool:
-        """Whether a snapshot that ends at `index` is ahead of what this member knows to be agreed on."""
+        """Whether this member is not the leader and a snapshot at `index` is ahead of its commit index."""
         return index > self.core.engine.commit_index and not self.core.is_leader
 
     def install(self, now: float, index: int, term: int, mark: bytes | None, time_ms: int) -> None:
-        """The machine was replaced by that of a snapshot which `wants_snapshot` asked for.
+        """Update the log after the state machine was restored from a snapshot that passed `wants_snapshot`.
 
-        Entries handed over before and not yet applied are part of it: drop them.
+        `mark` is the snapshot's encoded configuration. Committed entries still queued for applying are
+        dropped, because the snapshot includes them.
         """
         self.core.now = now
         self.following.installed(index, term, mark)
         self.core.output.committed.clear()
-        self._handed_over = index
+        self._queued_index = index
         if time_ms > self._stamp_ms:
-            self._learn_time(time_ms)
+            self._adopt_time(time_ms)
         self.barriers.applied(index)
 
     def hearing(self, now: float, peer: str, generation: int) -> None:
-        """Bytes arrive from `peer`, of a message too large to have arrived yet."""
+        """Record that a large message from `peer` is still arriving, which shows that the peer is alive."""
         self.core.now = now
         if self.core.links.get(peer) == generation:
             self.following.receives(peer)
 
     def synced(self, now: float) -> bool:
-        """The journal's durable part grew: promises are ready to be taken. Whether a step has more to do."""
+        """Release the messages that waited for a journal sync. Returns whether `step` has more work to do."""
         core = self.core
         core.now = now
         self._unsynced_since = None
@@ -256,31 +266,39 @@ class Replica:
         return self._tick_needed or self.replication.has_waiting or self._is_apply_due()
 
     def applied(self, now: float, results: Sequence[tuple[int, list[bytes]]], time_ms: int) -> None:
-        """Entries of `Output.committed` were applied, with the encoded results of each index."""
+        """Report that entries from `Output.committed` were applied, with the encoded results for each
+        index.
+        """
         core = self.core
         core.now = now
         if time_ms > self._stamp_ms:
-            self._learn_time(time_ms)
+            self._adopt_time(time_ms)
         for index, values in results:
             self.proposals.applied(index, values)
         if results:
             self.barriers.applied(results[-1][0])
 
-    def _learn_time(self, stamp_ms: int) -> None:
-        """A later stamp was applied: it is the time, but to a leader, for whom its own are past already."""
+    def _adopt_time(self, stamp_ms: int) -> None:
+        """Set cluster time from a newly applied timestamp.
+
+        A leader keeps its own clock if that is ahead, since its timestamps are already old when applied.
+        """
         core, first = self.core, self._stamp_ms == 0
         self._stamp_ms = stamp_ms
         if first or not core.is_leader or stamp_ms > self.cluster_time_ms(core.now):
             self._time_ms, self._time_at = stamp_ms, core.now
 
     def see_clock(self, now: float, wall_ms: int) -> None:
-        """What the wall clock shows: entries carry it for people. Call it now and then, as it may be set."""
+        """Record the wall clock, which entries carry for display. Call periodically, as the clock may
+        jump.
+        """
         self._wall_ms, self._wall_at = wall_ms, now
 
     def troubled(self, now: float, trouble: str | None) -> None:
-        """This member cannot keep promises (its disk is full), or can again (None).
+        """Record why this member cannot persist entries (such as a full disk), or None once it can again.
 
-        A leader in trouble steps down: it moves to the next term, in which another may lead.
+        A leader that cannot persist steps down by moving to the next term, so that another member can be
+        elected.
         """
         core = self.core
         core.now = now
@@ -289,23 +307,24 @@ class Replica:
             core.engine.observe_term(now, core.term + 1)
 
     def tick(self, now: float) -> None:
-        """Time passed. Call at least every tenth of an election timeout."""
+        """Advance the timers. Call at least ten times per election timeout."""
         core = self.core
         core.now = now
         self._tick_needed = True
-        self._watch_disk()
+        self._check_slow_disk()
         self.elections.tick()
         self.proposals.expire()
         self.barriers.expire()
-        self.handover.drive(self._reachable_leader())  # As of now: `core.leader` may be this deposed member.
+        # Not `core.leader`, which may still name this member after it was deposed.
+        self.handover.drive(self._reachable_leader())
         self.changes.is_paused = self.handover.is_under_way
         self.changes.tick()
-        self._notice_removal()
+        self._check_removed()
 
-    # Conclusions.
+    # Processing and output.
 
     def step(self, now: float) -> None:
-        """Finish the work of the inputs since the last step."""
+        """Process the inputs received since the last step: commit, propose, serve reads and replicate."""
         core = self.core
         core.now = now
         core.release()
@@ -319,45 +338,51 @@ class Replica:
         self.proposals.pump()
         self.barriers.pump()
         self.changes.pump()
-        self._hand_over()
+        self._queue_committed()
         self.replication.conclude()
         if self._unsynced_since is None and self._journal.position > self._journal.synced_position:
             self._unsynced_since = now
 
     def take(self) -> Output:
-        """What has to be done outside since the last take."""
+        """Return and clear the output accumulated since the last call."""
         output = self.core.output
         if output:
             self.core.output = Output()
         return output
 
     def take_frames(self) -> list[Frame]:
-        """Of what has to be done, only what is to be sent."""
+        """Return and clear only the outgoing messages, leaving the rest of the output."""
         output = self.core.output
         frames, output.frames = output.frames, []
         return frames
 
-    def _hand_over(self) -> None:
-        """One part at a time: a machine that cannot apply for now must not make a queue of all it misses."""
-        if self.barriers.applied_index == self._handed_over and self._is_apply_due():
-            start = self._handed_over + 1
+    def _queue_committed(self) -> None:
+        """Queue the next batch of committed entries, once the previous batch has been applied.
+
+        This keeps the backlog out of memory while the state machine is stalled.
+        """
+        if self.barriers.applied_index == self._queued_index and self._is_apply_due():
+            start = self._queued_index + 1
             stop = min(self.core.commit_index + 1, start + MAX_APPLY_ENTRIES)
             entries = self._journal.entries(start, stop, MAX_APPLY_BYTES)
             self.core.output.committed.extend((index, entry_payload(data)) for data, index, _ in entries)
-            _, self._handed_over, _ = entries[-1]
-            self._handed_over_at = self.core.now
+            _, self._queued_index, _ = entries[-1]
+            self._queued_at = self.core.now
 
     def _is_apply_due(self) -> bool:
-        """In a stream of writes, a follower without clients acknowledges first, and applies in batches."""
+        """Whether to apply committed entries now.
+
+        Under a stream of writes, a follower without clients acknowledges first and applies in larger batches.
+        """
         core, journal, commit = self.core, self._journal, self.core.commit_index
-        if self._handed_over >= commit:
+        if self._queued_index >= commit:
             return False
         if core.is_leader or commit == journal.last_index:
             return True
         if self.watching or core.now - self._called_at < core.timings.election_s:
             return True
         delay_s = NOTICE_S if journal.synced_index == journal.last_index else SYNCING_DELAY_S
-        return not 0 < core.now - self._handed_over_at < delay_s
+        return not 0 < core.now - self._queued_at < delay_s
 
     def _reachable_leader(self) -> str | None:
         core = self.core
@@ -366,9 +391,9 @@ class Replica:
         leader = core.engine.leader
         return leader if leader in core.links and self.elections.hears_leader else None
 
-    # Messages.
+    # Message handlers.
 
-    def _acknowledged(self, peer: str, message: Acknowledged) -> None:
+    def _handle_acknowledged(self, peer: str, message: Acknowledged) -> None:
         core = self.core
         if message.term > core.term:
             core.engine.observe_term(core.now, message.term)
@@ -376,38 +401,39 @@ class Replica:
         if self.replication.acknowledged(peer, message):
             self._tick_needed = True
 
-    def _stale_term(self, peer: str, message: StaleTerm) -> None:
+    def _handle_stale_term(self, peer: str, message: StaleTerm) -> None:
         if message.term > self.core.term:
             self.core.engine.observe_term(self.core.now, message.term)
 
-    def _confirm(self, peer: str, message: Confirm) -> None:
+    def _handle_confirm(self, peer: str, message: Confirm) -> None:
         if message.term < self.core.term and self.core.rules.read_match_term:
             self.core.promise(peer, StaleTerm(self.core.term))
         self.barriers.confirm(peer, message)
 
-    def _barrier_answered(self, peer: str, message: BarrierAnswered) -> None:
+    def _handle_read_index_response(self, peer: str, message: BarrierAnswered) -> None:
         if message.index == 0:
-            self._resigned(peer)
+            self._forget_leader(peer)
         self.barriers.answered(peer, message)
 
-    def _forward_answered(self, peer: str, message: ForwardAnswered) -> None:
+    def _handle_forward_response(self, peer: str, message: ForwardAnswered) -> None:
         if message.outcome == Outcome.NOT_LEADER:
-            self._resigned(peer)
+            self._forget_leader(peer)
         self.proposals.answered(peer, message)
 
-    def _removed(self, peer: str, message: Removed) -> None:
-        """A peer says that a configuration without this member is agreed on, which it may never be sent.
+    def _handle_removed(self, peer: str, message: Removed) -> None:
+        """Handle a peer's notice that this member was removed; the entry itself may never arrive.
 
-        A later one in this log contradicts it only if it is agreed on: as a leader that was deposed, this
-        member may have appended one that nobody else has, and nobody will ever take it away. Nor does it
-        against a later term: then it is of those that were given up when another became the sole voter.
+        The notice is ignored only if this log has a later, committed configuration and the sender's term is
+        not higher. An uncommitted one proves nothing: a deposed leader may have appended it alone, and no
+        leader will truncate it. Nor does any configuration count against a higher term: quorum recovery may
+        have discarded it when it made another member the sole voter.
         """
         core = self.core
         is_later = core.configuration_index <= message.index or message.term > core.term
         if is_later or not core.is_configuration_agreed:
             self._expel(message.index)
 
-    def _notice_removal(self) -> None:
+    def _check_removed(self) -> None:
         if self.core.is_gone(self.core.member_id):
             self._expel(self.core.configuration_index)
 
@@ -417,38 +443,42 @@ class Replica:
             "the machine back, let it join under a new id with an empty data directory"
         )
 
-    def _resigned(self, peer: str) -> None:
-        """`peer` says that it does not lead: asking it again, until it falls silent, helps nobody."""
+    def _forget_leader(self, peer: str) -> None:
+        """Forget `peer` as leader after it denied leading, so that requests stop going to it immediately."""
         if self.core.leader == peer:
             self.elections.lost_leader()
 
     # Slow disks.
 
-    def _watch_disk(self) -> None:
-        """A leader whose disk has been busy for one election timeout gives way.
+    def _check_slow_disk(self) -> None:
+        """Detect a sync that takes longer than an election timeout, and step down if this member leads.
 
-        Nobody campaigns with such a disk: the votes asked for would go out when it is done, and depose
-        whoever leads by then.
+        A member with a slow disk also does not campaign: its vote requests would be sent only after the sync,
+        and would depose the leader elected in the meantime.
         """
         core, since = self.core, self._unsynced_since
         core.slow_disk = since is not None and core.now - since > core.timings.election_s
         if core.slow_disk and core.is_leader and core.others:
             core.engine.observe_term(core.now, core.term + 1)
 
-    # Views.
+    # Status.
 
     def cluster_time_ms(self, now: float) -> int:
-        """The last applied stamp, but a leader's own, plus the monotonic time measured since."""
+        """Estimate cluster time: the last adopted timestamp plus the monotonic time elapsed since."""
         return self._time_ms + int((now - self._time_at) * 1000)
 
     def _knows_time(self) -> bool:
-        """Not by the wall clock alone, as long as entries before this leader's first may have a stamp."""
+        """Whether cluster time is known, so that new entries can be timestamped.
+
+        The wall clock may seed it only after all entries of earlier terms, which may have timestamps, are
+        applied.
+        """
         applied = self.barriers.applied_index
         return self._stamp_ms > 0 or self._journal.term_at(applied) == self.core.term > 0
 
     @property
     def watching(self) -> bool:
-        """Whether somebody here waits for news of commits."""
+        """Whether this member has watchers, which need to learn of commits without delay."""
         return self.following.watching
 
     @watching.setter

@@ -1,13 +1,12 @@
-"""What a leader sends its followers: entries, heartbeats, and the news of what is committed.
+"""The leader's side of replication: sends entries, heartbeats, the commit index and snapshot offers.
 
-PySyncObj says when (an entry was proposed, a heartbeat is due) and keeps the position up to which
-each follower was sent the log; what goes, and whether it may go now, is decided here (`progress.py`). A
-follower whose window is full is sent nothing more, but a heartbeat on ground known to be common, so
-that it still hears its leader; when it answers, it is sent what follows.
+PySyncObj triggers sending (after a proposal, or when a heartbeat is due) and stores each follower's
+nextIndex. This module decides what to send, subject to flow control (`progress.py`). A follower whose window
+is full gets only heartbeats, at its match index, until it responds.
 
-News of a commit costs a message to each follower and, in a stream of lone writes, comes just before
-the next entry, which carries it anyway. So it waits `NOTICE_S` for company - unless the follower
-said in its last acknowledgement that somebody there waits for news (`Acknowledged.watching`).
+Announcing a commit costs one message per follower, and with sequential writes the next entry would carry the
+commit index anyway. So the announcement waits up to `COMMIT_NOTICE_DELAY_S` to be piggybacked, unless the
+follower has watchers (`Acknowledged.watching`).
 """
 
 from __future__ import annotations
@@ -22,28 +21,28 @@ from raftos.consensus.raft.messages import Acknowledged, Append, Entry, Snapshot
 from raftos.consensus.raft.progress import FollowerProgress, ProgressTracker
 
 NOTICE_S = 0.005
-"""How long the news that entries are committed may wait for another message to the same follower."""
+"""How long a new commit index may wait to be piggybacked on another message to the same follower."""
 
 
 class Replication:
-    """The leader's side of appends and acknowledgements. On a follower it is silent."""
+    """The leader's side of appends and acknowledgements. Idle on a follower."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._log = core.journal
-        self._flow = ProgressTracker(core.timings.append_bytes)
+        self._progress = ProgressTracker(core.timings.append_bytes)
         self._waiting: dict[str, None] = {}
-        """Followers that have acknowledged more than our own disk has, in order."""
+        """An ordered set of the followers that acknowledged entries which the leader has not synced yet."""
         self._behind: dict[str, None] = {}
-        """Followers that have answered and lack entries, in order."""
+        """An ordered set of the followers that have responded and have more entries to receive."""
         self._watching: set[str] = set()
-        self._news, self._news_at = 0, core.now
-        """The newest commit index, and since when it is known here."""
-        self._spread = 0
-        """The commit index that every linked follower was told."""
+        self._latest_commit, self._latest_commit_at = 0, core.now
+        """The latest commit index, and the time at which the leader first saw it."""
+        self._announced_commit = 0
+        """The commit index that has been sent to every connected follower."""
 
     def answers(self, peer: str) -> bool:
-        """Whether a follower has lately answered this leader."""
+        """Whether `peer` has responded to this leader within the check-quorum timeout."""
         return self._core.now - self._follower(peer).answered_at < self._core.timings.fallback_s
 
     def matched(self, peer: str) -> int:
@@ -51,8 +50,8 @@ class Replication:
         return self._follower(peer).matched
 
     def linked(self, peer: str) -> None:
-        """A new link: the next heartbeat finds out where the follower is."""
-        self._flow.linked(peer)
+        """Restart probing for a reconnected follower. The next heartbeat finds its match index."""
+        self._progress.linked(peer)
 
     def unlinked(self, peer: str) -> None:
         self._waiting.pop(peer, None)
@@ -60,24 +59,27 @@ class Replication:
         self._watching.discard(peer)
 
     def _follower(self, peer: str) -> FollowerProgress:
-        return self._flow.follower(self._core.term, peer)
+        return self._progress.follower(self._core.term, peer)
 
     # Sending.
 
     def send_all(self) -> None:
-        """Send every follower what it lacks, or an empty append; those that lack the same get the same."""
-        made: dict[int, tuple[Append, int]] = {}
+        """Send each follower its missing entries or a heartbeat, building one append per distinct
+        nextIndex.
+        """
+        appends: dict[int, tuple[Append, int]] = {}
         for peer in self._linked_followers():
-            self._send(peer, made)
+            self._send(peer, appends)
 
     def _linked_followers(self) -> list[str]:
         followers = self._core.followers
         return [peer for peer in self._core.links if peer in followers]
 
-    def _send(self, peer: str, made: dict[int, tuple[Append, int]]) -> None:
+    def _send(self, peer: str, appends: dict[int, tuple[Append, int]]) -> None:
         core, engine = self._core, self._core.engine
         if self._log.synced_term != core.term and core.rules.durable_first:
-            return  # A lone voter elects itself at once, and after a crash might lead in this term again.
+            # A sole voter wins without a sync, so after a crash it could lead this term a second time.
+            return
         follower = self._follower(peer)
         if follower.full:
             self._send_heartbeat(peer, follower)
@@ -86,9 +88,9 @@ class Replication:
         if start < self._log.first_index:
             self._offer_snapshot(peer, follower)
             return
-        if start not in made:
-            made[start] = self._append(start)
-        append, size_bytes = made[start]
+        if start not in appends:
+            appends[start] = self._append(start)
+        append, size_bytes = appends[start]
         follower.sent(core.now, append, size_bytes)
         if append.entries:
             _, last_index, _ = append.entries[-1]
@@ -96,9 +98,10 @@ class Replication:
         core.send(peer, append)
 
     def _append(self, start: int) -> tuple[Append, int]:
-        """An append of the entries from `start` on, and how many bytes its commands have.
+        """Build an append of the entries from `start`, and return it with the size of its commands in bytes.
 
-        It tells the commit index as far as this disk has come: alone among voters, PySyncObj commits before.
+        The commit index is capped at the leader's durable index: on a sole voter, PySyncObj commits before
+        the sync.
         """
         core, log = self._core, self._log
         entries: Sequence[Entry] = ()
@@ -110,23 +113,23 @@ class Replication:
         return append, sum([len(command) for command, _, _ in entries])
 
     def _send_heartbeat(self, peer: str, follower: FollowerProgress) -> None:
-        """Let a follower that can take no more hear its leader, on ground known to be common."""
+        """Send a heartbeat, if one is due, at the follower's match index, where it cannot be rejected."""
         core = self._core
         if core.now - follower.sent_at >= core.timings.heartbeat_s:
             follower.sent_at = core.now
             index = follower.matched
             term = self._log.term_at(index)
             if term is None:
-                # It is trimmed from this log. The first entry is the same in all logs, of term 0.
+                # The match index is compacted. Use the first entry, which has term 0 in every log.
                 index, term = FIRST_INDEX, 0
             core.send(peer, Append(core.term, min(core.commit_index, index), index, term, []))
 
     def _offer_snapshot(self, peer: str, follower: FollowerProgress) -> None:
-        """The log does not reach back so far: the follower fetches a snapshot, in its own time."""
+        """Offer a snapshot to a follower whose next entry is compacted. The follower then downloads it."""
         core, snapshot = self._core, self._core.snapshot
         self._send_heartbeat(peer, follower)
         if snapshot is None or snapshot[0] < self._log.first_index - 1:
-            return  # It is being made: the keeper sees to it that there is one.
+            return  # No snapshot covers the compacted entries yet; the snapshot manager is creating one.
         if core.now - follower.offered_at >= core.timings.election_s:
             follower.offered_at = core.now
             core.send(peer, SnapshotOffered(core.term, *snapshot))
@@ -134,7 +137,7 @@ class Replication:
     # Acknowledgements.
 
     def acknowledged(self, peer: str, message: Acknowledged) -> bool:
-        """Take note of an answer; whether something may be committed, or has to be sent, now."""
+        """Process a follower's response. Returns whether entries may now be committed or need to be sent."""
         self._note_watching(peer, watching=message.watching)
         if not self._counts(message):
             return False
@@ -144,7 +147,7 @@ class Replication:
         follower.acknowledged(message)
         may_send = was_full or not message.success
         if may_send:
-            self._spread = 0
+            self._announced_commit = 0
         may_commit = self._count(peer, message)
         if self._core.engine.next_index(peer) <= self._log.last_index and not follower.full:
             self._behind[peer] = None
@@ -164,7 +167,7 @@ class Replication:
         )
 
     def _count(self, peer: str, message: Acknowledged) -> bool:
-        """Feed an acknowledgement to the engine as far as our own disk has come; the rest waits."""
+        """Pass an acknowledgement to the engine up to the leader's durable index, and defer the rest."""
         core = self._core
         part, more = guard.durable_part(message, self._log.synced_index, core.rules)
         if more:
@@ -174,13 +177,14 @@ class Replication:
 
     @property
     def has_waiting(self) -> bool:
-        """Whether acknowledgements wait for our own disk."""
+        """Whether any acknowledgements are deferred until the leader's journal is synced."""
         return bool(self._waiting)
 
     def count_waiting(self) -> bool:
-        """Feed the acknowledgements that waited for our own disk; whether something may be committed now.
+        """Pass the deferred acknowledgements to the engine. Returns whether entries may now be committed.
 
-        Of each follower the furthest: the answer to a heartbeat may have come after it, and says less.
+        Each follower's match index is used, since its latest response may be a heartbeat's with a lower
+        index.
         """
         if not self._waiting:
             return False
@@ -198,7 +202,7 @@ class Replication:
     # The end of a step.
 
     def conclude(self) -> None:
-        """Send on to those who answered, and spread the news."""
+        """Send further entries to the followers that responded, and announce a new commit index."""
         if self._behind:
             behind, self._behind = self._behind, {}
             if self._core.is_leader:
@@ -206,22 +210,22 @@ class Replication:
                     if peer in self._core.followers:
                         self._send(peer, {})
         if self.has_news:
-            self._spread_news()
+            self._announce_commit()
 
     @property
     def has_news(self) -> bool:
-        """Whether some follower is to be told of a commit, within NOTICE_S if nothing else happens."""
-        return self._core.is_leader and self._core.commit_index != self._spread
+        """Whether the leader has a commit index that it has not yet sent to all followers."""
+        return self._core.is_leader and self._core.commit_index != self._announced_commit
 
-    def _spread_news(self) -> None:
+    def _announce_commit(self) -> None:
         core, commit = self._core, self._core.commit_index
-        if commit != self._news:
-            self._news, self._news_at = commit, core.now
-        is_late = core.now - self._news_at >= NOTICE_S
+        if commit != self._latest_commit:
+            self._latest_commit, self._latest_commit_at = commit, core.now
+        is_late = core.now - self._latest_commit_at >= NOTICE_S
         if not (is_late or self._watching or core.output.frames):
             return
         addressed = {peer for peer, _, _ in core.output.frames}
-        all_know = True
+        all_notified = True
         for peer in self._linked_followers():
             follower = self._follower(peer)
             if follower.told >= commit or follower.full:
@@ -229,6 +233,6 @@ class Replication:
             if is_late or peer in self._watching or peer in addressed:
                 self._send(peer, {})
             else:
-                all_know = False
-        if all_know:
-            self._spread = commit
+                all_notified = False
+        if all_notified:
+            self._announced_commit = commit

@@ -1,18 +1,21 @@
-"""Snapshots: the state as of one log index, in one file that followers receive and people keep.
+"""Snapshots: the state at one log index, in a single file that is sent to followers or saved as a backup.
 
-    thread                                        event loop
+    snapshot thread                               event loop
     machine.copy_to(path)                         newest, all, pin, damaged
     store.write(header, pieces_of(path))
     store.keep(2), discard, check, pieces
     store.read                    for followers
     store.incoming, Incoming.write and complete
 
-    errors.py     why one cannot be made or used
-    format.py     the bytes of a file: header, chunks, checksums
-    files.py      files outside a store: inspect, verify, save
-    store.py      those that a member keeps
+    errors.py     errors from creating and reading snapshots
+    format.py     the file format: header, chunks, checksums
+    files.py      inspecting, verifying and saving files outside a store
+    store.py      a member's directory of snapshots
+    manager.py    creating and installing snapshots, and compacting the log
+    transfer.py   sending a snapshot from the leader to a follower
+    worker.py     the snapshot thread
 
-Where the disk is touched it is through the journal's `Storage`, so that a simulation can stand in for it.
+The store accesses the disk through the journal's `Storage` interface, so that the simulation can replace it.
 """
 
 from raftos.consensus.snapshots.errors import (

@@ -1,8 +1,8 @@
-"""Why a snapshot cannot be made or used.
+"""Errors from creating and reading snapshots.
 
-A person reads them (`raftos snapshot inspect`), and so does consensus: a follower that received a corrupt
-snapshot asks for it again, and one that could not be made is tried again later. None of them changed
-anything: a file counts only once it is whole, verified and durable.
+Operators see them in `raftos snapshot inspect`. Consensus retries: a follower downloads a corrupt snapshot
+again, and a failed creation is repeated later. None leaves a partial result, because a file becomes a
+snapshot only once it is complete, verified and durable.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from raftos.errors import RaftosError
 
 
 class SnapshotFailed(RaftosError):
-    """The disk did not allow it, or what was to be written is not what was announced. Try again later."""
+    """An I/O error occurred, or the data did not have the declared size. Retry later."""
 
 
 class CorruptSnapshot(RaftosError):
-    """These bytes are not what was written: damaged, cut short, or no snapshot at all."""
+    """The file is damaged, truncated or not a snapshot."""
 
 
 class ForeignSnapshot(CorruptSnapshot):
-    """A whole snapshot, but of another cluster, or of another index than its name says."""
+    """The snapshot belongs to another cluster, or its index and term do not match its file name."""
 
 
 class NewerSnapshot(CorruptSnapshot):
-    """Written by a newer version of raftos."""
+    """The snapshot's format is from a newer version of raftos."""

@@ -1,7 +1,7 @@
-"""Snapshot files outside a store: what `raftos snapshot` and the API do with a path or a stream.
+"""Reads and writes snapshot files outside a store, for `raftos snapshot` and the API.
 
-Reading takes whatever has `read(size)`: a file opened in binary, a socket's file, standard input. A header
-alone is read without looking at the rest, so it may belong to a damaged file; `verify` reads everything.
+A source is any object with `read(size)`, such as a binary file, a socket's file or standard input.
+`read_header` does not check the rest of the file; `verify` reads all of it.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Decoder, Header, 
 
 
 class Sink(Protocol):
-    """Whatever takes all the bytes it is given."""
+    """A binary output whose `write` always consumes all of the data."""
 
     def write(self, data: bytes, /) -> object: ...
 
 
 def read_header(source: Path | Source) -> Header:
-    """What a snapshot says of itself. Raises CorruptSnapshot; SnapshotFailed for an unreadable path."""
+    """Read a snapshot's header. Raises CorruptSnapshot, or SnapshotFailed for an unreadable path."""
     if not isinstance(source, Path):
         return Decoder(source).header
     try:
@@ -32,7 +32,7 @@ def read_header(source: Path | Source) -> Header:
 
 
 def verify(source: Source) -> Summary:
-    """Read a snapshot to its end; what was found in it. Raises CorruptSnapshot."""
+    """Read and verify a whole snapshot, and return its summary. Raises CorruptSnapshot."""
     decoder = Decoder(source)
     for _ in decoder.chunks():
         pass
@@ -41,7 +41,7 @@ def verify(source: Source) -> Summary:
 
 
 def write_to(sink: Sink, header: Header, pieces: Iterable[bytes]) -> int:
-    """Write a snapshot of the state in `pieces`; its size in bytes. Raises SnapshotFailed."""
+    """Write a snapshot of the state in `pieces`, and return its size in bytes. Raises SnapshotFailed."""
     size_bytes = 0
     for data in encoded(header, pieces):
         sink.write(data)
@@ -50,7 +50,7 @@ def write_to(sink: Sink, header: Header, pieces: Iterable[bytes]) -> int:
 
 
 def pieces_of(path: Path) -> Iterator[bytes]:
-    """The bytes of any file, 1 MiB at a time: what a snapshot is made of. Raises OSError."""
+    """Yield a file's contents 1 MiB at a time, as input for a snapshot. Raises OSError."""
     with path.open("rb", buffering=0) as file:
         while piece := file.read(MAX_CHUNK_BYTES):
             yield piece

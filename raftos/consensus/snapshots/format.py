@@ -1,23 +1,22 @@
-"""The format of a snapshot file: a header, then the state's SQLite file in checksummed chunks.
+"""The snapshot file format: a header, then the state's SQLite file in checksummed chunks.
 
     preamble   magic `raftossn` | format version u32 | crc32 u32
     header     length u32 | Header, a msgpack array | crc32 u32
     records    kind u32 | number u32 | raw bytes u64 | packed bytes u32 | crc32 u32 | packed | crc32 u32
 
     kind       number                raw bytes            packed
-    CHUNK      0, 1, 2 ...           1 to 1 MiB           an lz4 frame of as many raw bytes
-    TRAILER    how many chunks       of the whole file    blake2b-256 of all raw bytes
+    CHUNK      0, 1, 2 ...           1 to 1 MiB           an lz4 frame of the raw bytes
+    TRAILER    the chunk count       the total            blake2b-256 of all raw bytes
 
-Integers are little-endian. Every checksum continues the one before it, within a record and from the
-header into each record. So a record belongs to its header and, by its number, to its place: a flipped
-bit, a chunk that is missing, exchanged, doubled or from another snapshot, a file that is cut short, one
-that goes on behind its trailer - all are found, and each as soon as it is read. The digest says so once
-more, over what comes out.
+Integers are little-endian. Checksums are chained: each record's first is seeded with the file header's, and
+its second with its first. With the record numbers, this detects the following as soon as they are read: a
+flipped bit; a chunk that is missing, reordered, duplicated or from another snapshot; a truncated file; and
+trailing data. The digest additionally verifies the decompressed output.
 
-The preamble is all that a newer format has to keep. A header may get more fields at its end: older
-versions pass over them.
+Future formats must preserve only the preamble. The header may gain trailing fields, which older versions
+ignore.
 
-Nothing here touches a disk. `encoded` turns pieces of a state into the bytes of a file, `Decoder` back.
+This module does no I/O: `encoded` produces a file's bytes, and `Decoder` parses them.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ MAX_CHUNK_BYTES: Final = 2**20
 MAX_HEADER_BYTES: Final = 2**20
 MAX_RAW_BYTES: Final = 64 * 2**30
 MAX_FILE_BYTES: Final = MAX_RAW_BYTES + MAX_RAW_BYTES // 1024
-"""What does not compress takes a little more: each chunk at most 1 KiB."""
+"""The largest valid snapshot file. Incompressible data grows by at most 1 KiB per chunk."""
 
 CHUNK: Final = 1
 TRAILER: Final = 2
@@ -53,29 +52,29 @@ _MAX_PACKED_BYTES: Final = MAX_CHUNK_BYTES + 1024 - _HEAD.size - 2 * _INTEGER.si
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
-    """Whose state it is, and as of where."""
+    """A snapshot's metadata: its cluster, log position and state format."""
 
     cluster_id: str
     index: int
-    """The log index of the last entry that is in it."""
+    """The index of the last log entry included in the snapshot."""
     term: int
-    """That entry's term."""
+    """The term of the last log entry included in the snapshot."""
     configuration: bytes
-    """Who votes, as of the index; consensus alone knows how to read it. Empty for none."""
+    """The encoded Raft configuration at `index`, or empty if there is none."""
     time_ms: int
     revision: int
     state_hash: bytes
     state_format: int
     raw_bytes: int
-    """The size of the SQLite file in it."""
+    """The uncompressed size of the SQLite file."""
     version: str
-    """The version of raftos that made it."""
+    """The version of raftos that created the snapshot."""
     created_ms: int
-    """When it was made, by that machine's clock: for people, nothing is decided by it."""
+    """The wall-clock time of creation, for display only."""
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """A whole file that was found to be in order."""
+    """The header, sizes and digest of a fully verified snapshot file."""
 
     header: Header
     chunks: int
@@ -85,7 +84,7 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 class Source(Protocol):
-    """Whatever bytes are read from, in order. It may give fewer than asked for, and none only at its end."""
+    """A binary input stream. `read` may return fewer bytes than requested, and b"" only at the end."""
 
     def read(self, size: int, /) -> bytes: ...
 
@@ -96,7 +95,7 @@ def _checked(content: bytes, seed: int = 0) -> tuple[bytes, int]:
 
 
 def _start(header: Header) -> tuple[bytes, int]:
-    """The bytes before the first record, and the checksum that records continue."""
+    """Encode the preamble and header. Also returns the checksum that seeds each record's checksum."""
     payload = msgspec.msgpack.encode(header)
     if len(payload) > MAX_HEADER_BYTES or not 0 < header.raw_bytes <= MAX_RAW_BYTES:
         raise SnapshotFailed(
@@ -114,12 +113,15 @@ def _record(kind: int, number: int, raw_bytes: int, packed: bytes, seed: int) ->
 
 
 def encoded(header: Header, pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """The bytes of a file, about 1 MiB at a time. Raises SnapshotFailed for other pieces than announced."""
+    """Yield a snapshot file's bytes, about 1 MiB at a time.
+
+    Raises SnapshotFailed if `pieces` do not add up to `header.raw_bytes`.
+    """
     start, seed = _start(header)
     yield start
     digest = blake2b(digest_size=DIGEST_BYTES)
     raw_bytes = chunks = 0
-    for chunk in _regular(pieces):
+    for chunk in _rechunk(pieces):
         raw_bytes += len(chunk)
         if raw_bytes > header.raw_bytes:
             break
@@ -135,8 +137,8 @@ def encoded(header: Header, pieces: Iterable[bytes]) -> Iterator[bytes]:
     yield _record(TRAILER, chunks, raw_bytes, digest.digest(), seed)
 
 
-def _regular(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """The same bytes in pieces of 1 MiB, but for the last."""
+def _rechunk(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Regroup `pieces` into chunks of exactly 1 MiB; the last may be shorter."""
     rest = bytearray()
     for piece in pieces:
         if not rest and len(piece) == MAX_CHUNK_BYTES:
@@ -151,34 +153,34 @@ def _regular(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 class Decoder:
-    """Reads one file from its beginning; the header at once. Raises CorruptSnapshot at what is wrong."""
+    """Parses a snapshot stream, reading the header on construction. Raises CorruptSnapshot."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
         self._position = 0
         self.header, self._seed = self._read_header()
         self.summary: Summary | None = None
-        """Once all chunks were read, and the trailer agreed."""
+        """Set once `chunks` has read the whole file and verified the trailer."""
 
     def chunks(self) -> Iterator[bytes]:
-        """The raw bytes, 1 MiB at a time. Only when this ends by itself was the file whole."""
+        """Yield the decompressed chunks. The file is fully verified only once the iterator is exhausted."""
         digest = blake2b(digest_size=DIGEST_BYTES)
         raw_bytes = number = 0
         while True:
             kind, found, size, packed = self._read_record()
             if found != number:
-                self._refuse(f"found record {found}, expected {number}")
+                self._raise_corrupt(f"found record {found}, expected {number}")
             if kind == TRAILER:
                 break
-            chunk = self._unpacked(kind, size, packed)
+            chunk = self._decompress(kind, size, packed)
             digest.update(chunk)
             raw_bytes += len(chunk)
             number += 1
             yield chunk
         if size != raw_bytes or raw_bytes != self.header.raw_bytes or packed != digest.digest():
-            self._refuse("its content does not match its header and trailer")
+            self._raise_corrupt("its content does not match its header and trailer")
         if self._source.read(1):
-            self._refuse("there is data after its trailer")
+            self._raise_corrupt("there is data after its trailer")
         self.summary = Summary(self.header, number, raw_bytes, self._position, packed.hex())
 
     def _read_header(self) -> tuple[Header, int]:
@@ -186,7 +188,7 @@ class Decoder:
         magic, version = _PREAMBLE.unpack(preamble)
         if magic != _MAGIC:
             raise CorruptSnapshot("this is not a raftos snapshot: the file signature is wrong")
-        seed = self._checked_sum(preamble, 0)
+        seed = self._verify_checksum(preamble, 0)
         if version > FORMAT:
             raise NewerSnapshot(
                 f"the snapshot has format {version}, this version supports {FORMAT}; use the newer version "
@@ -195,46 +197,46 @@ class Decoder:
         length = self._read_exactly(_INTEGER.size)
         (size,) = _INTEGER.unpack(length)
         if size > MAX_HEADER_BYTES:
-            self._refuse(f"its header has {size} bytes, at most {MAX_HEADER_BYTES} are allowed")
+            self._raise_corrupt(f"its header has {size} bytes, at most {MAX_HEADER_BYTES} are allowed")
         payload, seed = self._read_checked(size, crc32(length, seed))
         try:
             header = msgspec.msgpack.decode(payload, type=Header)
         except UNDECODABLE:
-            self._refuse("its header is invalid")
+            self._raise_corrupt("its header is invalid")
         if not 0 < header.raw_bytes <= MAX_RAW_BYTES:
-            self._refuse(f"it declares a size of {header.raw_bytes} bytes")
+            self._raise_corrupt(f"it declares a size of {header.raw_bytes} bytes")
         return header, seed
 
     def _read_record(self) -> tuple[int, int, int, bytes]:
         head, seed = self._read_checked(_HEAD.size, self._seed)
         kind, number, raw_bytes, packed_bytes = _HEAD.unpack(head)
         if packed_bytes > _MAX_PACKED_BYTES:
-            self._refuse(f"a chunk of {packed_bytes} bytes")
+            self._raise_corrupt(f"a chunk of {packed_bytes} bytes")
         packed, _ = self._read_checked(packed_bytes, seed)
         return kind, number, raw_bytes, packed
 
-    def _unpacked(self, kind: int, raw_bytes: int, packed: bytes) -> bytes:
+    def _decompress(self, kind: int, raw_bytes: int, packed: bytes) -> bytes:
         if kind != CHUNK or not 0 < raw_bytes <= MAX_CHUNK_BYTES:
-            self._refuse(f"a record of kind {kind} for {raw_bytes} bytes")
+            self._raise_corrupt(f"a record of kind {kind} for {raw_bytes} bytes")
         frame = lz4.frame.LZ4FrameDecompressor()
         try:
-            # Never more than announced, whatever the frame would grow to.
+            # Limit the output to the declared size, in case the frame is a decompression bomb.
             chunk: bytes = frame.decompress(packed, max_length=raw_bytes)
         except RuntimeError:
-            self._refuse("a chunk that cannot be decompressed")
+            self._raise_corrupt("a chunk that cannot be decompressed")
         if len(chunk) != raw_bytes or not frame.eof or frame.unused_data:
-            self._refuse(f"a chunk that does not hold {raw_bytes} bytes")
+            self._raise_corrupt(f"a chunk that does not hold {raw_bytes} bytes")
         return chunk
 
     def _read_checked(self, size: int, seed: int) -> tuple[bytes, int]:
         content = self._read_exactly(size)
-        return content, self._checked_sum(content, seed)
+        return content, self._verify_checksum(content, seed)
 
-    def _checked_sum(self, content: bytes, seed: int) -> int:
-        """The checksum of what was read, which has to follow it."""
+    def _verify_checksum(self, content: bytes, seed: int) -> int:
+        """Verify the checksum that follows `content` in the stream, and return it."""
         checksum = crc32(content, seed)
         if self._read_exactly(_INTEGER.size) != _INTEGER.pack(checksum):
-            self._refuse("checksum mismatch")
+            self._raise_corrupt("checksum mismatch")
         return checksum
 
     def _read_exactly(self, size: int) -> bytes:
@@ -243,12 +245,12 @@ class Decoder:
             more = self._source.read(size - len(content))
             if not more:
                 self._position += len(content)
-                self._refuse("it is truncated")
+                self._raise_corrupt("it is truncated")
             content += more
         self._position += size
         return content
 
-    def _refuse(self, what: str) -> NoReturn:
+    def _raise_corrupt(self, what: str) -> NoReturn:
         raise CorruptSnapshot(
             f"the snapshot is damaged (before byte {self._position}: {what}); use another copy of it"
         )

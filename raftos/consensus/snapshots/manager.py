@@ -1,15 +1,22 @@
-"""Log compaction: creates and installs snapshots, and truncates the log.
+"""Creates snapshots, compacts the log, and installs snapshots received from the leader.
 
-    log grown by enough --> copy of the state --> snapshot file, durable --> state synced --> log trimmed
-    offer of the leader --> fetched (transfer.py) --> state extracted aside --> exchanged, log begins after it
+Creation starts when the log has grown enough. A thread copies a consistent view of the state while writes
+continue, writes and syncs the snapshot file, and syncs the state. Only entries that are durable in both are
+compacted. A tail of the log is retained, so that a briefly offline follower needs no snapshot.
 
-Snapshots are made beside the writes, on a thread: the copy is one consistent moment of the
-state, which goes on being written. Nothing of the log is dropped before both a snapshot and the state on
-this disk contain it durably, and a tail of it stays, so that a follower that was away for a moment need not
-fetch everything.
+Installation (InstallSnapshot, Raft section 7) has these steps:
 
-The manager starts no thread and awaits nothing: file operations go through `work`, in order, and what
-follows comes back on the event loop. So the simulation runs it as it is.
+1. The leader finds that a follower's next entry is compacted, and sends `SnapshotOffered`.
+
+2. The follower downloads, verifies and syncs the file (`transfer.py`).
+
+3. The follower extracts the state into a file next to the live one.
+
+4. If the snapshot is still ahead of its commit index, the follower swaps that file in, resets its log to the
+   snapshot's index, and acknowledges that index. After a crash, `startup.py` completes this step.
+
+The manager starts no threads and awaits nothing. File operations run in order through `SnapshotIo.work`, with
+callbacks on the event loop, so the simulation runs this code unchanged.
 """
 
 from __future__ import annotations
@@ -37,34 +44,35 @@ from raftos.state.snapshot import Copied, restore_file
 from raftos.state.space import require_room
 
 RETRY_S = 5.0
-"""After a snapshot could not be made or installed (disk full), this long until the next try."""
+"""The delay before retrying after a snapshot could not be created or installed, as on a full disk."""
 RECLAIM_SHARE = 64
 """On a nearly full disk, the log is compacted whenever it has grown by 1/64 of the disk."""
-_MEND = "run a version that can, or stop this member and remove that file"
+_REMEDY = "run a version that can, or stop this member and remove that file"
 
 log = structlog.get_logger("raftos.consensus")
 
 
 class Policy(NamedTuple):
-    """When snapshots are made, and how many stay."""
+    """When snapshots are created, and how many are retained."""
 
     log_bytes: int = 64 * 2**20
-    """After the log has grown by so much ..."""
+    """Create a snapshot once the log has grown by this many bytes since the last one."""
     least_growth: float = 1.0
-    """... and by no less than this share of the last snapshot's size, so that a large state is not written
-    anew for every little change."""
+    """The minimum log growth as a fraction of the last snapshot's size, so large states are rewritten
+    less.
+    """
     keep: int = 2
     interval_s: float = 0.0
-    """Also after so long, if anything changed; 0 for never."""
+    """Also create a snapshot after this many seconds if the state has changed; 0 disables this."""
 
     @property
     def tail_bytes(self) -> int:
-        """So much of the log stays for followers that were away for a moment."""
+        """How much of the log is retained after compaction, for followers that were briefly offline."""
         return self.log_bytes // 2
 
 
 class SnapshotIo(Protocol):
-    """What the keeper needs done outside."""
+    """The I/O that the snapshot manager needs, provided by the driver or the simulation."""
 
     def send(self, peer: str, generation: int, message: Message) -> None: ...
 
@@ -75,15 +83,15 @@ class SnapshotIo(Protocol):
         """Have the disk thread remove journal segments."""
 
     def exchange(self, path: Path, stored: Stored) -> None:
-        """Have the machine and the replica go on from the state file in `path`."""
+        """Replace the state machine's state with the file at `path`, and reset the log to the snapshot."""
 
     def now(self) -> float: ...
 
 
 def extract(snapshots: SnapshotStore, stored: Stored, folder: Path) -> Path:
-    """Put the state of a snapshot into a file beside the present one.
+    """Extract a snapshot's state into a new file in `folder`, next to the live state, and return its path.
 
-    Raises CorruptSnapshot, SnapshotFailed, StartupError, and leaves nothing.
+    Raises CorruptSnapshot, SnapshotFailed or StartupError, leaving no file behind.
     """
     refuse_unreadable(stored)
     header = stored.header
@@ -93,7 +101,7 @@ def extract(snapshots: SnapshotStore, stored: Stored, folder: Path) -> Path:
 
 
 def refuse_unreadable(stored: Stored) -> None:
-    """Raise StartupError for a snapshot that this version could not go on from, before anything gives way."""
+    """Raise StartupError if this version cannot read the snapshot. Call it before replacing any data."""
     header = stored.header
     if why := unreadable(header.state_format):
         raise StartupError(f"the snapshot {stored.name} {why}")
@@ -103,12 +111,12 @@ def refuse_unreadable(stored: Stored) -> None:
     except UNDECODABLE as error:
         raise StartupError(
             f"the snapshot {stored.name}, made by raftos {header.version}, names its members in a way that "
-            f"this version cannot read ({error}); {_MEND}"
+            f"this version cannot read ({error}); {_REMEDY}"
         ) from error
 
 
 class HeldSnapshot:
-    """A snapshot file that stays while this is open: `base.Snapshot`."""
+    """A `base.Snapshot` that pins its file against deletion until the `with` block exits."""
 
     def __init__(self, snapshots: SnapshotStore, stored: Stored) -> None:
         self._snapshots = snapshots
@@ -128,14 +136,14 @@ class HeldSnapshot:
 
 @dataclass(frozen=True)
 class Waiting:
-    """Somebody wants a snapshot that contains `index`."""
+    """A pending request for a snapshot that includes entry `index`."""
 
     index: int
     done: Callable[[Stored | RaftosError], None]
 
 
 class SnapshotManager:
-    """The snapshots of one running member. All calls come on the event loop."""
+    """Creates, serves and installs the snapshots of one member. Call it only on the event loop."""
 
     def __init__(
         self,
@@ -151,9 +159,9 @@ class SnapshotManager:
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
         self.snapshot_transfer = SnapshotTransfer(
-            snapshots, world.send, world.work, self._arrived, self._lost, piece_bytes=piece_bytes
+            snapshots, world.send, world.work, self._arrived, self._on_snapshot_lost, piece_bytes=piece_bytes
         )
-        self._world = world
+        self._io = world
         self._snapshots = snapshots
         self._journal = journal
         self._machine = machine
@@ -161,46 +169,50 @@ class SnapshotManager:
         self._replica = replica
         self._policy = policy
         self._first = first
-        """The configuration in force before the log had one; None where only the log can tell."""
+        """The encoded bootstrap configuration; None on a member that joined later and learns it from the
+        log.
+        """
         self._version = version
         self._making = False
         self._waiting: list[Waiting] = []
-        self._untrimmed: int | None = None
-        """The durable index to trim by, once it is durable that the journal begins after a snapshot."""
+        self._deferred_trim_index: int | None = None
+        """The state's durable index for a compaction that is deferred until an installation's log reset is
+        synced.
+        """
         self._distrust: str | None = None
-        self._not_installed: tuple[int, str] | None = None
-        """The index of a snapshot that could not be installed, and why."""
-        self._made_at = self._not_before = self._reclaim_at = world.now()
+        self._install_error: tuple[int, str] | None = None
+        """(index, error message) of the last snapshot that could not be installed."""
+        self._created_at = self._not_before = self._reclaim_at = world.now()
         if snapshots.newest is not None:
             self._notify_replica(snapshots.newest)
 
     def _notify_replica(self, stored: Stored) -> None:
         header = stored.header
         self._machine.space.snapshot_ratio = stored.size_bytes / max(1, header.raw_bytes)
-        self._replica.snapshot_made(self._world.now(), header.index, header.term, stored.size_bytes)
+        self._replica.snapshot_made(self._io.now(), header.index, header.term, stored.size_bytes)
 
-    # What happens outside.
+    # Inputs.
 
     def offered(self, offers: list[Offer]) -> None:
         for offer in offers:
-            self.snapshot_transfer.offered(self._world.now(), offer)
+            self.snapshot_transfer.offered(self._io.now(), offer)
 
     def received(self, peer: str, generation: int, message: SnapshotWanted | SnapshotPiece) -> None:
         if isinstance(message, SnapshotPiece):
-            self.snapshot_transfer.piece(self._world.now(), peer, generation, message)
+            self.snapshot_transfer.piece(self._io.now(), peer, generation, message)
         else:
-            self.snapshot_transfer.wanted(self._world.now(), peer, generation, message)
+            self.snapshot_transfer.wanted(self._io.now(), peer, generation, message)
 
     def distrust(self, sentence: str) -> None:
-        """What is applied here is wrong, for good: a snapshot that is being written is not kept."""
+        """Mark the state as permanently corrupt, so that a snapshot being written is discarded."""
         self._distrust = sentence
 
     def tick(self) -> None:
-        """Make a snapshot if it is time to. Call it several times a second."""
-        now = self._world.now()
+        """Drive transfers, and create a snapshot or compact if due. Call it several times a second."""
+        now = self._io.now()
         self.snapshot_transfer.tick(now, self._replica.replication.matched)
-        if self._untrimmed is not None:
-            self._trim(self._untrimmed)
+        if self._deferred_trim_index is not None:
+            self._trim(self._deferred_trim_index)
         if not self._making and now >= self._not_before and self._is_due(now):
             self._make()
         elif self._machine.space.should_reclaim and not self._making and now >= self._reclaim_at:
@@ -209,19 +221,22 @@ class SnapshotManager:
                 self._forget()
 
     def want(self, index: int, done: Callable[[Stored | RaftosError], None]) -> None:
-        """Call `done` with a snapshot that contains the applied entry `index`, or with why there is none."""
+        """Call `done` with a snapshot that includes the applied entry `index`, or with an error.
+
+        An existing snapshot is verified and reused if it is recent enough.
+        """
         trouble = self._replica.core.trouble
         if trouble is not None:
             done(NotReady(f"this member cannot create a snapshot: {trouble}; try another member"))
-            return  # What it has applied may be wrong, and would outlive it.
+            return  # The state may be corrupt, and a snapshot would preserve that.
         newest = self._snapshots.newest
         if newest is not None and newest.header.index >= index:
-            self._world.work(lambda: self._verified(newest), lambda found: self._reuse(found, index, done))
+            self._io.work(lambda: self._verify(newest), lambda found: self._reuse(found, index, done))
         else:
             self._wait_for_new(index, done)
 
-    def _verified(self, stored: Stored) -> Stored:
-        """On the thread: read an existing snapshot through, and delete it if it is damaged."""
+    def _verify(self, stored: Stored) -> Stored:
+        """Verify an existing snapshot, and delete it if it is damaged. Runs on the snapshot thread."""
         try:
             self._snapshots.check(stored.name)
         except CorruptSnapshot as error:
@@ -238,25 +253,25 @@ class SnapshotManager:
             return
         self._wait_for_new(index, done)
         if isinstance(found, CorruptSnapshot):
-            self._lost()
+            self._on_snapshot_lost()
 
     def _wait_for_new(self, index: int, done: Callable[[Stored | RaftosError], None]) -> None:
         self._waiting.append(Waiting(index, done))
         if not self._making:
             self._make()
 
-    # Making one.
+    # Creating a snapshot.
 
     def _is_due(self, now: float) -> bool:
         newest = self._snapshots.newest
         index = newest.header.index if newest else 0
         if self._machine.applied_index <= index or self._replica.core.trouble is not None:
-            return False  # What a member in trouble has applied may be wrong, or its disk full.
+            return False  # An unhealthy member may have a corrupt state or a full disk.
         if self._configuration_at(self._machine.applied_index) is None:
             return False
         if index < self._journal.first_index - 1:
-            return True  # Without one, a follower that lacks the beginning could never catch up.
-        late = 0 < self._policy.interval_s <= now - self._made_at
+            return True  # No snapshot covers the compacted entries, so followers could not catch up.
+        late = 0 < self._policy.interval_s <= now - self._created_at
         size_bytes = newest.size_bytes if newest else 0
         enough_bytes = max(self._policy.log_bytes, self._policy.least_growth * size_bytes)
         if (space := self._machine.space.latest) and self._machine.space.should_reclaim:
@@ -265,35 +280,35 @@ class SnapshotManager:
         return late or self._journal.bytes_since(index) >= enough_bytes
 
     def _configuration_at(self, index: int) -> bytes | None:
-        """Who belonged to the cluster as of an index; None before this member has heard of it."""
+        """The encoded configuration at `index`; None if this member has not received one yet."""
         mark = self._journal.mark_at(index)
         return mark.payload if mark else self._first
 
     def _make(self) -> None:
         if problem := self._machine.try_save():
-            self._failed(NotReady(problem))
+            self._on_create_failed(NotReady(problem))
             return
         self._making = True
-        self._world.work(lambda: self._machine.copy_to(self._copy), self._copied)
+        self._io.work(lambda: self._machine.copy_to(self._copy), self._on_copied)
 
-    def _copied(self, copied: Copied | RaftosError) -> None:
+    def _on_copied(self, copied: Copied | RaftosError) -> None:
         trouble = self._replica.core.trouble
         if trouble is not None:
-            # Since the copy was begun: what is in it may be wrong.
+            # The member became unhealthy during the copy, which may therefore be corrupt.
             copied = NotReady(f"cannot snapshot an unhealthy member: {trouble}")
         if isinstance(copied, RaftosError):
-            self._world.work(self._remove_copy, lambda _: None)
-            self._failed(copied)
+            self._io.work(self._remove_copy, lambda _: None)
+            self._on_create_failed(copied)
             return
         term = self._journal.term_at(copied.applied_index)
         if term is None:
-            # A snapshot was installed meanwhile that goes further than this copy.
-            self._world.work(self._remove_copy, lambda _: self._made(self._snapshots.newest))
+            # A newer snapshot was installed while the state was being copied.
+            self._io.work(self._remove_copy, lambda _: self._complete_requests(self._snapshots.newest))
             return
         configuration = self._configuration_at(copied.applied_index)
         if configuration is None:
-            why = NotReady("this member has not received the membership yet; try another member")
-            self._world.work(self._remove_copy, lambda _: self._failed(why))
+            error = NotReady("this member has not received the membership yet; try another member")
+            self._io.work(self._remove_copy, lambda _: self._on_create_failed(error))
             return
         header = Header(
             cluster_id=copied.cluster_id,
@@ -308,7 +323,7 @@ class SnapshotManager:
             version=self._version,
             created_ms=time.time_ns() // 1_000_000,
         )
-        self._world.work(lambda: self._write(header), self._written)
+        self._io.work(lambda: self._write(header), self._on_written)
 
     def _write(self, header: Header) -> Stored:
         try:
@@ -318,7 +333,7 @@ class SnapshotManager:
             self._remove_copy()
 
     def _pieces(self) -> Iterator[bytes]:
-        """The copy of the state. Raises OSError before the snapshot takes the space of the journal."""
+        """Yield the state's copy in pieces. Raises OSError rather than use up the journal's disk space."""
         space = self._machine.space
         for piece in pieces_of(self._copy):
             require_room(self._copy.parent, len(piece))
@@ -328,22 +343,24 @@ class SnapshotManager:
     def _remove_copy(self) -> None:
         self._copy.unlink(missing_ok=True)
 
-    def _written(self, stored: Stored | RaftosError) -> None:
+    def _on_written(self, stored: Stored | RaftosError) -> None:
         if isinstance(stored, RaftosError):
-            self._failed(stored)
+            self._on_create_failed(stored)
             return
         if self._distrust is not None:
-            why = NotReady(f"cannot snapshot an unhealthy member: {self._distrust}")
-            self._world.work(lambda: self._snapshots.discard(stored.name), lambda _: self._failed(why))
+            error = NotReady(f"cannot snapshot an unhealthy member: {self._distrust}")
+            self._io.work(
+                lambda: self._snapshots.discard(stored.name), lambda _: self._on_create_failed(error)
+            )
             return
         log.info("made a snapshot", index=stored.header.index, size_bytes=stored.size_bytes)
         self._notify_replica(stored)
-        self._made(stored)
+        self._complete_requests(stored)
         self._forget()
 
-    def _made(self, stored: Stored | None) -> None:
+    def _complete_requests(self, stored: Stored | None) -> None:
         self._making = False
-        self._made_at = self._world.now()
+        self._created_at = self._io.now()
         waiting, self._waiting = self._waiting, []
         for each in waiting:
             if stored is not None and stored.header.index >= each.index:
@@ -351,29 +368,29 @@ class SnapshotManager:
             else:
                 self.want(each.index, each.done)
 
-    def _failed(self, why: RaftosError) -> None:
-        log.error("no snapshot could be made", reason=why.message)
+    def _on_create_failed(self, error: RaftosError) -> None:
+        log.error("creating a snapshot failed", reason=error.message)
         self._making = False
-        self._not_before = self._world.now() + RETRY_S
+        self._not_before = self._io.now() + RETRY_S
         waiting, self._waiting = self._waiting, []
         for each in waiting:
-            each.done(why)
+            each.done(error)
 
-    def _lost(self) -> None:
-        """One is gone that others may need: another takes its place now, and not when the log has grown."""
-        self._replica.snapshot_lost(self._world.now())
+    def _on_snapshot_lost(self) -> None:
+        """Replace a deleted snapshot immediately, since followers may need one before the next is due."""
+        self._replica.snapshot_lost(self._io.now())
         if self._snapshots.newest is not None:
             self._notify_replica(self._snapshots.newest)
         if not self._making:
             self._make()
 
-    # Forgetting what it contains.
+    # Compaction.
 
     def _forget(self) -> None:
-        self._world.work(self._forget_snapshots, self._trim)
+        self._io.work(self._prune_and_sync, self._trim)
 
-    def _forget_snapshots(self) -> int:
-        """On the thread: old snapshots go; the index up to which the state is durable."""
+    def _prune_and_sync(self) -> int:
+        """Delete old snapshots, sync the state and return its durable index. Runs on the snapshot thread."""
         self._snapshots.keep(1 if self._machine.space.should_reclaim else self._policy.keep)
         return self._machine.sync()
 
@@ -381,9 +398,9 @@ class SnapshotManager:
         newest, before_first = self._snapshots.newest, self._journal.first_index - 1
         if isinstance(durable_index, RaftosError) or newest is None:
             log.warning("the log is not trimmed for now", reason=str(durable_index))
-            self._untrimmed = None
+            self._deferred_trim_index = None
             return
-        self._untrimmed = durable_index if self._journal.synced_index < before_first else None
+        self._deferred_trim_index = durable_index if self._journal.synced_index < before_first else None
         tail_bytes = self._policy.tail_bytes
         if (space := self._machine.space.latest) and self._machine.space.should_reclaim:
             tail_bytes = min(tail_bytes, space.capacity_bytes // RECLAIM_SHARE)
@@ -392,20 +409,20 @@ class SnapshotManager:
         needed = self.snapshot_transfer.needed_index()
         if needed is not None:
             index = min(index, needed)
-        if index >= before_first:  # Just after an installation all of what came before is to go.
+        if index >= before_first:  # Equal just after an installation, when all older segments can be deleted.
             self._journal.trim(index)
         names = self._journal.take_removals()
         if names:
             log.info("trimmed the log", first_index=self._journal.first_index, segments=len(names))
-            self._world.remove_segments(names)
+            self._io.remove_segments(names)
 
-    # Installing one.
+    # Installing a snapshot.
 
     def _arrived(self, stored: Stored) -> None:
         if not self._replica.wants_snapshot(stored.header.index):
             self.snapshot_transfer.installed()
             return
-        self._world.work(lambda: self._extract(stored), lambda path: self._extracted(stored, path))
+        self._io.work(lambda: self._extract(stored), lambda path: self._extracted(stored, path))
 
     def _extract(self, stored: Stored) -> Path:
         return extract(self._snapshots, stored, self._machine.folder)
@@ -415,25 +432,28 @@ class SnapshotManager:
             self._defer(stored, path)
             return
         if self._replica.wants_snapshot(stored.header.index):
-            self._world.exchange(path, stored)
+            self._io.exchange(path, stored)
             self._notify_replica(stored)
             self._forget()
         else:
-            self._world.work(lambda: path.unlink(missing_ok=True), lambda _: None)
+            self._io.work(lambda: path.unlink(missing_ok=True), lambda _: None)
         self.snapshot_transfer.installed()
 
-    def _defer(self, stored: Stored, why: RaftosError) -> None:
-        """It need not be fetched again, unless it was damaged since it came."""
-        log.error("the snapshot cannot be extracted", reason=why.message)
-        self._not_installed = stored.header.index, f"the leader's snapshot cannot be installed: {why.message}"
-        if isinstance(why, CorruptSnapshot):
-            self._world.work(lambda: self._snapshots.discard(stored.name), lambda _: None)
-        self.snapshot_transfer.not_installed(self._world.now() + RETRY_S)
+    def _defer(self, stored: Stored, error: RaftosError) -> None:
+        """Report a failed extraction and retry later. The file is downloaded again only if it is corrupt."""
+        log.error("the snapshot cannot be extracted", reason=error.message)
+        self._install_error = (
+            stored.header.index,
+            f"the leader's snapshot cannot be installed: {error.message}",
+        )
+        if isinstance(error, CorruptSnapshot):
+            self._io.work(lambda: self._snapshots.discard(stored.name), lambda _: None)
+        self.snapshot_transfer.not_installed(self._io.now() + RETRY_S)
 
     @property
     def trouble(self) -> str | None:
-        """Why this member cannot catch up, or None. It says nothing about what it has applied so far."""
-        if self._not_installed is None:
+        """Why the snapshot that this member needs cannot be installed, or None. The state is unaffected."""
+        if self._install_error is None:
             return None
-        index, reason = self._not_installed
+        index, reason = self._install_error
         return reason if self._replica.wants_snapshot(index) else None

@@ -1,21 +1,21 @@
-"""The snapshots that one member keeps, newest first, in a flat folder of files.
+"""A member's snapshot files, stored in one flat directory.
 
-    INDEX-TERM.snapshot             whole, verified and durable: this one counts
+    INDEX-TERM.snapshot             complete, verified and durable
     INDEX-TERM.snapshot.partial     being written from this member's own state
     INDEX-TERM.snapshot.incoming    being received from another member
 
-A file becomes a snapshot by one rename, after all of it was synced; the folder is synced before anybody is
-told. So whatever stops in between leaves either a snapshot or a leftover, and leftovers are removed when
-the store is opened. Opening reads headers only. A file whose header cannot be used stays as it is and is
-named in `damaged`, for the log; it goes when a newer snapshot has taken its place.
+A file becomes a snapshot by an atomic rename after it is synced, and the directory is synced before the
+snapshot is listed. A crash thus leaves either a snapshot or a temporary file, which is deleted when the store
+is opened. Opening reads only headers. A file with an unusable header is listed in `damaged`, and is deleted
+once a newer snapshot exists.
 
-An index has one term, so two snapshots of one index have one name and hold the same state. `write` returns
-the one that is there; a received one takes its place, unless that is pinned.
+A committed index has one term, so two snapshots at the same index have the same name and state. `write`
+returns the existing one; a received one replaces it, unless it is pinned.
 
-`write`, `keep`, `check`, `discard`, `Incoming.complete` and reading `pieces` take long and belong on a
-thread; the rest may be called on the event loop meanwhile. What is pinned is never removed, and every read
-pins for as long as it takes: a descriptor is never closed under a reader. All changes of what is kept happen
-under one lock, which nobody holds while writing or syncing content.
+`write`, `keep`, `check`, `discard`, `Incoming.complete` and iterating `pieces` are slow and belong on a
+thread. The other methods may be called on the event loop meanwhile. A pinned snapshot is never deleted, and
+every read pins its file, so no descriptor is closed under a reader. One lock guards the list of snapshots; it
+is not held while writing or syncing content.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from raftos.consensus.snapshots.format import MAX_FILE_BYTES, Decoder, Header, e
 from raftos.errors import StartupError
 
 SYNC_BYTES: Final = 8 * 2**20
-"""So much is written between syncs: one large sync at the end would hold up those of the journal."""
+"""The bytes written between syncs. One large sync at the end would stall the journal's syncs."""
 
 _NAME: Final = re.compile(r"\d{20}-\d{20}\.snapshot")
 _PARTIAL: Final = ".partial"
@@ -46,7 +46,7 @@ def snapshot_name(index: int, term: int) -> str:
 
 
 class Stored(NamedTuple):
-    """A snapshot that is kept."""
+    """A complete snapshot file in the store."""
 
     name: str
     header: Header
@@ -68,7 +68,7 @@ class StorageStream:
 
 
 class SnapshotStore:
-    """Opens the folder behind `storage`. Raises StartupError when it cannot be read."""
+    """A member's directory of snapshots. The constructor raises StartupError if it is unreadable."""
 
     def __init__(self, storage: Storage, cluster_id: str) -> None:
         self._storage = storage
@@ -80,25 +80,25 @@ class SnapshotStore:
         self._incoming: Incoming | None = None
         try:
             for name in storage.names():
-                self._look_at(name)
+                self._load(name)
         except OSError as error:
             raise StartupError(
                 f"cannot read the snapshots: {error}; check the disk and its permissions"
             ) from error
 
-    def _look_at(self, name: str) -> None:
+    def _load(self, name: str) -> None:
         if name.endswith((_PARTIAL, _INCOMING)) and _NAME.fullmatch(name.rpartition(".")[0]):
             self._storage.remove(name)
         elif _NAME.fullmatch(name):
             try:
                 header = Decoder(StorageStream(self._storage, name)).header
-                self._refuse_foreign(name, header)
+                self._require_own(name, header)
             except CorruptSnapshot as error:
                 self._damaged[name] = error.message
             else:
                 self._kept[name] = Stored(name, header, self._storage.size(name))
 
-    def _refuse_foreign(self, name: str, header: Header) -> None:
+    def _require_own(self, name: str, header: Header) -> None:
         if header.cluster_id != self._cluster_id:
             raise ForeignSnapshot(
                 f"the snapshot {name} belongs to cluster {header.cluster_id!r}, not to "
@@ -109,26 +109,26 @@ class SnapshotStore:
                 f"the snapshot {name} has index {header.index} in term {header.term}; use another copy"
             )
 
-    # What is kept.
+    # Listing and deleting.
 
     @property
     def newest(self) -> Stored | None:
-        kept = self.all()
-        return kept[0] if kept else None
+        snapshots = self.all()
+        return snapshots[0] if snapshots else None
 
     def all(self) -> list[Stored]:
-        """What is kept, the newest first."""
+        """Return the stored snapshots, newest first."""
         with self._lock:
             return sorted(self._kept.values(), reverse=True, key=lambda stored: stored.name)
 
     @property
     def damaged(self) -> Mapping[str, str]:
-        """Files that cannot be used, by name, each with a sentence that says why."""
+        """The unusable snapshot files: an error message for each file name."""
         with self._lock:
             return dict(self._damaged)
 
     def pin(self, name: str) -> Pin:
-        """Have a snapshot stay until the pin is released. Raises SnapshotFailed when it is not kept."""
+        """Protect a snapshot from deletion until the pin is released. Raises SnapshotFailed if it is gone."""
         with self._lock:
             if name not in self._kept:
                 raise SnapshotFailed(f"the snapshot {name} was deleted; use the newest one")
@@ -136,26 +136,26 @@ class SnapshotStore:
             return Pin(self, self._kept[name])
 
     def release(self, name: str) -> None:
-        """Undo one `pin`; a `Pin` does it by itself."""
+        """Undo one `pin`. Called by `Pin.release`."""
         with self._lock:
             self._pins[name] -= 1
 
     def keep(self, count: int) -> list[str]:
-        """Remove all but the `count` newest and those that are pinned, at least one stays; what went.
+        """Delete all snapshots except pinned ones and the newest `count` (at least one); return the names.
 
-        Damaged files go that are older than the newest. Raises SnapshotFailed.
+        Damaged files older than the newest snapshot are deleted too. Raises SnapshotFailed.
         """
-        kept = [stored.name for stored in self.all()]
+        snapshots = [stored.name for stored in self.all()]
         with self._lock:
-            going = [name for name in kept[max(1, count) :] if not self._pins[name]]
-            going += [name for name in self._damaged if kept and name < kept[0]]
-            for name in going:
+            to_delete = [name for name in snapshots[max(1, count) :] if not self._pins[name]]
+            to_delete += [name for name in self._damaged if snapshots and name < snapshots[0]]
+            for name in to_delete:
                 self._forget(name)
-        self._remove(going)
-        return going
+        self._remove(to_delete)
+        return to_delete
 
     def discard(self, name: str) -> None:
-        """Remove a snapshot whose content was found corrupt, the newest one even. Raises SnapshotFailed."""
+        """Delete a corrupt snapshot, even if it is the newest. Raises SnapshotFailed."""
         with self._lock:
             if self._pins[name]:
                 raise SnapshotFailed(f"the snapshot {name} is being read; discard it later")
@@ -169,7 +169,7 @@ class SnapshotStore:
         self._damaged.pop(name, None)
 
     def _remove(self, names: Iterable[str]) -> None:
-        # Not synced: one that comes back after a crash is a snapshot still.
+        # No directory sync: a file that reappears after a crash is still a valid snapshot.
         try:
             for name in names:
                 self._storage.remove(name)
@@ -177,9 +177,9 @@ class SnapshotStore:
             raise SnapshotFailed(f"cannot remove old snapshots: {error}; check the disk") from error
 
     def sync_names(self) -> None:
-        """Have what is kept still be there after a power cut. Raises SnapshotFailed.
+        """Sync the directory, so that the listed snapshots survive a power failure. Raises SnapshotFailed.
 
-        A process that was killed may have renamed one, and not have synced the folder any more.
+        A previous process may have been killed between a rename and its directory sync.
         """
         try:
             self._storage.sync_directory()
@@ -189,7 +189,7 @@ class SnapshotStore:
     # Reading.
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        """Bytes of the file as they are, for a follower; fewer at its end. Raises SnapshotFailed."""
+        """Read up to `size` raw bytes of a snapshot file, to send to a follower. Raises SnapshotFailed."""
         with self.pin(name):
             return self._read(name, offset, size)
 
@@ -200,29 +200,30 @@ class SnapshotStore:
             raise SnapshotFailed(f"cannot read the snapshot {name}: {error}; check the disk") from error
 
     def pieces(self, name: str) -> Iterator[bytes]:
-        """The state's SQLite file, 1 MiB at a time; complete only when this ends by itself. Pinned meanwhile.
+        """Yield the snapshot's SQLite file 1 MiB at a time, pinning the snapshot meanwhile.
 
-        Raises CorruptSnapshot and SnapshotFailed.
+        The data is fully verified only once the iterator is exhausted. Raises CorruptSnapshot and
+        SnapshotFailed.
         """
         with self.pin(name):
             try:
                 decoder = Decoder(StorageStream(self._storage, name))
-                self._refuse_foreign(name, decoder.header)
+                self._require_own(name, decoder.header)
                 yield from decoder.chunks()
             except OSError as error:
                 raise SnapshotFailed(f"cannot read the snapshot {name}: {error}; check the disk") from error
 
     def check(self, name: str) -> None:
-        """Read all of it. Raises CorruptSnapshot and SnapshotFailed, if it cannot be used."""
+        """Read and verify a whole snapshot. Raises CorruptSnapshot or SnapshotFailed if it is unusable."""
         for _ in self.pieces(name):
             pass
 
     # Writing.
 
     def write(self, header: Header, pieces: Iterable[bytes]) -> Stored:
-        """Keep a snapshot of the state in `pieces`; nothing counts before this returns. One at a time.
+        """Write a snapshot of the state in `pieces` durably, and add it to the store. Not for concurrent use.
 
-        Raises SnapshotFailed, and then the disk is as it was before.
+        Raises SnapshotFailed, leaving the directory unchanged.
         """
         name = snapshot_name(header.index, header.term)
         if header.cluster_id != self._cluster_id:
@@ -239,7 +240,7 @@ class SnapshotStore:
         except OSError as error:
             self._clean_up(partial)
             raise SnapshotFailed(f"cannot write a snapshot: {error}; free some space") from error
-        except BaseException:  # What the pieces raise, or a bug: no half file takes space.
+        except BaseException:  # An error from `pieces`, or a bug: still delete the partial file.
             self._clean_up(partial)
             raise
 
@@ -256,16 +257,16 @@ class SnapshotStore:
         return size_bytes
 
     def _put_in_place(self, partial: str, stored: Stored) -> Stored:
-        """The file `partial`, which is synced, becomes a snapshot. Raises OSError."""
+        """Rename the synced file `partial` to its final name and add it to the store. Raises OSError."""
         name = stored.name
         with self._lock:
             if self._pins[name]:
-                # The same state, and somebody reads it: the one that is there stays.
+                # A snapshot of the same state exists and is being read, so keep that one.
                 self._storage.remove(partial)
                 return self._kept[name]
             self._storage.rename(partial, name)
             is_new = name not in self._kept
-            if not is_new:  # Whichever of the two a crash leaves is whole.
+            if not is_new:  # A crash leaves either the old or the new file, and both are complete.
                 self._kept[name] = stored
         try:
             self._storage.sync_directory()
@@ -279,7 +280,7 @@ class SnapshotStore:
         return stored
 
     def _clean_up(self, name: str) -> None:
-        # What cannot be removed now is removed, or written over, the next time.
+        # If deletion fails, the file is deleted or overwritten later.
         with suppress(OSError):
             if name in self._storage.names():
                 self._storage.remove(name)
@@ -287,26 +288,26 @@ class SnapshotStore:
     # Receiving.
 
     def incoming(self, name: str, size_bytes: int) -> Incoming:
-        """Begin to receive a snapshot of that name and size, or go on with the one that was interrupted.
+        """Start receiving a snapshot, or resume the interrupted one with the same name and size.
 
-        One at a time: another that was begun before is given up. Raises CorruptSnapshot for a name or a size
-        that no snapshot has, SnapshotFailed.
+        Any other incoming snapshot is abandoned. Raises CorruptSnapshot for an invalid name or size, and
+        SnapshotFailed.
         """
         if not _NAME.fullmatch(name) or not 0 < size_bytes <= MAX_FILE_BYTES:
             raise CorruptSnapshot(f"a snapshot cannot have the name {name[:64]!r} and {size_bytes} bytes")
-        begun = self._incoming
-        if begun is not None and not begun.ended:
-            if (begun.name, begun.size_bytes) == (name, size_bytes):
-                return begun
-            begun.abandon()
+        current = self._incoming
+        if current is not None and not current.ended:
+            if (current.name, current.size_bytes) == (name, size_bytes):
+                return current
+            current.abandon()
         self._incoming = Incoming(self, self._storage, name, size_bytes)
         return self._incoming
 
     def admit(self, incoming: Incoming) -> Stored:
-        """Verify a file that was received, and keep it; what `Incoming.complete` does."""
+        """Verify and sync a fully received file, and add it to the store. Called by `Incoming.complete`."""
         partial = incoming.partial
         header = verify(StorageStream(self._storage, partial)).header
-        self._refuse_foreign(incoming.name, header)
+        self._require_own(incoming.name, header)
         self._storage.sync(partial)
         return self._put_in_place(partial, Stored(incoming.name, header, incoming.size_bytes))
 
@@ -315,7 +316,7 @@ class SnapshotStore:
 
 
 class Pin:
-    """Keeps one snapshot from being removed, until it is released; `with` does so at its end."""
+    """Protects one snapshot from deletion until `release` is called or the `with` block exits."""
 
     def __init__(self, store: SnapshotStore, stored: Stored) -> None:
         self._store = store
@@ -323,7 +324,7 @@ class Pin:
         self.stored = stored
 
     def release(self) -> None:
-        """Safe to be called again."""
+        """Release the pin. Idempotent."""
         if self._is_held:
             self._is_held = False
             self._store.release(self.stored.name)
@@ -336,10 +337,9 @@ class Pin:
 
 
 class Incoming:
-    """A snapshot that is being received; made by `SnapshotStore.incoming`.
+    """A snapshot that is being received. Create it with `SnapshotStore.incoming`.
 
-    It ends by `complete`, by `abandon`, and by every error: then nothing is left of it, and receiving begins
-    anew. Not used by two threads at once.
+    `abandon` or any error deletes the partial file, and the transfer must then restart. Not thread-safe.
     """
 
     def __init__(self, store: SnapshotStore, storage: Storage, name: str, size_bytes: int) -> None:
@@ -349,19 +349,19 @@ class Incoming:
         self.size_bytes = size_bytes
         self.partial = name + _INCOMING
         self.received = 0
-        """How many bytes are there, from the beginning on: where the next ones belong."""
+        """The number of contiguous bytes received, and thus the offset of the next piece."""
         self.ended = False
-        with self._or_nothing():
+        with self._abandon_on_error():
             storage.create(self.partial)
 
     def write(self, offset: int, data: bytes) -> int:
-        """Take bytes that begin at an offset; how many are there now, which says where to go on.
+        """Write a piece at `offset`, and return the number of contiguous bytes received so far.
 
-        What is there already is passed over, and what leaves a gap as well. Raises CorruptSnapshot when it is
-        more than was announced, SnapshotFailed when the disk does not take it.
+        Bytes already received are skipped, and a piece that would leave a gap is ignored. Raises
+        CorruptSnapshot beyond the announced size, and SnapshotFailed after an I/O error.
         """
-        self._refuse_ended()
-        with self._or_nothing():
+        self._require_active()
+        with self._abandon_on_error():
             if offset + len(data) > self.size_bytes:
                 raise CorruptSnapshot(
                     f"the snapshot {self.name} exceeds the announced {self.size_bytes} bytes; retry the "
@@ -374,9 +374,11 @@ class Incoming:
         return self.received
 
     def complete(self) -> Stored:
-        """Verify all of it, make it durable, and keep it. Raises CorruptSnapshot, SnapshotFailed."""
-        self._refuse_ended()
-        with self._or_nothing():
+        """Verify and sync the received file, and add it to the store. Raises CorruptSnapshot,
+        SnapshotFailed.
+        """
+        self._require_active()
+        with self._abandon_on_error():
             if self.received != self.size_bytes:
                 raise CorruptSnapshot(
                     f"received only {self.received} of the {self.size_bytes} bytes of the snapshot "
@@ -387,18 +389,18 @@ class Incoming:
         return stored
 
     def abandon(self) -> None:
-        """Give it up."""
+        """Abort the transfer and delete the partial file."""
         if not self.ended:
             self.ended = True
-            with suppress(OSError):  # Opening the store removes it.
+            with suppress(OSError):  # A leftover file is deleted when the store is next opened.
                 self._storage.remove(self.partial)
 
-    def _refuse_ended(self) -> None:
+    def _require_active(self) -> None:
         if self.ended:
             raise SnapshotFailed(f"the transfer of the snapshot {self.name} was aborted; retry it")
 
     @contextmanager
-    def _or_nothing(self) -> Iterator[None]:
+    def _abandon_on_error(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -406,6 +408,6 @@ class Incoming:
             raise SnapshotFailed(
                 f"cannot receive the snapshot {self.name}: {error}; free some space"
             ) from error
-        except BaseException:  # Whatever it is: of what is damaged nothing stays.
+        except BaseException:  # Delete the partial file after any other error too.
             self.abandon()
             raise

@@ -1,23 +1,25 @@
 """Resumable transfer of a snapshot from the leader to a follower.
 
-The follower pulls. It knows best what it has on its disk, so an interrupted transfer goes on where it
-stopped, and its disk sets the pace: a few pieces are under way at a time. It asks for FETCH_BYTES_PER_S at
-most, so that who catches up leaves disks, processors and the network to those who write meanwhile.
+The follower pulls the file piece by piece. An interrupted transfer therefore resumes from what is on its
+disk, and its disk sets the pace, with a few pieces in flight. It requests at most FETCH_BYTES_PER_S, to leave
+disk, CPU and network capacity for concurrent writes.
 
-    nothing  --(offer)--> fetching --(last piece)--> verifying --(whole)--> arrived, to be installed
-    fetching --(link closed, or no piece for STALLED_S, and offered again)--> fetching, from what is there
-    fetching --(another leader offers another, or this one and no piece came)--> fetching, from the beginning
-    fetching | verifying --(damaged, disk full, gone at the leader)--> nothing, until it is offered again
-    fetching --(not offered any more)--> nothing
+    idle     --(offer)--> fetching --(last piece)--> verifying --(valid)--> downloaded, to be installed
+    fetching --(offered again on a new link, or after STALLED_S without a piece)--> fetching, resumed
+    fetching --(another leader's offer, or a newer snapshot while stalled)--> fetching, from the start
+    fetching | verifying --(corrupt, disk full, deleted on the leader)--> idle, until the next offer
+    fetching --(no longer offered)--> idle
 
-A leader remembers who fetches what only to keep that file, and the log after it: for as long as a slow disk
-may need since something was asked for last, and for SERVING_S once it is known to be installed. Whoever
-begins anew after all of it was sent, or a part could not be read, may do so because it is damaged here: so it
-is verified first, and discarded if that is true. What cannot be read once costs no snapshot: the disk may
-have failed for a moment, or it is gone already.
+The leader tracks downloads only to pin the file and retain the log after it. It does so until SERVING_S after
+the last request plus the time that a slow disk needs to install the snapshot, or until SERVING_S after the
+follower acknowledges it.
 
-Files are touched by `work` alone, which runs jobs in order, elsewhere: so pieces wait while this member
-copies its own state and writes that down.
+A follower that restarts from offset 0 after a complete transfer or a read error may have found the file
+corrupt. The leader then verifies the file, and deletes it if so. A single read error does not delete a
+snapshot, since it may be transient.
+
+All file access goes through `work`, which runs jobs in order on a thread. Pieces therefore wait while this
+member creates a snapshot of its own.
 """
 
 from __future__ import annotations
@@ -38,15 +40,15 @@ PIECE_BYTES = 2**20
 PIECES_UNDER_WAY = 4
 FETCH_BYTES_PER_S = 80 * 10**6
 BURST_S = 0.1
-"""What was not asked for in time is made up for within this much: ticks are no closer than half of it."""
+"""The rate limiter's burst allowance, in seconds of transfer. Ticks can be half of this apart."""
 STALLED_S = 1.0
 SERVING_S = 60.0
-"""Long enough to ask for the next piece; or, once it is installed, to be sent the log after it."""
+"""How long the leader retains a snapshot and the log after it for a follower that has gone idle."""
 INSTALLED_BYTES_PER_S = 10 * 2**20
-"""No slower does a follower verify and extract one, during which it asks for nothing."""
+"""The slowest expected rate of verifying and extracting, during which a follower requests nothing."""
 
 Work = Callable[[Callable[[], Any], Callable[[Any], None]], None]
-"""`work(job, done)`: run `job` elsewhere, then `done` here with its value, or the RaftosError it raised."""
+"""`work(job, done)` runs `job` on a thread, then `done` on the loop with its result or RaftosError."""
 
 log = structlog.get_logger("raftos.consensus")
 
@@ -55,26 +57,31 @@ log = structlog.get_logger("raftos.consensus")
 class _Fetch:
     offer: Offer
     heard_at: float
-    """When a piece came or was asked for last."""
+    """The time at which a piece was last requested or received."""
     incoming: Incoming | None = None
     asked: int = 0
-    """Up to where pieces were asked for, in bytes."""
+    """The file offset up to which pieces have been requested."""
     due_at: float = -math.inf
-    """When the next piece may be asked for."""
+    """The earliest time at which the rate limit allows the next request."""
     writing: int = 0
-    """How many pieces wait to be written: as long as any does, it is this member that is slow."""
+    """The number of pieces waiting for the local disk. While there are any, the leader is not stalled."""
     is_whole: bool = False
 
     def is_getting_on(self, now: float, newer: Offer) -> bool:
-        """Whether to go on with what the leader had before: it may make them faster than they are fetched."""
+        """Whether to finish this download although the same leader offers a newer snapshot.
+
+        The leader may create snapshots faster than they download, so always switching might never finish.
+        """
         offer = self.offer
-        is_of_it = (offer.peer, offer.generation) == (newer.peer, newer.generation)
+        is_same_link = (offer.peer, offer.generation) == (newer.peer, newer.generation)
         return (
-            is_of_it and offer.index < newer.index and (self.writing > 0 or now - self.heard_at < STALLED_S)
+            is_same_link
+            and offer.index < newer.index
+            and (self.writing > 0 or now - self.heard_at < STALLED_S)
         )
 
     def is_forsaken(self, now: float) -> bool:
-        """Whether nothing was heard for long, although nothing waits for this member itself."""
+        """Whether the leader has sent nothing for SERVING_S while this member was waiting for it."""
         is_waiting = self.incoming is not None and not self.writing and not self.is_whole
         return is_waiting and now - self.heard_at > SERVING_S
 
@@ -88,11 +95,11 @@ class _Serving:
     pin: Pin
     asked_at: float
     reading: set[tuple[int, int]] = field(default_factory=set)
-    """(link generation, offset) of the pieces that wait to be read: asked for again, they are sent once."""
+    """(link generation, offset) of the pieces being read, so that a repeated request is served only once."""
     is_sent: bool = False
-    """All of it was sent once."""
+    """Whether the last piece served was the end of the file."""
     has_failed: bool = False
-    """A part could not be read, and it was not found sound since."""
+    """Whether a read failed and the file has not been verified since."""
     is_installed: bool = False
 
     @property
@@ -102,7 +109,7 @@ class _Serving:
 
 
 class SnapshotTransfer:
-    """Both ends of the transfers of one member. All calls come on the event loop."""
+    """Downloads snapshots as a follower, and serves them as the leader. Call it only on the event loop."""
 
     def __init__(
         self,
@@ -114,10 +121,10 @@ class SnapshotTransfer:
         *,
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
-        """`arrived` is called with a snapshot that is whole and durable.
+        """`arrived` is called with each downloaded snapshot, once it is verified and durable.
 
-        Answer with `installed` or `not_installed`.
-        `lost` is called when one was found damaged, and is not kept any more.
+        The owner must then call `installed` or `not_installed`. `lost` is called after a corrupt local
+        snapshot was deleted.
         """
         self._store = store
         self._send = send
@@ -126,48 +133,48 @@ class SnapshotTransfer:
         self._lost = lost
         self._piece_bytes = piece_bytes
         self._fetch: _Fetch | None = None
-        self._arrived_last: Offer | None = None
+        self._last_downloaded: Offer | None = None
         self._not_before = -math.inf
-        """Until then nothing is fetched: what arrived last could not be installed."""
+        """No download starts before this time, which is the backoff after a failed installation."""
         self._serving: dict[str, _Serving] = {}
         self._now = 0.0
 
-    # The follower's end.
+    # The follower's side.
 
     def offered(self, now: float, offer: Offer) -> None:
-        """The leader has what this member lacks: fetch it, or go on with it."""
+        """Start, resume or restart a download in response to the leader's offer."""
         self._now = now
         fetch = self._fetch
         if now < self._not_before or (fetch is not None and fetch.is_whole):
             return
-        stored = self._here(offer) if fetch is None else None
+        stored = self._already_downloaded(offer) if fetch is None else None
         if stored is not None:
             self._fetch = _Fetch(offer, now, is_whole=True)
             self._arrived(stored)
         elif fetch is None:
-            self._begin(offer)
+            self._start_download(offer)
         elif not _is_same(fetch.offer, offer):
             if not fetch.is_getting_on(now, offer):
-                self._begin(offer)
+                self._start_download(offer)
         elif fetch.offer != offer or (now - fetch.heard_at >= STALLED_S and not fetch.writing):
             fetch.offer = offer
             self._resume(fetch)
 
-    def _here(self, offer: Offer) -> Stored | None:
-        """What is offered, if it arrived before and is kept; of another member it may be another file."""
-        last = self._arrived_last
+    def _already_downloaded(self, offer: Offer) -> Stored | None:
+        """Return the offered snapshot if it was already downloaded from the same member, else None."""
+        last = self._last_downloaded
         if last is None or not _is_same(last, offer):
             return None
         name = snapshot_name(offer.index, offer.term)
         return next((stored for stored in self._store.all() if stored.name == name), None)
 
-    def _begin(self, offer: Offer) -> None:
+    def _start_download(self, offer: Offer) -> None:
         fetch = self._fetch = _Fetch(offer, self._now)
         log.info("fetching a snapshot", peer=offer.peer, index=offer.index, size_bytes=offer.size_bytes)
-        self._work(lambda: self._fresh(offer), lambda made: self._begun(fetch, made))
+        self._work(lambda: self._new_incoming(offer), lambda made: self._on_started(fetch, made))
 
-    def _fresh(self, offer: Offer) -> Incoming:
-        """Nothing of what came before: another leader's file may differ in its bytes under the same name."""
+    def _new_incoming(self, offer: Offer) -> Incoming:
+        """Start an empty download. Another leader's file may have the same name but different bytes."""
         name = snapshot_name(offer.index, offer.term)
         self._store.incoming(name, offer.size_bytes).abandon()
         return self._store.incoming(name, offer.size_bytes)
@@ -176,33 +183,33 @@ class SnapshotTransfer:
         self._work(incoming.abandon, lambda _: None)
 
     def _resume(self, fetch: _Fetch) -> None:
-        """Over another link, or after silence: ask again for what is not there."""
+        """Request the missing pieces again, after a reconnection or a stall."""
         if fetch.incoming is not None:
             fetch.asked = fetch.incoming.received
             self._ask(fetch)
 
-    def _begun(self, fetch: _Fetch, made: Incoming | RaftosError) -> None:
-        if isinstance(made, RaftosError):
-            self._give_up(fetch, made)
+    def _on_started(self, fetch: _Fetch, incoming: Incoming | RaftosError) -> None:
+        if isinstance(incoming, RaftosError):
+            self._abort(fetch, incoming)
         elif self._fetch is fetch:
-            fetch.incoming = made
+            fetch.incoming = incoming
             self._ask(fetch)
         else:
-            self._abandon(made)
+            self._abandon(incoming)
 
     def _ask(self, fetch: _Fetch) -> None:
         assert fetch.incoming is not None
         offer = fetch.offer
-        most = min(offer.size_bytes, fetch.incoming.received + PIECES_UNDER_WAY * self._piece_bytes)
+        limit = min(offer.size_bytes, fetch.incoming.received + PIECES_UNDER_WAY * self._piece_bytes)
         fetch.due_at = max(fetch.due_at, self._now - BURST_S)
-        while fetch.asked < most and fetch.due_at <= self._now:
+        while fetch.asked < limit and fetch.due_at <= self._now:
             self._send(offer.peer, offer.generation, SnapshotWanted(offer.index, offer.term, fetch.asked))
             fetch.heard_at = self._now
             fetch.asked += self._piece_bytes
             fetch.due_at += self._piece_bytes / FETCH_BYTES_PER_S
 
     def piece(self, now: float, peer: str, generation: int, message: SnapshotPiece) -> None:
-        """A piece that was asked for; any other is dropped."""
+        """Write a piece of the current download to disk. Pieces of any other snapshot or link are dropped."""
         self._now = now
         fetch = self._fetch
         if fetch is None or not fetch.is_of(peer, generation, message.index, message.index_term):
@@ -213,53 +220,53 @@ class SnapshotTransfer:
         fetch.heard_at = now
         if message.data:
             fetch.writing += 1
-            write = lambda: incoming.write(message.offset, message.data)  # noqa: E731 - one thought, two lines
-            self._work(write, lambda received: self._written(fetch, received))
+            write = lambda: incoming.write(message.offset, message.data)  # noqa: E731 - named for readability
+            self._work(write, lambda received: self._on_written(fetch, received))
         else:
-            self._give_up(fetch, "the leader does not have it any more")
+            self._abort(fetch, "the leader does not have it any more")
 
-    def _written(self, fetch: _Fetch, received: int | RaftosError) -> None:
+    def _on_written(self, fetch: _Fetch, received: int | RaftosError) -> None:
         fetch.writing -= 1
         if self._fetch is not fetch or fetch.is_whole:
             return
         if isinstance(received, RaftosError):
-            self._give_up(fetch, received)
+            self._abort(fetch, received)
         elif received < fetch.offer.size_bytes:
             self._ask(fetch)
         else:
             assert fetch.incoming is not None
             fetch.is_whole = True
-            self._work(fetch.incoming.complete, lambda stored: self._completed(fetch, stored))
+            self._work(fetch.incoming.complete, lambda stored: self._on_verified(fetch, stored))
 
-    def _completed(self, fetch: _Fetch, stored: Stored | RaftosError) -> None:
+    def _on_verified(self, fetch: _Fetch, stored: Stored | RaftosError) -> None:
         if isinstance(stored, RaftosError):
-            self._give_up(fetch, stored)
+            self._abort(fetch, stored)
         else:
-            self._arrived_last = fetch.offer
+            self._last_downloaded = fetch.offer
             log.info("fetched a snapshot", index=stored.header.index, size_bytes=stored.size_bytes)
             self._arrived(stored)
 
     def installed(self) -> None:
-        """What arrived is in force, or was not wanted any more: another may be fetched."""
+        """Allow another download, because the last snapshot was installed or is no longer needed."""
         self._fetch = None
 
     def not_installed(self, again_at: float) -> None:
-        """What arrived could not be installed: with the first offer from then on it is tried again."""
+        """Record a failed installation. It is retried on the first offer after `again_at`."""
         self._fetch, self._not_before = None, again_at
 
-    def _give_up(self, fetch: _Fetch, why: object) -> None:
+    def _abort(self, fetch: _Fetch, reason: object) -> None:
         log.warning(
-            "a snapshot did not arrive", peer=fetch.offer.peer, index=fetch.offer.index, reason=str(why)
+            "a snapshot download failed", peer=fetch.offer.peer, index=fetch.offer.index, reason=str(reason)
         )
         if fetch.incoming is not None:
             self._abandon(fetch.incoming)
         if self._fetch is fetch:
             self._fetch = None
 
-    # The leader's end.
+    # The leader's side.
 
     def wanted(self, now: float, peer: str, generation: int, message: SnapshotWanted) -> None:
-        """Send one piece, or say that there is none."""
+        """Send the requested piece to a follower, or an empty piece if the snapshot is unavailable."""
         self._now = now
         name = snapshot_name(message.index, message.index_term)
         try:
@@ -274,19 +281,19 @@ class SnapshotTransfer:
         if piece in serving.reading:
             return
         serving.reading.add(piece)
-        is_doubtful = (serving.is_sent or serving.has_failed) and message.offset == 0
+        needs_check = (serving.is_sent or serving.has_failed) and message.offset == 0
 
         def read() -> bytes:
-            if is_doubtful:
+            if needs_check:
                 self._store.check(name)
             return self._store.read(name, message.offset, self._piece_bytes)
 
         def send(data: bytes | RaftosError) -> None:
             serving.reading.discard(piece)
             if isinstance(data, RaftosError):
-                self._unreadable(peer, serving, data, again=is_doubtful and serving.has_failed)
+                self._on_read_error(peer, serving, data, again=needs_check and serving.has_failed)
                 data = b""
-            elif is_doubtful:
+            elif needs_check:
                 serving.has_failed = False
             serving.is_sent = message.offset + len(data) >= serving.pin.stored.size_bytes
             self._send(
@@ -304,26 +311,26 @@ class SnapshotTransfer:
         serving.asked_at = self._now
         return serving
 
-    def _unreadable(self, peer: str, serving: _Serving, why: RaftosError, *, again: bool) -> None:
-        """It goes if it is damaged, or the disk fails `again`, and it is not gone already."""
-        if isinstance(why, CorruptSnapshot) or (again and self._serving.get(peer) is serving):
-            self._discard(serving.pin.stored.name, why)
+    def _on_read_error(self, peer: str, serving: _Serving, error: RaftosError, *, again: bool) -> None:
+        """Handle a read error: delete the snapshot if it is corrupt, or fails `again` while being served."""
+        if isinstance(error, CorruptSnapshot) or (again and self._serving.get(peer) is serving):
+            self._discard(serving.pin.stored.name, error)
         else:
             serving.has_failed = True
-            log.warning("a snapshot cannot be read for now", peer=peer, reason=why.message)
+            log.warning("reading a snapshot failed", peer=peer, reason=error.message)
 
-    def _discard(self, name: str, why: RaftosError) -> None:
-        """Nobody can be sent it: it would be fetched in vain for ever."""
-        log.error("a snapshot is damaged, and another one made", snapshot=name, reason=why.message)
+    def _discard(self, name: str, error: RaftosError) -> None:
+        """Stop serving a damaged snapshot and delete it, or followers would download it forever."""
+        log.error("a snapshot is damaged; creating another", snapshot=name, reason=error.message)
         for peer in [peer for peer, each in self._serving.items() if each.pin.stored.name == name]:
             self._stop_serving(peer)
-        self._work(lambda: self._store.discard(name), self._discarded)
+        self._work(lambda: self._store.discard(name), self._on_discarded)
 
-    def _discarded(self, failure: RaftosError | None) -> None:
+    def _on_discarded(self, failure: RaftosError | None) -> None:
         if failure is None:
             self._lost()
         else:
-            log.warning("the damaged snapshot stays for now", reason=failure.message)
+            log.warning("the damaged snapshot cannot be deleted yet", reason=failure.message)
 
     def _stop_serving(self, peer: str) -> None:
         serving = self._serving.pop(peer, None)
@@ -331,20 +338,20 @@ class SnapshotTransfer:
             serving.pin.release()
 
     def needed_index(self) -> int | None:
-        """The log after this index is kept for those who fetch a snapshot now; None if nobody does."""
+        """The lowest index of any snapshot being served, after which the log must be retained; or None."""
         return min((each.pin.stored.header.index for each in self._serving.values()), default=None)
 
     def tick(self, now: float, matched: Callable[[str], int]) -> None:
-        """Let go of what nobody has asked for in a while; `matched` says what a follower is known to have."""
+        """Request more pieces and expire idle transfers. `matched` returns a follower's match index."""
         self._now = now
         fetch = self._fetch
         if fetch is not None and fetch.is_forsaken(now):
-            self._give_up(fetch, "no member offers it any more")
+            self._abort(fetch, "no member offers it any more")
         elif fetch is not None and fetch.incoming is not None and not fetch.is_whole:
             self._ask(fetch)
         for peer, serving in list(self._serving.items()):
             if serving.reading:
-                serving.asked_at = now  # It is this member that is slow.
+                serving.asked_at = now  # The follower is waiting for this member's disk, so it is not idle.
             elif not serving.is_installed and matched(peer) >= serving.pin.stored.header.index:
                 serving.asked_at, serving.is_installed = now, True
             elif now > serving.ends_at:
@@ -352,5 +359,5 @@ class SnapshotTransfer:
 
 
 def _is_same(one: Offer, other: Offer) -> bool:
-    """The same file of the same member, over whichever link."""
+    """Whether two offers are for the same file on the same member, regardless of link generation."""
     return replace(one, generation=0) == replace(other, generation=0)

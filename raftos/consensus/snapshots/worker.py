@@ -1,8 +1,8 @@
 """Runs snapshot jobs in order on a thread, and returns their results to the event loop.
 
-Copying, compressing and verifying a large state takes seconds of a core; SQLite and lz4 let go of the
-interpreter while they work. The thread has no lower priority than the loop: it would now and then be put
-aside just while it holds the interpreter, and the loop would wait for it (see docs/decisions/snapshots.md).
+Copying, compressing and verifying a large state takes seconds of CPU time, during which SQLite and lz4
+release the GIL. The thread runs at normal priority. At a lower one it could be preempted while holding the
+GIL, and stall the event loop (see docs/decisions/snapshots.md).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftos.state.machine import CannotApply
 
 
 class Worker:
-    """Runs jobs one after another; `failed` hears of what is no trouble of the disk, but a bug."""
+    """Runs jobs sequentially on one thread. `failed` is called for bugs, but not for disk errors."""
 
     def __init__(self, failed: Callable[[Exception], None]) -> None:
         self._loop = asyncio.get_running_loop()
@@ -27,27 +27,27 @@ class Worker:
         self._stopped = False
 
     def work(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        """Run `job` on the thread, then `done` on the loop with its value, or its trouble as RaftosError."""
+        """Run `job` on the thread, then call `done` on the event loop with its result or a RaftosError."""
         if not self._stopped:
-            self._thread.submit(job).add_done_callback(lambda ended: self._bring_back(ended, done))
+            self._thread.submit(job).add_done_callback(lambda ended: self._schedule_delivery(ended, done))
 
-    def _bring_back(self, ended: Future[Any], done: Callable[[Any], None]) -> None:
-        if not ended.cancelled():
-            with suppress(RuntimeError):  # The loop has ended with the process.
-                self._loop.call_soon_threadsafe(self._conclude, ended, done)
+    def _schedule_delivery(self, future: Future[Any], done: Callable[[Any], None]) -> None:
+        if not future.cancelled():
+            with suppress(RuntimeError):  # The event loop is already closed.
+                self._loop.call_soon_threadsafe(self._deliver, future, done)
 
-    def _conclude(self, ended: Future[Any], done: Callable[[Any], None]) -> None:
+    def _deliver(self, future: Future[Any], done: Callable[[Any], None]) -> None:
         if self._stopped:
             return
-        failure = ended.exception()
+        failure = future.exception()
         if isinstance(failure, CannotApply | OSError):
             failure = NotReady(str(failure))
         try:
-            done(failure if isinstance(failure, RaftosError) else ended.result())
-        except Exception as bug:  # noqa: BLE001 - whatever it is, it ends this member, and the log has its trace
+            done(failure if isinstance(failure, RaftosError) else future.result())
+        except Exception as bug:  # noqa: BLE001 - `failed` logs any bug and stops the member
             self._failed(bug)
 
     async def stop(self) -> None:
-        """Let the present job end and forget those that wait; nothing is brought back any more."""
+        """Wait for the running job and cancel the queued ones. No further `done` callbacks are made."""
         self._stopped = True
         await self._loop.run_in_executor(None, lambda: self._thread.shutdown(cancel_futures=True))
