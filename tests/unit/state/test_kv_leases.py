@@ -6,6 +6,7 @@ import pytest
 
 from raftos.errors import InvalidInput, NotFound, RaftosError, TooLarge
 from raftos.state.command import Command, Ok, Rejected
+from raftos.state.compat.messages import released_text
 from raftos.state.domains import kv
 from tests.unit.state.feeder import START_MS, Feeder
 
@@ -133,4 +134,4 @@ def test_what_no_key_can_be_is_refused_at_the_edge_and_by_the_machine(
     """No key is of revision 0, no lease lasts no time, and no comparison compares nothing."""
     with pytest.raises(error) as caught:
         command.validate()
-    assert feeder.do(command) == [Rejected(caught.value.code, caught.value.message)]
+    assert feeder.do(command) == [Rejected(caught.value.code, released_text(caught.value.args[0]))]
