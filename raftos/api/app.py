@@ -1,9 +1,9 @@
-"""The API of one member: a table of routes, and the order in which a request is judged.
+"""A member's HTTP API: the route table, and the order in which a request is validated.
 
     gate (Host, Origin) -> credential, if the route needs one -> route (404) -> method (405) -> handler
 
-Whatever goes wrong becomes the one error shape; every answer carries cluster time, from which clients
-mint their request ids.
+Every error is rendered in one JSON format. Every response carries the cluster time, from which clients
+generate their request ids.
 """
 
 from __future__ import annotations
@@ -63,32 +63,34 @@ OPEN_ROUTES = frozenset(
         *dashboard.FILES,
     }
 )
-"""Health checks carry no credential, the API's description tells none, and who logs in has none yet."""
+"""Routes that need no credential: health checks, public keys, documentation, the dashboard and login."""
 
 NAMED = {"/metrics": "metrics", "/v1/batch": "batch"}
-"""The names in `rpc/roles.py` of routes whose handlers do not ask for permission themselves."""
+"""Path -> permission name in `rpc/roles.py`, for routes whose handlers do not authorize requests
+themselves.
+"""
 IDENTIFY_S = 1.0
-"""How long a token that is not known here may take to be found out about."""
+"""Time allowed for resolving a token that this member does not know yet."""
 
 MEMBERS = b"raftos-members"
-"""A request with this header is told the endpoints of all members: clients keep up with them."""
+"""Request header that asks for all members' endpoints in the response, so that clients track membership."""
 
 PROBES = frozenset({"/livez", "/readyz"})
-"""Orchestrators ask for these by whatever address they know. No page learns anything from them."""
+"""Routes exempt from the Host and Origin checks: orchestrators probe any address, and nothing is revealed."""
 
 _log = structlog.get_logger(__name__)
 
 
-def routes_of(
+def build_routes(
     member: Member,
     more: Iterable[Served],
     metrics: Metrics,
     streams: Streams,
-    sessions: Sessions,
+    logins: Sessions,
     authority: str,
     files: Files | None,
 ) -> dict[str, dict[str, Handler]]:
-    """Path -> method -> handler. Where a path ends in `{...}`, anything may stand there."""
+    """Build the route table: path -> method -> handler. A trailing `{...}` in a path matches any suffix."""
     served = (
         *AccessService(member, pin_of(authority)).served,
         *ClusterService(member).served,
@@ -107,7 +109,7 @@ def routes_of(
         SYNC.by(member.agent_relay.sync),
         RETURN.by(member.agent_caller.returned),
     )
-    dressed = {LOGIN.name: sessions.begin, ENTER.name: sessions.begin, LOGOUT.name: sessions.end}
+    finishers = {LOGIN.name: logins.begin, ENTER.name: logins.begin, LOGOUT.name: logins.end}
     routes: dict[str, dict[str, Handler]] = {
         "/livez": {"GET": livez},
         "/readyz": {"GET": Readyz(member, files)},
@@ -116,7 +118,7 @@ def routes_of(
         KEYS: {"GET": KeysRoute(member.credentials)},
         "/v1/batch": {"POST": BatchRoute(member)},
         "/v1/events": {"GET": streams},
-        **rpc.routes(member, served, dressed),
+        **rpc.routes(member, served, finishers),
         **domains.routes(member),
         **swagger.routes(),
         **dashboard.routes(member),
@@ -126,21 +128,22 @@ def routes_of(
     return routes
 
 
-class Foreign(Protocol):
-    """A protocol of others on the port of the API."""
+class ProtocolGateway(Protocol):
+    """A gateway that serves another protocol, such as S3, on the API's port."""
 
     def takes(self, request: Request) -> bool:
-        """Whether a request is one of its own."""
+        """Whether the request belongs to this gateway's protocol."""
 
     async def answer(self, request: Request) -> Response:
-        """Judge and answer one request, and never raise."""
+        """Authorize and serve one request. Never raises."""
 
 
 class App:
-    """Answers requests; `answer` never raises.
+    """Routes and serves a member's HTTP requests; `answer` never raises.
 
-    `more` are verbs that others serve than the member; `authority` has the cluster's certificates, as PEM.
-    Without `files` it serves no contents. What `foreign` takes goes there first.
+    `more` holds RPC handlers provided by components other than the member. `authority` holds the cluster's CA
+    certificates as PEM. Without `files`, file contents are not served. `foreign` is offered each request
+    first.
     """
 
     def __init__(
@@ -152,92 +155,92 @@ class App:
         authority: str = "",
         refusals: AuthThrottle | None = None,
         files: Files | None = None,
-        foreign: Foreign | None = None,
+        foreign: ProtocolGateway | None = None,
     ) -> None:
         self._foreign = foreign
         self._member = member
         self._gate = gate
-        self._sessions = Sessions(tls=gate.tls)
+        self._logins = Sessions(tls=gate.tls)
         self.streams = Streams(member)
         self.refusals = refusals or AuthThrottle()
         self._metrics = Metrics(member, self.streams, self.refusals, files.store if files else None)
-        self.repeated = FastPath(member, self._refusal, self._metrics.observe)
+        self.repeated = FastPath(member, self._error_response, self._metrics.observe)
         member.credentials.on_change(self.repeated.forget)
-        self.routes: Mapping[str, Mapping[str, Handler]] = routes_of(
-            member, more, self._metrics, self.streams, self._sessions, authority, files
+        self.routes: Mapping[str, Mapping[str, Handler]] = build_routes(
+            member, more, self._metrics, self.streams, self._logins, authority, files
         )
-        self._open_ended = {path.partition("{")[0]: path for path in self.routes if path.endswith("}")}
+        self._routes_by_prefix = {path.partition("{")[0]: path for path in self.routes if path.endswith("}")}
 
-    def _place(self, path: str) -> str:
-        """The route that a path belongs to; the path itself if there is none."""
+    def _match_route(self, path: str) -> str:
+        """Return the route pattern that matches `path`, or `path` itself if no pattern does."""
         if path not in self.routes:
-            for beginning, route in self._open_ended.items():
-                if path.startswith(beginning):
+            for prefix, route in self._routes_by_prefix.items():
+                if path.startswith(prefix):
                     return route
         return path
 
     async def answer(self, request: Request) -> Response:
         started, changes = time.perf_counter(), self.repeated.changes
         if self._foreign is not None and self._foreign.takes(request):
-            answer = await self._foreign.answer(request)
-            self._metrics.observe("s3", answer.status, time.perf_counter() - started)
-            return answer
-        place = self._place(request.path)
+            response = await self._foreign.answer(request)
+            self._metrics.observe("s3", response.status, time.perf_counter() - started)
+            return response
+        pattern = self._match_route(request.path)
         try:
-            handler = await self._route(request, place)
-            answer = await handler(request)
+            handler = await self._route(request, pattern)
+            response = await handler(request)
             if request.head:
                 self.repeated.learn(request, changes)
             if MEMBERS in request.headers and request.who.role:
-                answer.headers += f"Raftos-Members: {' '.join(self._member.roster.endpoints())}\r\n"
+                response.headers += f"Raftos-Members: {' '.join(self._member.roster.endpoints())}\r\n"
         except RaftosError as error:
-            answer = self._noted(request, error) or self._refusal(error)
+            response = self._record_rejection(request, error) or self._error_response(error)
             if isinstance(error, MethodNotAllowed):
-                answer.headers = f"Allow: {', '.join(self.routes[place])}\r\n"
-        except Exception as error:  # noqa: BLE001 - a bug of ours must not take the connection with it
-            _log.exception("a request ended in a bug", path=request.path)
-            answer = error_answer(Fault(f"a bug in raftos: {type(error).__name__}; see the member's log"))
-        answer.headers += time_headers(
+                response.headers = f"Allow: {', '.join(self.routes[pattern])}\r\n"
+        except Exception as error:  # noqa: BLE001 - a bug must not break the connection
+            _log.exception("internal error while serving a request", path=request.path)
+            response = error_answer(Fault(f"a bug in raftos: {type(error).__name__}; see the member's log"))
+        response.headers += time_headers(
             self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
         )
-        route = place if place in self.routes else "unknown"
-        self._metrics.observe(route, answer.status, time.perf_counter() - started)
-        return answer
+        route = pattern if pattern in self.routes else "unknown"
+        self._metrics.observe(route, response.status, time.perf_counter() - started)
+        return response
 
     def close(self) -> None:
-        """End the streams: they would last for ever."""
+        """End all event streams, which would otherwise stay open forever."""
         self.streams.close()
 
-    def _noted(self, request: Request, error: RaftosError) -> Response | None:
-        """Note who was refused; an answer that says to wait, where wrong credentials come in numbers."""
+    def _record_rejection(self, request: Request, error: RaftosError) -> Response | None:
+        """Record a rejected request. Return a 429 response if its address has failed to log in too often."""
         if isinstance(error, Denied):
             self.refusals.note("permission", request.remote, error.message)
         elif isinstance(error, Unauthorized):
             self.refusals.note("credential", request.remote, error.message)
-            # Whoever shows nothing guesses nothing; a password comes in the body.
+            # Throttle only requests that guess a credential: a token, a signature or a login password.
             is_signed = request.headers.get(b"authorization", b"").startswith(b"AWS4-")
             guesses = bool(token_of(request)) or is_signed or request.path in ENTRANCES
             if guesses and (wait_s := self.refusals.wait_s(request.remote)) > 0:
-                answer = error_answer(
+                response = error_answer(
                     LimitReached(
                         f"too many failed authentication attempts from this address; wait {wait_s} s"
                     )
                 )
-                answer.headers = f"Retry-After: {wait_s}\r\n"
-                return answer
+                response.headers = f"Retry-After: {wait_s}\r\n"
+                return response
         return None
 
-    async def _route(self, request: Request, place: str) -> Handler:
+    async def _route(self, request: Request, pattern: str) -> Handler:
         if request.path not in PROBES:
             self._gate.admit(request)
-        methods = self.routes.get(place)
-        # That a path does not exist is no secret either: the API's description says which do.
+        methods = self.routes.get(pattern)
+        # Unknown paths get a 404 without authentication, since the OpenAPI document lists the routes anyway.
         if methods is not None and request.path not in OPEN_ROUTES:
-            token = self._sessions.token_of(request)
+            token = self._logins.token_of(request)
             request.who = self._member.credentials.identify(token) or await self._member.identify(
                 token, time.monotonic() + IDENTIFY_S
             )
-            if request.who.role not in {"viewer", "user"}:  # These do nothing that the audit keeps.
+            if request.who.role not in {"viewer", "user"}:  # Viewers and users perform no audited operations.
                 request.who = msgspec.structs.replace(request.who, address=request.remote)
             self._member.rate_limiter.admit(request.who)
             if request.path in NAMED:
@@ -251,8 +254,8 @@ class App:
             raise MethodNotAllowed(f"{request.path} accepts {' or '.join(methods)}, not {request.method}")
         return handler
 
-    def _refusal(self, error: RaftosError) -> Response:
-        answer = error_answer(error, leader=self._member.roster.leader_name() if error.retryable else None)
+    def _error_response(self, error: RaftosError) -> Response:
+        response = error_answer(error, leader=self._member.roster.leader_name() if error.retryable else None)
         if error.http_status == 401:
-            answer.headers = 'WWW-Authenticate: Bearer realm="raftos"\r\n'
-        return answer
+            response.headers = 'WWW-Authenticate: Bearer realm="raftos"\r\n'
+        return response

@@ -1,12 +1,12 @@
-"""The gate of this listener: requests that come from a page of somebody else go no further.
+"""Host and Origin checks, which reject requests made by pages of other web sites.
 
-1. **Host** names this listener (a page that rebinds its own name to 127.0.0.1 does not). Without a port it
-   means port 80, which clients leave out. With TLS any name will do: load balancers and tunnels have their
-   own, and a page that rebinds its name has no certificate for it.
-2. **Origin**, when a browser sends one, is this listener's own.
+1. **Host** must name this listener, which defeats DNS rebinding to 127.0.0.1. A Host without a port means
+   port 80. With TLS any name is accepted: load balancers and tunnels use their own names, and a rebinding
+   page has no certificate for its name.
+2. **Origin**, when a browser sends one, must be this listener's own.
 
-Then the credential in **Authorization** says who asks (`member/auth/credentials.py`), of pages together with
-a cookie (`cookies.py`). Whether they may is decided by `Member.allow`.
+After these checks, the credential in **Authorization** identifies the client (`member/auth/credentials.py`);
+browsers add a cookie (`cookies.py`). `Member.allow` then authorizes the request.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from __future__ import annotations
 from raftos.api.http.connection import Request
 from raftos.errors import Denied
 
-LEFT_OUT_PORT = 80
-"""The port of `http://` addresses that name none."""
+DEFAULT_HTTP_PORT = 80
+"""The default port of `http://` URLs, which clients omit from the Host header."""
 _BEARER = "Bearer "
 
 
 class Gate:
-    """`host` and `port` are what the API listens on."""
+    """Checks the Host and Origin headers against the `host` and `port` on which the API listens."""
 
     def __init__(self, host: str, port: int, *, tls: bool = False) -> None:
         names = {"127.0.0.1", "localhost", "[::1]", f"[{host}]" if ":" in host else host}
-        ports = {f":{port}", ""} if port == LEFT_OUT_PORT else {f":{port}"}
+        ports = {f":{port}", ""} if port == DEFAULT_HTTP_PORT else {f":{port}"}
         self._hosts = {f"{name}{port}".encode() for name in names for port in ports}
         self.tls = tls
 
     def admit(self, request: Request) -> None:
-        """Raises Denied."""
+        """Raise Denied if the request has a foreign Host or Origin header."""
         headers = request.headers
         host = headers.get(b"host", b"").lower()
         if not self.tls and host not in self._hosts:
@@ -40,6 +40,6 @@ class Gate:
 
 
 def token_of(request: Request) -> str:
-    """The token in the header of a request; empty if it has none."""
-    given = request.header(b"authorization") or ""
-    return given.removeprefix(_BEARER) if given.startswith(_BEARER) else ""
+    """Return the bearer token from the Authorization header, or an empty string."""
+    header = request.header(b"authorization") or ""
+    return header.removeprefix(_BEARER) if header.startswith(_BEARER) else ""

@@ -1,12 +1,12 @@
-"""The HTTP API during bootstrap: live, not ready, with the reason.
+"""The HTTP API during bootstrap: reports that the member is live, and why it is not ready.
 
-| asked for        | answer                                             | takes the credential |
-|------------------|----------------------------------------------------|----------------------|
-| `/livez`         | yes: nothing is gained by starting it again        |                      |
-| `/readyz`        | 503, with the reason                               |                      |
-| `/authority.pem` | as from a member, so that clients know whom to ask |                      |
-| `/v1/seed`       | this member, for others that look as well          | yes                  |
-| all else         | 503, with the reason: another member may serve it  |                      |
+| route            | response                                            | needs the credential |
+|------------------|-----------------------------------------------------|----------------------|
+| `/livez`         | alive, since a restart would not help               |                      |
+| `/readyz`        | 503, with the reason                                |                      |
+| `/authority.pem` | the CA certificate, so that clients can verify it   |                      |
+| `/v1/seed`       | this member's details, for bootstrapping peers      | yes                  |
+| all others       | 503, with the reason: another member may serve them |                      |
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ from raftos.security.throttle import AuthThrottle
 
 
 class BootstrapApp:
-    """`seed()` is this member as it is now, `reason()` a sentence about what it waits for."""
+    """Serves the API until the member has a cluster.
+
+    `seed()` returns the member's current details, and `reason()` explains what it is waiting for.
+    """
 
     repeated = None
 
@@ -60,4 +63,4 @@ class BootstrapApp:
         raise NotReady(self._reason())
 
     def close(self) -> None:
-        """Nothing lasts here."""
+        """Do nothing: there are no streams during bootstrap."""

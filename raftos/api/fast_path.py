@@ -1,21 +1,22 @@
 """A fast path for writes with repeated headers: cached parsing and routing, batched responses.
 
-A client that keeps its connection sends the same head with each command, byte for byte, and another body.
-What the gate, the routes and the parser make of a request follows from its head alone, so that is kept, and
-the body goes straight to the command's type. The commands of one turn of the event loop, from any number of
-connections, are submitted together, and one callback sends all their answers. Clients that are answered
-together ask again almost together: those are waited for a moment, as each sync of the disks then serves more.
+A client on a persistent connection sends an identical head (request line and headers) with each command; only
+the body differs. Parsing, routing and authentication depend on the head alone, so their results are cached
+and the body is decoded directly into the command's type. Commands that arrive in one event loop iteration, on
+any number of connections, are submitted together, and one callback sends all their responses. Clients that
+get responses together tend to send again together, so the batch waits briefly for them: each fsync then
+covers more commands.
 
-A request goes the long way, through `App.answer`, if
+A request takes the normal path, through `App.answer`, if
 
-* its head is new, or did not come in one piece with its body;
-* it is no command in JSON, or its connection does not stay;
+* its head is not cached, or did not arrive in the same read as its body;
+* it is not a JSON command, or its connection is not persistent;
 * its principal has a rate limit;
-* its body cannot be read: the long way says why;
-* its client left much unread, or sent it before it had the answer to the one before.
+* its body is invalid: the normal path reports the error;
+* its client has left much data unread, or pipelined it behind an unanswered request.
 
-A head has the credential in it: `forget` all of them when one is changed, revoked or runs out. They are found
-by Python's keyed hash, so the time it takes tells nothing of them.
+A head contains the credential, so the cache must be cleared whenever a credential changes, is revoked or
+expires. Lookups use Python's keyed hash, so their timing reveals nothing about cached credentials.
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ from raftos.state.command import Command
 from raftos.state.domains.table import OFFERED
 
 MAX_HEADS = 4_096
-"""A head names the length of its body, so one client has several."""
+"""Maximum cached request heads. A head includes Content-Length, so one client needs several entries."""
 GATHER_S = 0.001
-"""How long the commands of clients that were answered just now are waited for."""
+"""How long a batch waits for the next commands of clients that have just received a response."""
 
 _COMMANDS = {path_of(tag): kind for tag, kind in OFFERED.items()}
 
@@ -51,7 +52,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Known(msgspec.Struct, frozen=True):
-    """All that a head says."""
+    """The cached result of parsing, routing and authenticating a request head."""
 
     route: str
     kind: type[Command]
@@ -68,7 +69,10 @@ class _Call(NamedTuple):
 
 
 class FastPath:
-    """The heads of one member's API. `refusal(error)` renders an error, `observe` counts a request served."""
+    """Caches request heads and batches their commands.
+
+    `refusal(error)` renders an error response, and `observe` records a request in the metrics.
+    """
 
     def __init__(
         self,
@@ -77,26 +81,26 @@ class FastPath:
         observe: Callable[[str, int, float], None],
     ) -> None:
         self._member = member
-        self._refusal = refusal
+        self._render_error = refusal
         self._observe = observe
         self._heads: dict[bytes, Known] = {}
         self.changes = 0
-        """How often everything was forgotten."""
+        """Cache generation: the number of times that the cache was cleared."""
         self._waiting: defaultdict[tuple[Identity, int], list[_Call]] = defaultdict(list)
         self._serving: set[asyncio.Task[None]] = set()
         self._count = 0
-        """How many commands wait."""
+        """Number of commands waiting to be submitted."""
         self._expected = 0
-        """How many clients were answered together, and have not asked again."""
+        """Number of clients in the last batch of responses that have not sent another command yet."""
         self._timer: asyncio.Handle | None = None
 
     def __len__(self) -> int:
         return len(self._heads)
 
     def learn(self, request: Request, changes: int) -> None:
-        """Remember the head of a request that was served; `changes` is from before it was judged.
+        """Cache the head of a served request. `changes` is the cache generation before authentication.
 
-        A credential that was revoked while its command was under way is not let in again.
+        A stale generation is ignored, so that a credential revoked during the request is not cached again.
         """
         if changes != self.changes or request.who.grants.rate is not None:
             return
@@ -115,34 +119,34 @@ class FastPath:
         )
 
     def forget(self) -> None:
-        """Judge every head anew from now on."""
+        """Clear the cache, so that every request head is authenticated again."""
         self._heads.clear()
         self.changes += 1
 
     def take(self, connection: Connection, head: bytes, body: bytes) -> bool:
-        """Serve a command, if its head is known; False if it has to go the long way."""
-        known = self._heads.get(head)
-        if known is None or known.body_bytes != len(body):
+        """Queue a command whose head is cached. Return False if the request must take the normal path."""
+        cached = self._heads.get(head)
+        if cached is None or cached.body_bytes != len(body):
             return False
-        if known.who.address not in {"", connection.remote}:  # The audit says where somebody asks from.
+        if cached.who.address not in {"", connection.remote}:  # The audit log records the client's address.
             return False
         try:
-            write = read_write(known.kind, body)
+            write = read_write(cached.kind, body)
         except InvalidInput:
             return False
-        call = _Call(connection, known.route, write, time.perf_counter())
-        self._waiting[known.who, known.timeout_ms].append(call)
+        call = _Call(connection, cached.route, write, time.perf_counter())
+        self._waiting[cached.who, cached.timeout_ms].append(call)
         self._count += 1
         loop = asyncio.get_running_loop()
         if self._count == max(1, self._expected):
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = loop.call_soon(self._hand_over)
+            self._timer = loop.call_soon(self._flush)
         elif self._timer is None:
-            self._timer = loop.call_later(GATHER_S, self._hand_over)
+            self._timer = loop.call_later(GATHER_S, self._flush)
         return True
 
-    def _hand_over(self) -> None:
+    def _flush(self) -> None:
         waiting, self._waiting = self._waiting, defaultdict(list)
         self._expected = max(0, self._expected - self._count)
         self._count, self._timer = 0, None
@@ -155,18 +159,18 @@ class FastPath:
         deadline = time.monotonic() + timeout / 1000
         try:
             outcomes = await self._member.submit(who, [call.write for call in calls], deadline)
-            answers = [self._answer(outcome) for outcome in outcomes]
-        except Exception as error:  # noqa: BLE001 - a bug of ours must not leave connections without an answer
-            _log.exception("commands ended in a bug")
+            responses = [self._response(outcome) for outcome in outcomes]
+        except Exception as error:  # noqa: BLE001 - a bug must not leave connections without a response
+            _log.exception("internal error while serving a batch of commands")
             bug = Fault(f"a bug in raftos: {type(error).__name__}; see the member's log")
-            answers = [self._refusal(bug) for _ in calls]
+            responses = [self._render_error(bug) for _ in calls]
         stamp = time_headers(self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms)
         now_s = time.perf_counter()
         self._expected = len(calls)
-        for call, answer in zip(calls, answers, strict=True):
-            answer.headers += stamp
-            call.connection.reply(answer)
-            self._observe(call.route, answer.status, now_s - call.began_s)
+        for call, response in zip(calls, responses, strict=True):
+            response.headers += stamp
+            call.connection.reply(response)
+            self._observe(call.route, response.status, now_s - call.began_s)
 
-    def _answer(self, outcome: bytes | RaftosError) -> Response:
-        return self._refusal(outcome) if isinstance(outcome, RaftosError) else answer_of(outcome)
+    def _response(self, outcome: bytes | RaftosError) -> Response:
+        return self._render_error(outcome) if isinstance(outcome, RaftosError) else answer_of(outcome)

@@ -1,7 +1,8 @@
-"""The listening socket of the API and the connections it accepted.
+"""The API's listening socket and its connections.
 
-The socket is bound before anything else of a member starts, so that a port in use is noticed before a
-byte is written; it serves when the member does. With TLS, whoever speaks plain HTTP is told so, in HTTP.
+The socket is bound before the rest of the member starts, so a port in use is detected before anything is
+written to disk. Serving starts when the member does. On a TLS listener, a plain HTTP request gets a plain
+HTTP error.
 """
 
 from __future__ import annotations
@@ -23,36 +24,36 @@ from raftos.security.throttle import AuthThrottle
 GRACE_S = 1.0
 DRAIN_S = 0.25
 PATIENCE_S = 10.0
-"""How long a connection may take to begin."""
+"""Time allowed for setting up a new connection, including the TLS handshake."""
 
 LOOK_S = 1.0
 MAX_CONNECTIONS = 10_000
 MAX_OF_ONE = MAX_CONNECTIONS // 4
-"""Connections of one address, if it is not this machine's own: nobody alone keeps all others out."""
+"""Maximum connections per remote address, except loopback, so that one client cannot lock out the rest."""
 MAX_TOLD = 100
-"""Connections above its share that an address is told so; others are dropped."""
+"""Connections above an address's limit that get an error response; further ones are dropped."""
 MAX_HELD_BYTES = 256 * 1024 * 1024
-"""Of all bodies together that are not served yet: they are gathered before it is known who sends them."""
+"""Limit on all buffered request bodies together, since they are read before authentication."""
 
 
 class Site(Protocol):
-    """Answers the requests: the API of a member, or of one that still looks for its cluster."""
+    """An application that a `Server` serves, such as a member's API or the bootstrap API."""
 
     refusals: AuthThrottle
 
     @property
     def repeated(self) -> Shortcut | None:
-        """A faster way for known requests, if there is one."""
+        """The fast path for requests with repeated headers, if the application has one."""
 
     async def answer(self, request: Request) -> Response:
-        """Answer one request, and never raise."""
+        """Serve one request. Never raises."""
 
     def close(self) -> None:
-        """End the streams."""
+        """End all streamed responses."""
 
 
 def listen(address: str) -> socket.socket:
-    """A listening socket for `host:port`. Raises StartupError with one sentence."""
+    """Return a socket listening on `host:port`. Raises StartupError."""
     try:
         return bind(*split_address(address))
     except OSError as error:
@@ -87,65 +88,65 @@ class Port:
 
 
 class Shares(set[Connection]):
-    """The open connections, and how many each address has."""
+    """The set of open connections, which enforces the limit per remote address."""
 
     def __init__(self, refusals: AuthThrottle) -> None:
         super().__init__()
         self._refusals = refusals
-        self._of: Counter[str] = Counter()
+        self._per_address: Counter[str] = Counter()
 
     def has_room(self, remote: str) -> bool:
-        """Whether a connection from there may begin, if only to hear that it is one too many."""
-        excess = self._of[remote] - MAX_OF_ONE
+        """Whether to accept a connection from `remote`, if only to send it an error about its limit."""
+        excess = self._per_address[remote] - MAX_OF_ONE
         return len(self) < MAX_CONNECTIONS and (excess < MAX_TOLD or is_loopback(f"[{remote}]:1"))
 
     def add(self, connection: Connection) -> None:
         super().add(connection)
-        self._of[connection.remote] += 1
-        if self._of[connection.remote] > MAX_OF_ONE and not is_loopback(f"[{connection.remote}]:1"):
+        self._per_address[connection.remote] += 1
+        if self._per_address[connection.remote] > MAX_OF_ONE and not is_loopback(f"[{connection.remote}]:1"):
             connection.turn_away(_TOO_MANY)
             self._refusals.note("connection", connection.remote, "it reached its connection limit")
 
     def discard(self, connection: object) -> None:
         if isinstance(connection, Connection) and connection in self:
             super().discard(connection)
-            self._of[connection.remote] -= 1
-            if not self._of[connection.remote]:
-                del self._of[connection.remote]
+            self._per_address[connection.remote] -= 1
+            if not self._per_address[connection.remote]:
+                del self._per_address[connection.remote]
 
 
 class Server:
-    """Serves an app on a listening socket, until it is closed; within TLS if there is a context for it."""
+    """Serves an application on a listening socket until closed, with TLS if `context` is given."""
 
     def __init__(self, app: Site, listener: socket.socket, context: ssl.SSLContext | None = None) -> None:
         self._app = app
         self._connections = Shares(app.refusals)
-        self._looking: asyncio.Task[None]
-        self._arrivals = Acceptor(
+        self._monitor_task: asyncio.Task[None]
+        self._acceptor = Acceptor(
             listener,
             lambda: Connection(self._app.answer, self._connections, self._app.repeated),
             lambda remote, reason: app.refusals.note("connection", remote, reason),
             context=context,
             patience_s=PATIENCE_S,
             has_room=self._connections.has_room,
-            plain=render(error_answer(_TAKES_TLS), last=True, with_body=True),
+            plain=render(error_answer(_TLS_REQUIRED), last=True, with_body=True),
         )
 
     def start(self) -> None:
-        self._arrivals.start()
-        self._looking = asyncio.create_task(self._look(), name="look")
+        self._acceptor.start()
+        self._monitor_task = asyncio.create_task(self._monitor(), name="look")
 
-    async def _look(self) -> None:
-        """See that nobody holds a connection open for nothing, and that there are not too many."""
+    async def _monitor(self) -> None:
+        """Periodically enforce the connection timeouts and the memory limit for request bodies."""
         while True:
             await asyncio.sleep(LOOK_S)
             now_s = time.monotonic()
             for connection in list(self._connections):
                 connection.look(now_s)
-            self._make_room()
+            self._enforce_memory_limit()
 
-    def _make_room(self) -> None:
-        """Where bodies take too much memory, end the connections that hold theirs the longest."""
+    def _enforce_memory_limit(self) -> None:
+        """If buffered request bodies exceed the memory limit, abort the longest-stalled connections."""
         held = {each: size for each in self._connections if (size := each.held_bytes)}
         excess_bytes = sum(held.values()) - MAX_HELD_BYTES
         if excess_bytes <= 0:
@@ -159,13 +160,13 @@ class Server:
 
     async def drain(self) -> None:
         """Stop accepting, and give connections that were just accepted time to send their request."""
-        self._arrivals.stop_accepting()
+        self._acceptor.stop_accepting()
         await asyncio.sleep(DRAIN_S)
 
     async def close(self) -> None:
-        """Accept no more, let requests at hand end within a second, then close every connection."""
-        self._looking.cancel()
-        await self._arrivals.close()
+        """Stop accepting, give requests in flight a second to finish, and then close every connection."""
+        self._monitor_task.cancel()
+        await self._acceptor.close()
         self._app.close()
         open_connections = list(self._connections)
         if open_connections:
@@ -181,4 +182,4 @@ _TOO_MANY = LimitReached(
     f"your address has {MAX_OF_ONE} connections to this member, which is the limit; close some, or send "
     "more requests over each"
 )
-_TAKES_TLS = InvalidInput("this port requires TLS: use https:// instead of http://")
+_TLS_REQUIRED = InvalidInput("this port requires TLS: use https:// instead of http://")

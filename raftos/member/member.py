@@ -48,13 +48,13 @@ from raftos.state.domains.tasks import owners
 from raftos.state.machine import Machine
 
 APPLY_LAG_ENTRIES = 1_000
-"""A member further than this behind what it knows to be committed does not call itself ready."""
+"""A member whose applied index is more than this behind its commit index is not ready."""
 
 
 class Member:
-    """Built by node.py from its configuration, the port to consensus and the machine behind it.
+    """The entry point for all requests to a member; built by node.py from consensus and the state machine.
 
-    `load()` gives this node's present load without waiting. All deadlines are `time.monotonic()` seconds.
+    `load()` returns this node's current load without blocking. All deadlines are `time.monotonic()` seconds.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Member:
         self.endpoint = endpoint or config.told_endpoint
         self.load = load
         self.is_stopping = False
-        """It was told to stop: it finishes what it has, and wants nothing new."""
+        """Whether shutdown has begun: the member finishes requests in flight, but reports not ready."""
         self.content_check = content_check.ContentCheck(consensus, machine)
         self.trust = StateTrust(trust or Quarantine(), consensus, machine, self.content_check.digests)
         self.distrust = self.trust.distrust
@@ -104,7 +104,7 @@ class Member:
         self.submit, self.submit_own = writes.submit, writes.submit_own
         self.report_store: Callable[[], StoreReport | None] = lambda: None
         self.restore_problem: Callable[[], str | None] = lambda: None
-        """Says how the chunks do that this member keeps."""
+        """Returns why a restore has not finished yet, or None. `report_store` reports on the chunk store."""
         self.beacons = beacons.Beacons(config.member_id, consensus)
         self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus, config.cluster_id)
         self.agent_caller = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
@@ -118,10 +118,10 @@ class Member:
         )
         self.load_history = load_history.LoadHistory(config.member_id, consensus, self.status)
         self.peer_handlers = self._peer_handlers()
-        consensus.on_ask(self._answer_peer)
-        consensus.on_applied(self._note_access)
-        machine.on_replaced(self._note_access)
-        self._note_access()
+        consensus.on_ask(self._handle_peer_request)
+        consensus.on_applied(self._check_access_changes)
+        machine.on_replaced(self._check_access_changes)
+        self._check_access_changes()
         self.credentials.on_change(machine.try_save)  # A restart must not bring back a revoked token.
 
     def _connect_credentials(self) -> None:
@@ -133,7 +133,7 @@ class Member:
 
     def _peer_handlers(self) -> dict[bytes, Handler]:
         return {
-            ASK_REPORT: self._answer_report,
+            ASK_REPORT: self._handle_report_request,
             TELL_VERDICT: self.trust.receive_verdict,
             content_check.REQUEST: self.content_check.receive,
             disk_guard.NOTICE: self.disk_guard.receive,
@@ -147,16 +147,16 @@ class Member:
     async def query(
         self, who: Identity, queries: Sequence[Query], consistency: Consistency, deadline: float
     ) -> list[Any | RaftosError]:
-        """Answer queries, in order; a query that fails has its error in its place.
+        """Run queries, and return a result or an error for each, in order.
 
-        Linearizable: contains every write acknowledged before this call, or fails with NoQuorum.
+        A linearizable query sees every write acknowledged before this call, or fails with NoQuorum.
         """
         admitted: list[Admitted] = []
-        refused: dict[int, RaftosError] = {}
-        for place, asked in enumerate(queries):
-            query = asked
-            if type(asked) is usage.GetUsage:  # The state has no clock, and tasks run between log entries.
-                query = msgspec.structs.replace(asked, now_ms=self.consensus.cluster_time_ms())
+        rejected: dict[int, RaftosError] = {}
+        for index, original in enumerate(queries):
+            query = original
+            if type(original) is usage.GetUsage:  # The state has no clock, and tasks run between log entries.
+                query = msgspec.structs.replace(original, now_ms=self.consensus.cluster_time_ms())
             try:
                 rule = self.allow(who, tag_of(type(query)), query)
                 if query.min_level > FIRST_LEVEL and query.min_level > (level := self.machine.level):
@@ -165,16 +165,18 @@ class Member:
                     )
                 admitted.append(Guarded(query, who, rule) if rule.lookup or rule.answer else query)
             except RaftosError as error:
-                refused[place] = error
-        return in_order(refused, await self.reads.answer(admitted, consistency, deadline) if admitted else [])
+                rejected[index] = error
+        return in_order(
+            rejected, await self.reads.answer(admitted, consistency, deadline) if admitted else []
+        )
 
-    def _note_access(self, _applied_index: int = 0) -> None:
+    def _check_access_changes(self, _applied_index: int = 0) -> None:
         self.credentials.note(self.machine.tallies[access.CHANGES])
 
-    # The state of this member
+    # This member's health
 
     def not_ready(self) -> str | None:
-        """One sentence saying why this member cannot serve, or None when it can."""
+        """Return the reason why this member cannot serve requests, or None if it is ready."""
         status = self.consensus.status()
         if self.is_stopping:
             return "this member is stopping"
@@ -192,7 +194,7 @@ class Member:
         return None
 
     def report(self) -> Report:
-        """What this member says of itself."""
+        """Build this member's health report."""
         status = self.consensus.status()
         return Report(
             role=status.role,
@@ -229,7 +231,7 @@ class Member:
 
     @property
     def lost(self) -> str | None:
-        """Why the state of this member is not to be trusted, or None."""
+        """Why this member's state is considered corrupt, or None."""
         return self.trust.lost
 
     def _fault(self) -> str | None:
@@ -238,39 +240,39 @@ class Member:
             f"{faults} commands failed with an internal error since startup; see the log" if faults else None
         )
 
-    async def _answer_peer(self, peer_id: str, body: bytes) -> bytes:
+    async def _handle_peer_request(self, peer_id: str, body: bytes) -> bytes:
         kind, _, content = body.partition(b" ")
-        answer = self.peer_handlers.get(kind)
-        if answer is None:
+        handler = self.peer_handlers.get(kind)
+        if handler is None:
             raise InvalidInput("this version does not support the peer's request")
-        return await answer(peer_id, content)
+        return await handler(peer_id, content)
 
-    async def _answer_report(self, _peer_id: str, _content: bytes) -> bytes:
+    async def _handle_report_request(self, _peer_id: str, _content: bytes) -> bytes:
         return encode_report(self.report())
 
-    # The cluster, as seen from here
+    # This member's view of the cluster
 
     async def reports(self) -> dict[str, Report]:
-        """The reports of all members that answer within 300 ms, this member's own among them."""
+        """Poll all members, and return the reports that arrive within 300 ms, including this member's."""
         return {member_id: reading.report for member_id, reading in (await self.monitor.readings()).items()}
 
     async def status(self) -> Status:
-        """The whole cluster, asking every member; takes at most about 300 ms."""
+        """Poll all members and return the cluster status, in about 300 ms at most."""
         return await self.monitor.status(self._agents)
 
     def _agents(self) -> list[agents.Agent]:
-        """The machines that run tasks, as this member knows them."""
+        """Return the agents recorded in the local state; empty if it cannot be read."""
         listed = self.reads.query_now(agents.List())
         return [] if isinstance(listed, RaftosError) else listed.items
 
     def alarms(self) -> list[Alarm]:
-        """The alarms known without asking: all on a leader, else those of this member."""
+        """Return alarms without polling: the whole cluster's on the leader, and otherwise this member's."""
         return self.monitor.alarms()
 
     async def register(self) -> None:
-        """Tell the cluster who and where this member is, unless it knows.
+        """Record this member's name, addresses and version in the state, unless they are up to date.
 
-        Raises Unavailable, or Conflict when the name belongs to another member or the version is too old.
+        Raises Unavailable, or Conflict if the name belongs to another member or the version is too old.
         """
         deadline = time.monotonic() + self.config.request_timeout_ms / 1000
         own_id = members.Get(id=self.config.member_id)
@@ -285,8 +287,8 @@ class Member:
             version=self.version,
             level=LEVEL,
         )
-        wanted = {**msgspec.structs.asdict(own), "state": "alive"}
-        if isinstance(known, RaftosError) or not wanted.items() <= msgspec.structs.asdict(known).items():
+        expected = {**msgspec.structs.asdict(own), "state": "alive"}
+        if isinstance(known, RaftosError) or not expected.items() <= msgspec.structs.asdict(known).items():
             await self.submit_own(own, deadline)
 
     def close(self) -> None:

@@ -39,10 +39,10 @@ class StateReads:
         self._loop_reader = machine.local_reader()
         self._thread_reader = machine.reader()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
-        self._reads = CallBatcher(self._answer_behind_barrier)
+        self._reads = CallBatcher(self._run_after_barrier)
         stored_age_s = time.time() - (machine.time_ms + machine.ahead_ms) / 1000
         self._freshness = Freshness(time.monotonic() - max(0.0, stored_age_s))
-        consensus.on_applied(self._note_freshness)
+        consensus.on_applied(self._update_freshness)
 
     def query_now(self, query: Query) -> Any | RaftosError:
         """Run a small query on the local state without waiting; returns its result or its error."""
@@ -54,50 +54,52 @@ class StateReads:
         try:
             self._trust.require()
             if consistency == "stale":
-                return await self._answer_queries(queries)
+                return await self._run_queries(queries)
             return await self._reads.call(queries, deadline)
         except RaftosError as error:
             return [error] * len(queries)
 
     async def due(self, now_ms: int) -> list[Command]:
-        """What the domains want proposed because it is `now_ms` of cluster time; from this member's state."""
+        """Return the commands that the planners derive from the local state at cluster time `now_ms`."""
         return await self._scan(Reader.due, now_ms)
 
     async def past_events(
         self, after_revision: int, most_bytes: int, wants: Wants | None = None
     ) -> events.Page:
-        """The events kept after a revision, about `most_bytes` of them. Raises NotReady.
+        """Read about `most_bytes` of the stored events after a revision. Raises NotReady.
 
-        With `wants`, those it accepts come with what they are about, while that is still there.
+        Events that `wants` accepts include their values, if those are still current.
         """
         self._trust.require()
         return await self._scan(Reader.events, after_revision, most_bytes, wants)
 
     def latest_events(self, after_revision: int, most_bytes: int, wants: Wants | None = None) -> events.Page:
-        """The same without waiting: up to the last one applied, unless it says that there are more."""
+        """Like `past_events`, but synchronous: reads up to the last applied event unless the page has
+        `more`.
+        """
         self._trust.require()
         return self._loop_reader.events(after_revision, most_bytes, wants)
 
     async def read_at_once(self, read: Callable[[sqlite3.Connection], Value]) -> tuple[int, Value]:
-        """Read several things from one state of this member; the result has its revision. Raises NotReady."""
+        """Run `read` on one consistent view of the local state; return (revision, result). Raises
+        NotReady.
+        """
         return await self._scan(lambda reader: reader.at_once(read))
 
     def read_now(self, read: Callable[[sqlite3.Connection], Value]) -> Value:
-        """Read a few rows by their keys, without waiting. Raises NotReady."""
+        """Run a point read of the local state on the event loop. Raises NotReady."""
         return self._loop_reader.at_once(read)[1]
 
     def age_ms(self) -> int:
-        """How long ago this member last knew itself in touch with a leader and fully applied."""
-        self._note_freshness(0)
+        """Return the time since this member was last in contact with a leader and had applied all entries."""
+        self._update_freshness(0)
         return int((time.monotonic() - self._freshness.fresh_s) * 1000)
 
-    async def _answer_behind_barrier(
-        self, queries: list[Admitted], deadline: float
-    ) -> list[Any | RaftosError]:
+    async def _run_after_barrier(self, queries: list[Admitted], deadline: float) -> list[Any | RaftosError]:
         await self._consensus.read_barrier(deadline)
-        return await self._answer_queries(queries)
+        return await self._run_queries(queries)
 
-    async def _answer_queries(self, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
+    async def _run_queries(self, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
         if all(query.point for query in queries):
             if len(queries) == 1:
                 return answer_all(self._loop_reader, queries)
@@ -105,16 +107,16 @@ class StateReads:
                 return answer_all(self._loop_reader, queries)
         return await self._scan(answer_all, queries)
 
-    async def _scan(self, read: Callable[[Reader, *Given], Value], *given: *Given) -> Value:
-        """Read on the thread, whose connection sees only saved entries; with a full disk, on the loop."""
+    async def _scan(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
+        """Run `read` on the reader thread, which sees only saved entries, or on the loop if saving fails."""
         if self._machine.is_save_failing or self._machine.try_save():
             await asyncio.sleep(0)  # A caller that reads page after page must not block consensus.
-            return read(self._loop_reader, *given)
+            return read(self._loop_reader, *args)
         return await asyncio.get_running_loop().run_in_executor(
-            self._thread, read, self._thread_reader, *given
+            self._thread, read, self._thread_reader, *args
         )
 
-    def _note_freshness(self, _applied_index: int) -> None:
+    def _update_freshness(self, _applied_index: int) -> None:
         self._freshness.observe(self._consensus.status(), time.monotonic())
 
     def close(self) -> None:

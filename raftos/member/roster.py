@@ -1,4 +1,4 @@
-"""The names, ids and endpoints of the members, as this member knows them, and who leads."""
+"""This member's view of the members' names, ids and endpoints, and of the leader."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ class Roster:
         self._reads = reads
 
     def records(self) -> dict[str, Any]:
-        """What the cluster has agreed about its members, by id; nothing where that cannot be read.
+        """Return the member records in the local state, by id; empty if the state cannot be read.
 
-        From this member's own state, to be shown and for names; what is decided by it takes `all_records`.
+        Use this for display only. Decisions must use `all_records`, which raises instead.
         """
         try:
             return self.all_records()
@@ -34,13 +34,13 @@ class Roster:
             return {}
 
     def all_records(self) -> dict[str, Any]:
-        """The same, and all of it. Raises NotReady."""
+        """Return the member records in the local state, by id. Raises NotReady."""
         if isinstance(listed := self._reads.query_now(members.List()), RaftosError):
             raise listed
         return {record.id: record for record in listed.items}
 
     def endpoints(self) -> list[str]:
-        """Where clients find those that belong to the cluster, as far as this member knows."""
+        """Return the known API endpoints of all voters and learners, sorted."""
         status, records = self._consensus.status(), self.records()
         known = (records.get(each) or self._config.voter(each) for each in (*status.voters, *status.learners))
         return sorted({each.endpoint for each in known if each and each.endpoint})
@@ -51,12 +51,12 @@ class Roster:
         return voter.name if voter else member_id
 
     def leader_name(self) -> str | None:
-        """The leader's name as far as this member knows, without waiting."""
+        """Return the leader's name, or None if this member knows no leader."""
         leader_id = self._consensus.status().leader_id
         return self.name_of(leader_id) if leader_id else None
 
     def leader(self) -> Leader:
-        """The leader this member follows. Raises NoQuorum when it knows none."""
+        """Return the current leader. Raises NoQuorum if this member knows none."""
         status = self._consensus.status()
         if status.leader_id is None:
             raise NoQuorum("no leader is known: a majority of the members cannot be reached")
@@ -65,7 +65,7 @@ class Roster:
         return Leader(self.name_of(status.leader_id), status.leader_id, endpoint, status.term)
 
     async def transfer(self, target: str | None, deadline: float) -> str:
-        """Hand leadership to a member (name or id), or to the best follower; the new leader's name.
+        """Transfer leadership to `target` (a name or id) or the best follower; return the new leader's name.
 
         Raises NotFound, Conflict, InvalidInput, Unavailable.
         """
@@ -76,7 +76,7 @@ class Roster:
             raise type(error)(self.with_names(error.message)) from error
 
     def with_names(self, message: str) -> str:
-        """What consensus says, which knows members by their ids alone, as people know them."""
+        """Replace the member ids in a message from consensus with member names."""
         for known in (*self.records().values(), *self._config.voters):
             message = message.replace(known.id, known.name)
         return message

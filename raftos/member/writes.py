@@ -37,10 +37,10 @@ from raftos.state.features import required_level
 from raftos.state.machine import Machine
 
 Done = Callable[[str, str, str, str, RaftosError | None], None]
-"""`done(who, address, action, subject, error)`."""
+"""The audit callback: `done(who, address, action, subject, error)`."""
 
 _SUBJECTS = ("user", "target", "node", "name", "id")
-"""Fields that say what a command or a verb is about, the best first."""
+"""Request fields that can be the subject of an audit entry, in order of preference."""
 
 _PREPARED = (agents.Forget, tasks.Cancel, tasks.Retry, ledger.PostTransfers, ledger.PlaceHold)
 
@@ -73,26 +73,26 @@ class WritePath:
         """Ensures that an upload's chunks have enough replicas before its file is committed."""
 
     async def submit(self, who: Identity, writes: Sequence[Write], deadline: float) -> list[Outcome]:
-        """Agree on commands; one outcome for each, in order: its encoded `Ok`, or the error it met.
+        """Authorize, validate and commit commands. Return each one's encoded `Ok` or error, in order.
 
-        A command comes with its request id, or with None to have one made (`proposer.py`).
+        Each command comes with its request id, or with None to have one generated (`proposer.py`).
         """
         batch = await self._admit_all(who, writes, deadline)
-        refused, others = batch.refused, batch.others
+        rejected, others = batch.refused, batch.others
         if others:
-            refused |= await self._authorizer.look_up(who, self._secret_lookups(who, others), deadline)
-            refused |= await ownership.refusals(who, others, self._consensus, self._reads.read_now, deadline)
+            rejected |= await self._authorizer.look_up(who, self._secret_lookups(who, others), deadline)
+            rejected |= await ownership.refusals(who, others, self._consensus, self._reads.read_now, deadline)
         if batch.lookups:  # These errors replace those of the ownership check, which name other users.
-            refused |= await self._authorizer.look_up(who, batch.lookups, deadline)
+            rejected |= await self._authorizer.look_up(who, batch.lookups, deadline)
         if self._disk_guard.is_rejecting and who is not MEMBER:
-            refused = await self._disk_guard.rejections(batch.admitted, deadline) | refused
-            batch.refused = refused
+            rejected = await self._disk_guard.rejections(batch.admitted, deadline) | rejected
+            batch.refused = rejected
         if batch.uploads and self.settle:
-            refused |= await unsettled(self.settle, batch.uploads, writes, deadline)
+            rejected |= await unsettled(self.settle, batch.uploads, writes, deadline)
         accepted = batch.accepted()
-        outcomes = in_order(refused, await self._proposer.propose(accepted, deadline) if accepted else [])
-        for place in sorted({*others, *refused}):
-            (_, command), outcome = writes[place], outcomes[place]
+        outcomes = in_order(rejected, await self._proposer.propose(accepted, deadline) if accepted else [])
+        for index in sorted({*others, *rejected}):
+            (_, command), outcome = writes[index], outcomes[index]
             self.done(
                 who, tag_of(type(command)), command, outcome if isinstance(outcome, RaftosError) else None
             )
@@ -100,7 +100,7 @@ class WritePath:
 
     async def _admit_all(self, who: Identity, writes: Sequence[Write], deadline: float) -> Admission:
         batch = Admission()
-        for place, write in enumerate(writes):
+        for index, write in enumerate(writes):
             request_id, command = write
             try:
                 if request_id is not None and len(request_id) != REQUEST_ID_BYTES:
@@ -109,29 +109,29 @@ class WritePath:
                     if rule.check:
                         rule.check(who, command)
                     command.validate()
-                    batch.admitted[place] = write
+                    batch.admitted[index] = write
                     continue
                 rule = self._authorizer.allow(who, tag_of(type(command)), command, internal=command.internal)
-                wanted = self._admit(who, command)
+                stamped = self._admit(who, command)
                 if rule.lookup:
-                    batch.lookups[place] = rule, command
+                    batch.lookups[index] = rule, command
                 if isinstance(command, _PREPARED):
                     batch.simple.clear()  # The credential may expire during the wait.
                     await self._prepare(command, deadline)
-                batch.admit(place, (request_id, wanted), rule, self._machine.level)
+                batch.admit(index, (request_id, stamped), rule, self._machine.level)
             except RaftosError as error:
-                batch.refused[place] = error
+                batch.refused[index] = error
         return batch
 
     async def check_write(self, who: Identity, command: Command, deadline: float) -> None:
         """Check a command's permission, fields and secrets without proposing it. Raises RaftosError."""
         self._authorizer.allow(who, tag_of(type(command)), command)
         lookups = self._secret_lookups(who, {0: (None, self._admit(who, command))})
-        if refused := await self._authorizer.look_up(who, lookups, deadline):
-            raise refused[0]
+        if rejected := await self._authorizer.look_up(who, lookups, deadline):
+            raise rejected[0]
 
     async def _prepare(self, command: Command, deadline: float) -> None:
-        """What one of the `_PREPARED` commands needs before it is proposed. Raises RaftosError."""
+        """Run the extra steps that a `_PREPARED` command needs before it is proposed. Raises RaftosError."""
         if isinstance(command, ledger.PostTransfers):
             await check_signatures(command.transfers)
         elif isinstance(command, ledger.PlaceHold):
@@ -142,20 +142,24 @@ class WritePath:
             ownership.check_id_range(command)
 
     def _secret_lookups(self, who: Identity, writes: Mapping[int, Write]) -> dict[int, tuple[Rule, Command]]:
-        """The check of each command whose `spec` names secrets. A planner's tasks wait for theirs instead."""
+        """Return an access check for each command whose `spec` names secrets.
+
+        The planners' commands are exempt: their tasks wait for missing secrets instead.
+        """
         return {
-            place: (self._spec_rule, command)
-            for place, (_, command) in writes.items()
+            index: (self._spec_rule, command)
+            for index, (_, command) in writes.items()
             if (spec := getattr(command, "spec", None)) and spec.secrets and who is not MEMBER
         }
 
     def done(
         self, who: Identity, name: str, wanted: Command | msgspec.Struct, error: RaftosError | None
     ) -> None:
-        """Have the audit hear of what somebody did, if it is of that kind. Refusals are summed up there."""
+        """Record a finished request in the audit log if it is audited. Access denials are only counted."""
         if who is MEMBER or name not in roles.AUDITED or isinstance(error, Unauthorized | Denied):
             return
-        if getattr(wanted, "relayed", False) and who.is_holder:  # The member that was asked has noted it.
+        # The member that relayed the request has already recorded it.
+        if getattr(wanted, "relayed", False) and who.is_holder:
             return
         found = (getattr(wanted, field, None) for field in _SUBJECTS)
         subject = next((str(value) for value in found if value), "")
@@ -164,9 +168,9 @@ class WritePath:
         self.on_done(who.name or subject, who.address, name, subject, error)
 
     async def _revoke_agent(self, name: str, deadline: float) -> None:
-        """Let a machine in no more that is about to be forgotten.
+        """Revoke the token of a down agent whose record is about to be deleted.
 
-        In this order, as nobody would know whose token is left if it were only forgotten.
+        The revocation comes first, because without the record the token could not be traced to the agent.
         """
         await self._consensus.read_barrier(deadline)
         found = self._reads.query_now(agents.Get(name))
@@ -174,13 +178,15 @@ class WritePath:
             await self.submit_own(access.RevokeAgent(found.id), deadline)
 
     async def submit_own(self, command: Command, deadline: float) -> None:
-        """Agree on a command of this member's own. Raises what it is refused with, Unavailable."""
+        """Commit a command with the member's own identity. Raises the command's error, or Unavailable."""
         [outcome] = await self.submit(MEMBER, [(None, command)], deadline)
         if isinstance(outcome, RaftosError):
             raise outcome
 
     def _admit(self, who: Identity, command: Command) -> Command:
-        """A command as it is proposed. Raises InvalidInput, NotEnabled, NotReady."""
+        """Validate a command and add the caller's identity to it. Raises InvalidInput, NotEnabled,
+        NotReady.
+        """
         self._trust.require()
         level = self._machine.level
         if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):

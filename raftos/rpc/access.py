@@ -1,13 +1,12 @@
 """Login, logout and the caller's identity.
 
-Users and tokens themselves are a domain (`state/domains/access`), with commands of their own.
+Users and tokens themselves are a domain (`state/domains/access`), with their own commands.
 
-A **browser** asks for a cookie, as no script can read that. But browsers send a host's cookies to every port
-of it, a task's own web server too: so the cookie is half of a token, and the page sends the other half
-itself, as any token. Neither says anything of the whole.
+A **browser** login uses a cookie, which scripts cannot read. But browsers send a host's cookies to all its
+ports, including a task's web server. The cookie therefore holds only half of the token, and the dashboard
+sends the other half as a bearer token. Neither half reveals anything about the whole.
 
-A **code** takes somebody's login into a browser: it is good once and for a minute, so it may stand in an
-address.
+A **code** transfers a login to a browser. It is valid once and for a minute, so it is safe in a URL.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ Cookie = Annotated[
 
 
 class LogIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Get a token for the name and password of a user. It has the user's role, and lasts 30 days."""
+    """Exchange a user's name and password for a token. The token has the user's role, and lasts 30 days."""
 
     user: Annotated[str, described("The user's name.", minLength=1)]
     password: Annotated[str, described("The user's password.", minLength=1, maxLength=MAX_PASSWORD_LENGTH)]
@@ -45,7 +44,7 @@ class GetCode(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Code(msgspec.Struct, frozen=True):
-    """The code, for `login.enter`."""
+    """A single-use login code, to pass to `login.enter`."""
 
     code: str
 
@@ -142,4 +141,4 @@ WHOAMI = Verb(name="whoami", request=WhoAmI, answer=Myself, method="GET")
 
 VERBS = (LOGIN, CODE, ENTER, JWT, S3_KEYS, LOGOUT, WHOAMI)
 ENTRANCES = frozenset({LOGIN.route, ENTER.route})
-"""Routes for whoever has no token yet, and so where strangers guess."""
+"""The login routes. They need no token, so failed attempts on them are throttled as guesses."""

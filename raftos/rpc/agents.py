@@ -1,36 +1,36 @@
 """The heartbeat protocol between agents and the cluster.
 
-An agent runs tasks on its machine. At short intervals it says what it holds and what has changed, and is
-told what is new for it. Both sides compare whole lists, not changes, so an answer that is lost, late or out
-of order does no harm: the next one says the same again.
+An agent runs tasks on its host. At short intervals it sends a heartbeat (`Sync`) with its attempts and their
+changes, and the response (`Told`) carries its new work. Both sides compare full lists rather than deltas, so
+a lost, late or reordered response is harmless: the next one repeats it.
 
-**Attempts.** A task is assigned as an attempt, which never comes back once it was taken from an agent.
+**Attempts.** A task is assigned as an attempt. An attempt that was taken from an agent is never reassigned.
 
-| the agent                      | says                            | until it is told                     |
-|--------------------------------|---------------------------------|--------------------------------------|
-| was given an attempt           | `held`                          | `stop`                               |
-| has room for it                | `starts`, and `held`            | `granted`: now it may run; or `stop` |
-| runs it                        | `held`                          | `stop`                               |
-| saw it end, or does not run it | `ends`, and not `held` any more | `noted`: the agent forgets it        |
+| the agent                          | sends                     | until the response has             |
+|------------------------------------|---------------------------|------------------------------------|
+| was assigned an attempt            | `held`                    | `stop`                             |
+| has capacity for it                | `starts` and `held`       | `granted` (it may run) or `stop`   |
+| runs it                            | `held`                    | `stop`                             |
+| saw it exit, or will not run it    | `ends`, no longer `held`  | `noted`: the agent can delete it   |
 
-An assignment with `granted` set may run at once. There may be more of these than the machine has room for:
-they wait there for their turn, and those that wait for longer than a second are given back, as `ends` with
-`started` false and no `reason`. Before a command starts, the agent writes the attempt down,
-so that after a crash it can say of it that it ended (`exit_code` None) and never starts one twice.
+An assignment with `granted` set may run immediately. The agent may get more of these than it has capacity
+for. It queues them, and returns any that wait over a second, as `ends` with `started` false and no `reason`.
+The agent records an attempt on disk before starting its command, so that after a crash it reports the attempt
+as ended (`exit_code` None) and never starts it twice.
 
-**The lease.** An attempt may run only while it is covered. An answer covers the attempts that its sync held
-or asked to start, and those it assigns, except those it says to stop, for `lease_ms` **from when that sync
-was sent**, by a clock that goes on while the machine sleeps (CLOCK_BOOTTIME). A task with `lost_after_ms` in
-its spec is covered for the longer of `lease_ms` and 0.8 x that. What is covered no more is dead by then: the
-agent ends it before, and reports its end with `exit_code` None.
+**Leases.** An attempt may run only under a lease. A response covers the attempts that its heartbeat held or
+asked to start, and those that it assigns, except those that it stops. The lease lasts `lease_ms` **from when
+that heartbeat was sent**, by a clock that runs during suspend (CLOCK_BOOTTIME). For a task with
+`lost_after_ms` in its spec, it lasts the longer of `lease_ms` and 0.8 x that value. The agent kills an
+attempt before its lease expires, and reports it with `exit_code` None.
 
-**Waiting.** With `wait_ms` the answer is held back until there is something new, at most that long. An agent
-that has news itself sends its next sync beside the one that waits, which is then answered at once. One that
-holds nothing has no lease to lose, so it speaks less often. A sync that is not answered within its verb's
-`patience_s` is sent to another member.
+**Long polling.** With `wait_ms`, the response is held for up to that long, until there is an update. An agent
+with a change to report sends another heartbeat, which releases the pending response. An agent without
+attempts has no lease to lose, so it sends heartbeats less often. A heartbeat that gets no response within its
+RPC's `patience_s` is sent to another member.
 
-**Levels.** Each answer states the cluster's enabled feature level, and the agent sends no field above it. The
-agent reports its own level in `about`, and is sent no spec above that.
+**Levels.** Each response states the cluster's enabled feature level, and the agent sends no field above it.
+The agent reports its own level in `about`, and is sent no spec above that.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ from raftos.state.features import since
 MAX_GPUS = 64
 MAX_WAIT_MS = 1_500
 MAX_HELD = 4_096
-"""Attempts of one agent."""
+"""Maximum attempts that one agent can hold."""
 
 
 class About(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -93,8 +93,8 @@ class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 class Attempt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, order=True):
     """One attempt of a task."""
 
-    task: Annotated[str, described("`812` or `812.17`.")]
-    attempt: Annotated[int, described("From 1.")]
+    task: Annotated[str, described("The task's id, such as `812` or `812.17`.")]
+    attempt: Annotated[int, described("The attempt's number, from 1.")]
 
 
 class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -144,11 +144,11 @@ class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     agent: Annotated[str, described("Its generated id; a member's agent has the id of the member.")]
     about: Annotated[
         About | None,
-        described("With the first sync, after a change, and whenever it was asked to `introduce` itself."),
+        described("Sent with the first heartbeat, after a change, and after an `introduce` response."),
     ] = None
     load: Load = Load()
     held: Annotated[
-        tuple[Attempt, ...], described("All attempts that it was given and has not reported as ended.")
+        tuple[Attempt, ...], described("All attempts assigned to the agent and not yet reported as ended.")
     ] = ()
     starts: tuple[Wanted, ...] = ()
     ends: tuple[Ended, ...] = ()
@@ -173,11 +173,9 @@ class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     ]
     granted: Annotated[bool, described("It may run immediately, without `starts`.")] = False
     spec: Spec
-    item: Annotated[str | None, described("What `{}` in the command stands for.")] = None
+    item: Annotated[str | None, described("The value that replaces `{}` in the command.")] = None
     count: Annotated[int, described("How many tasks the submission has.")] = 1
-    head: Annotated[
-        str | None, described("Of tasks that were placed together: the node of the first one.")
-    ] = None
+    head: Annotated[str | None, described("For tasks placed as a group: the node of the first task.")] = None
     owner: str = ""
     origin: Origin | None = None
     service: InstanceOptions | None = None
@@ -223,7 +221,7 @@ class Return(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
 
 class Returned(msgspec.Struct, frozen=True):
-    """Whether the caller was still waiting."""
+    """Whether the caller was still waiting for the result of the agent call."""
 
     awaited: bool
 
@@ -246,7 +244,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     cluster_id: Annotated[str, described("The cluster's id; empty from members before 0.4.0.")] = ""
 
     def brings_news(self) -> bool:
-        """Whether the agent has to hear this at once, however long it would wait."""
+        """Whether this response contains an update, and so must be sent without long polling."""
         return bool(
             self.introduce
             or self.refused
@@ -265,13 +263,13 @@ SYNC = Verb(
     raises=(InvalidInput, Denied, NoQuorum),
     patience_s=1.5,
 )
-"""An agent says what it does, and is told what to do."""
+"""The heartbeat RPC: an agent reports its attempts, and receives new assignments."""
 
 IDLE_SYNC = replace(SYNC, patience_s=3.0)
-"""The same of an agent that holds nothing, and waits for longer."""
+"""The heartbeat RPC with a longer timeout, for an agent that has no attempts and polls for longer."""
 
 URGENT_SYNC = replace(SYNC, patience_s=0.5)
-"""The same for an overdue lease renewal, which does not wait for news."""
+"""The heartbeat RPC with a short timeout, for an overdue lease renewal that does not long-poll."""
 
 RETURN = Verb(name="agents.return", request=Return, answer=Returned)
 

@@ -1,10 +1,10 @@
-"""From text to typed values and back.
+"""Conversion between request or response bodies and typed values.
 
-JSON has no bytes. One rule, both ways and for every domain: a bytes field `f` is text under `f` where
-it is UTF-8, and base64 under `f_base64` where it is not. msgpack has bytes and needs no rule.
+JSON has no bytes type. In both directions and in every domain, a bytes field `f` is sent as text under `f` if
+it is UTF-8, and otherwise as base64 under `f_base64`. msgpack carries bytes natively.
 
-What a type's bytes fields are is read from the type once (`_bytes_in`), so decoding a request visits
-only those; answers are walked, because a result in the log has no type any more.
+A type's bytes fields are found once (`_bytes_converter`), so decoding a request visits only those fields.
+Responses are walked in full, because results stored in the log are untyped.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ SUFFIX = "_base64"
 MAX_PARAMETERS = 32
 
 Inward = Callable[[Any], Any]
-"""Makes bytes of what stands for bytes in a decoded JSON value, in place, and returns it."""
+"""Converts the text and base64 forms of bytes fields in a decoded JSON value, in place, and returns it."""
 
 
 def decode_object(body: bytes) -> dict[str, Any]:
-    """A JSON object. Raises InvalidInput."""
+    """Decode a body that must be a JSON object. Raises InvalidInput."""
     try:
         value = msgspec.json.decode(body)
     except UNDECODABLE as error:
@@ -44,20 +44,20 @@ def decode_object(body: bytes) -> dict[str, Any]:
 
 
 def parameters(query: str) -> dict[str, Any]:
-    """The parameters of a URL. Raises InvalidInput."""
+    """Parse a URL's query string. Raises InvalidInput."""
     if not query:
         return {}
     pairs = query.split("&", MAX_PARAMETERS)
-    found: dict[str, Any] = {}
+    params: dict[str, Any] = {}
     for pair in pairs:
         name, _, text = pair.partition("=")
-        found[_unquoted(name)] = _unquoted(text)
-    if len(found) != len(pairs) or len(pairs) > MAX_PARAMETERS:
+        params[_unquote(name)] = _unquote(text)
+    if len(params) != len(pairs) or len(pairs) > MAX_PARAMETERS:
         raise InvalidInput(f"a parameter is given twice, or there are more than {MAX_PARAMETERS}")
-    return found
+    return params
 
 
-def _unquoted(text: str) -> str:
+def _unquote(text: str) -> str:
     if "%" not in text and "+" not in text:
         return text
     try:
@@ -67,59 +67,61 @@ def _unquoted(text: str) -> str:
 
 
 def typed(value: dict[str, Any], kind: type[T], *, from_text: bool = False) -> T:
-    """The value as `kind`; `from_text` reads numbers and flags from strings. Raises InvalidInput."""
-    inward = _bytes_in(kind)  # type: ignore[arg-type] # mypy: a type is hashable
+    """Convert `value` to `kind`; `from_text` parses numbers and booleans from strings. Raises
+    InvalidInput.
+    """
+    convert_bytes = _bytes_converter(kind)  # type: ignore[arg-type] # mypy: a type is hashable
     try:
-        plain = inward(value) if inward else value
+        plain = convert_bytes(value) if convert_bytes else value
         return msgspec.convert(plain, kind, strict=not from_text)
     except msgspec.ValidationError as error:
-        raise InvalidInput(_sentence(error)) from None
+        raise InvalidInput(_error_message(error)) from None
 
 
 def unpacked(body: bytes, kind: type[T]) -> T:
-    """A msgpack body as `kind`. Raises InvalidInput."""
+    """Decode a msgpack body as `kind`. Raises InvalidInput."""
     try:
         return msgspec.msgpack.decode(body, type=kind)
     except msgspec.ValidationError as error:
-        raise InvalidInput(_sentence(error)) from None
+        raise InvalidInput(_error_message(error)) from None
     except UNDECODABLE as error:
         raise InvalidInput(f"the body is not msgpack: {error}") from None
 
 
 def request_id(text: Any) -> bytes:
-    """The 16 bytes of a request id as JSON has it. Raises InvalidInput."""
+    """Parse the text form of a request id into its 16 bytes. Raises InvalidInput."""
     try:
         return parse_request_id(text)
     except (ValueError, AttributeError, TypeError):
         raise InvalidInput("`request_id` has to be a version 7 UUID, as text") from None
 
 
-def _sentence(error: msgspec.ValidationError) -> str:
-    """The message of msgspec, with `$.field` and `Object` in words of the API."""
+def _error_message(error: msgspec.ValidationError) -> str:
+    """Reword a msgspec validation error for API clients, without `$.field` paths and the word `Object`."""
     text = re.sub(r" - at `\$\.?(.+?)`$", r" in `\1`", str(error))
     text = text.replace("Object missing required", "missing").replace("Object contains unknown", "unknown")
     return text[0].lower() + text[1:]
 
 
-# Inward: text to bytes.
+# Decoding: text to bytes.
 
 
 @cache
-def _bytes_in(kind: type) -> Inward | None:
-    return _inward(inspect.type_info(kind))
+def _bytes_converter(kind: type) -> Inward | None:
+    return _build_converter(inspect.type_info(kind))
 
 
-def _inward(info: inspect.Type) -> Inward | None:
-    """What turns a decoded JSON value of this type inward, or None when it holds no bytes."""
+def _build_converter(info: inspect.Type) -> Inward | None:
+    """Return the converter for the bytes fields of this type, or None if the type has none."""
     match info:
         case inspect.Metadata(type=described):
-            return _inward(described)
+            return _build_converter(described)
         case inspect.StructType(fields=fields):
-            return _of_fields({field.encode_name: field.type for field in fields})
+            return _struct_converter({field.encode_name: field.type for field in fields})
         case inspect.ListType(item_type=item) | inspect.VarTupleType(item_type=item):
-            return _of_items(_inward(item))
+            return _list_converter(_build_converter(item))
         case inspect.UnionType(types=types):
-            return _of_union(types)
+            return _union_converter(types)
         case _:
             return None
 
@@ -134,56 +136,56 @@ def _holds_bytes(info: inspect.Type) -> bool:
             return isinstance(info, inspect.BytesType)
 
 
-def _of_fields(fields: dict[str, inspect.Type]) -> Inward | None:
+def _struct_converter(fields: dict[str, inspect.Type]) -> Inward | None:
     direct = [(name, name + SUFFIX) for name, info in fields.items() if _holds_bytes(info)]
-    nested = {name: found for name, info in fields.items() if (found := _inward(info))}
+    nested = {name: converter for name, info in fields.items() if (converter := _build_converter(info))}
     if not direct and not nested:
         return None
 
-    def inward(value: Any) -> Any:
+    def convert(value: Any) -> Any:
         if isinstance(value, dict):
             for name, encoded_name in direct:
                 _field_to_bytes(value, name, encoded_name)
-            for name, found in nested.items():
+            for name, converter in nested.items():
                 if name in value:
-                    value[name] = found(value[name])
+                    value[name] = converter(value[name])
         return value
 
-    return inward
+    return convert
 
 
-def _of_items(found: Inward | None) -> Inward | None:
-    if found is None:
+def _list_converter(converter: Inward | None) -> Inward | None:
+    if converter is None:
         return None
-    return lambda value: [found(item) for item in value] if isinstance(value, list) else value
+    return lambda value: [converter(item) for item in value] if isinstance(value, list) else value
 
 
-def _of_union(types: Iterable[inspect.Type]) -> Inward | None:
-    """One name may stand for text in one member of a union and for bytes in another: its tag tells."""
+def _union_converter(types: Iterable[inspect.Type]) -> Inward | None:
+    """Return a union's converter. It dispatches on the tag, as a field may be bytes in only one variant."""
     tagged: dict[tuple[str, str], Inward] = {}
     others: list[Inward] = []
     for each in types:
-        found = _inward(each)
-        if found is None:
+        converter = _build_converter(each)
+        if converter is None:
             continue
         if isinstance(each, inspect.StructType) and each.tag_field is not None:
-            tagged[each.tag_field, str(each.tag)] = found
+            tagged[each.tag_field, str(each.tag)] = converter
         else:
-            others.append(found)
+            others.append(converter)
     if not tagged and not others:
         return None
     fields = {field for field, _ in tagged}
 
-    def inward(value: Any) -> Any:
+    def convert(value: Any) -> Any:
         if isinstance(value, dict):
             for field in fields:
-                if (found := tagged.get((field, str(value.get(field))))) is not None:
-                    return found(value)
+                if (converter := tagged.get((field, str(value.get(field))))) is not None:
+                    return converter(value)
         for member in others:
             value = member(value)
         return value
 
-    return inward
+    return convert
 
 
 def _field_to_bytes(value: dict[str, Any], name: str, encoded_name: str) -> None:
@@ -203,19 +205,19 @@ def _from_base64(encoded: Any, name: str) -> bytes:
         raise InvalidInput(f"`{name}` is not base64") from None
 
 
-# Outward: bytes to text.
+# Encoding: bytes to text.
 
 
 _CONTAINERS = frozenset({dict, list, tuple})
-_UNREADABLE = _CONTAINERS | {bytes}
+_NEEDS_CONVERSION = _CONTAINERS | {bytes}
 
 
 def readable(value: Any) -> Any:
-    """A plain value, dictionaries and lists, with its bytes under names that JSON can carry."""
+    """Make nested dictionaries and lists JSON-safe by converting bytes fields to text or base64."""
     kind = type(value)
     if kind is dict:
-        # Most answers are flat and have no bytes: they pass as they are.
-        if _UNREADABLE.isdisjoint(map(type, value.values())):
+        # Most responses are flat and contain no bytes, so they need no copy.
+        if _NEEDS_CONVERSION.isdisjoint(map(type, value.values())):
             return value
         return dict([_readable_field(name, item) for name, item in value.items()])
     return [readable(item) for item in value] if kind in _CONTAINERS else value
@@ -232,5 +234,5 @@ def _readable_field(name: str, value: Any) -> tuple[str, Any]:
 
 
 def plain(value: Any) -> Any:
-    """A typed value as dictionaries and lists, bytes left as they are."""
+    """Convert a typed value to dictionaries and lists, leaving bytes unchanged."""
     return msgspec.to_builtins(value, builtin_types=(bytes,))

@@ -1,8 +1,8 @@
 """A streamed request body with backpressure.
 
-The request is delivered as soon as its head is there, so it is judged before anything of the body is read: a
-client that waits for `100 Continue` sends nothing in vain. A body of known length goes straight into the
-handler's memory; a chunked one comes through the parser.
+The request is delivered as soon as its headers arrive, so it is validated before the body is read, and a
+client that waits for `100 Continue` never uploads a rejected body. A body of known length is read directly
+into the handler's buffer; a chunked body passes through the parser.
 """
 
 from __future__ import annotations
@@ -13,29 +13,29 @@ from collections.abc import Callable
 from raftos.common.body_reader import PATIENCE_S, Inflow
 
 MOST_HELD_BYTES = 256 * 1024
-"""With more than this unread, a chunked body is read no further."""
+"""Reading of a chunked body pauses while more than this is buffered."""
 
 
 class Intake:
-    """A body as its handler sees it. `proceed` tells the client to send it, and is called once if at all."""
+    """A request body that its handler reads incrementally. `proceed` sends `100 Continue`, at most once."""
 
     def __init__(self, size_bytes: int | None, proceed: Callable[[], None] | None) -> None:
         self.size_bytes = size_bytes
-        """None if the client does not say."""
+        """The Content-Length, or None for a chunked body."""
         self._proceed = proceed
         self.inflow: Inflow | None = None
-        """The rest of a body of known length, unless all of it came with the head."""
+        """Reads the rest of a body of known length. None if the whole body arrived with the headers."""
         self._held: list[memoryview] = []
         self._held_bytes = 0
         self._complete = False
         self._change = asyncio.Event()
         self.resume: Callable[[], None] = lambda: None
-        """Has the connection read on."""
+        """Resumes reading from the connection."""
 
     async def fill(self, buffer: memoryview) -> int:
-        """Read until the buffer is full or the body ends; the number of bytes.
+        """Read until the buffer is full or the body ends, and return the number of bytes read.
 
-        Raises ConnectionResetError if the client leaves, or sends nothing for long.
+        Raises ConnectionResetError if the client disconnects or times out.
         """
         proceed, self._proceed = self._proceed, None
         if proceed is not None:
@@ -45,7 +45,7 @@ class Intake:
         filled = 0
         while filled < len(buffer) and (self._held or not self._complete):
             if not self._held:
-                await self._more()
+                await self._wait_for_data()
                 continue
             piece = self._held.pop(0)
             taken = min(len(piece), len(buffer) - filled)
@@ -56,7 +56,7 @@ class Intake:
             self._held_bytes -= taken
         return filled
 
-    async def _more(self) -> None:
+    async def _wait_for_data(self) -> None:
         self._change.clear()
         self.resume()
         try:
@@ -67,13 +67,13 @@ class Intake:
 
     @property
     def is_read(self) -> bool:
-        """Whether nothing of the body is still to come."""
+        """Whether the whole body has been received."""
         return self.inflow.left_bytes == 0 if self.inflow is not None else self._complete
 
-    # The connection calls these.
+    # Called by the connection.
 
     def hold(self, piece: bytes) -> bool:
-        """Take some of the body from the parser; whether there is enough for now."""
+        """Buffer a piece of the body from the parser. Return True if reading should pause."""
         self._held.append(memoryview(piece))
         self._held_bytes += len(piece)
         self._change.set()

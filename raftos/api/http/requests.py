@@ -1,4 +1,4 @@
-"""What every route reads from a request besides its fields: content type and deadline."""
+"""Request headers that all routes share: content type and timeout."""
 
 from __future__ import annotations
 
@@ -9,37 +9,37 @@ from raftos.api.http.responses import UnsupportedMediaType
 from raftos.errors import InvalidInput
 
 MAX_TIMEOUT_MS = 60_000
-_MOST_DIGITS = 10
-"""With as many a timeout is too long already; `int` raises for thousands."""
+_MAX_DIGITS = 10
+"""Digits of a timeout that are parsed. This many exceed the limit anyway, and `int` raises on thousands."""
 
 
 def content_type(request: Request, *allowed: str) -> str:
-    """The media type of the body, one of `allowed`. Raises UnsupportedMediaType."""
-    found = request.header(b"content-type") or ""
-    if found not in allowed:
-        found = found.partition(";")[0].strip().lower()
-    if found not in allowed:
+    """Return the body's media type, which must be one of `allowed`. Raises UnsupportedMediaType."""
+    media_type = request.header(b"content-type") or ""
+    if media_type not in allowed:
+        media_type = media_type.partition(";")[0].strip().lower()
+    if media_type not in allowed:
         raise UnsupportedMediaType(f"the body's Content-Type has to be {' or '.join(allowed)}")
-    return found
+    return media_type
 
 
 def deadline(request: Request, default_ms: int) -> float:
-    """The time to give up, in `time.monotonic()` seconds. Raises InvalidInput."""
+    """Return the request's deadline in `time.monotonic()` seconds. Raises InvalidInput."""
     return time.monotonic() + timeout_ms(request, default_ms) / 1000
 
 
 def timeout_ms(request: Request, default_ms: int) -> int:
-    """`Raftos-Timeout-Ms`, or the default. Raises InvalidInput."""
+    """Return the `Raftos-Timeout-Ms` header, or `default_ms` without one. Raises InvalidInput."""
     text = request.header(b"raftos-timeout-ms")
     if text is None:
         return default_ms
     if not text.isdecimal():
         raise InvalidInput("Raftos-Timeout-Ms has to be a whole number of milliseconds")
-    return checked_timeout_ms(int(text[:_MOST_DIGITS]))
+    return checked_timeout_ms(int(text[:_MAX_DIGITS]))
 
 
 def checked_timeout_ms(given_ms: int) -> int:
-    """The timeout itself. Raises InvalidInput when it is out of range."""
+    """Return the timeout unchanged. Raises InvalidInput if it is out of range."""
     if not 1 <= given_ms <= MAX_TIMEOUT_MS:
         raise InvalidInput(f"the timeout must be between 1 and {MAX_TIMEOUT_MS} milliseconds")
     return given_ms

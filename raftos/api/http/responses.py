@@ -1,8 +1,7 @@
 """HTTP response types.
 
-Every error has the one JSON shape, whatever went wrong: `{"error": {code, message, retryable, leader}}`.
-Three refusals of HTTP itself (method, content type, malformed request) are `invalid` with a status of
-their own.
+Every error has the same JSON format: `{"error": {code, message, retryable, leader}}`. Three HTTP-level errors
+(wrong method, wrong content type, request timeout) have the code `invalid` and their own status.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ class TookTooLong(InvalidInput):
 
 
 class Response(msgspec.Struct):
-    """One response. `headers` are whole lines, each ending in CRLF."""
+    """An HTTP response. `headers` holds complete lines, each ending in CRLF."""
 
     status: int
     body: bytes
@@ -48,36 +47,38 @@ Block = bytes | bytearray | memoryview
 
 
 class Outlet(Protocol):
-    """Where a stream writes, as long as its reader is there; its task is cancelled when the reader leaves."""
+    """The destination of a streamed response body. The writing task is cancelled if the client
+    disconnects.
+    """
 
     def write(self, block: Block) -> None:
-        """Send some of the body, already framed; what the reader does not take at once is buffered.
+        """Send part of the body, already framed. Data that cannot be sent immediately is buffered.
 
-        Memory that is used again has to stay as it is until the stream is `drained`.
+        The caller must not modify `block` until `drained` returns.
         """
 
     @property
     def backlog_bytes(self) -> int:
-        """How much is buffered."""
+        """Number of bytes written but not yet sent."""
 
     async def drained(self) -> None:
-        """Wait until little is buffered; nothing, in a body of known length.
+        """Wait until the write buffer is low or, for a body of known length, empty.
 
-        Raises ConnectionResetError when that takes too long.
+        Raises ConnectionResetError on timeout.
         """
 
 
 class StreamAnswer(Response, kw_only=True):
-    """A response whose body `run` writes, piece by piece, until it returns.
+    """A streamed response, whose body is written by `run`.
 
-    Without `size_bytes` the body is of unknown length, and `run` writes chunks. With it, `run` writes just so
-    many bytes; where it cannot, it raises ConnectionResetError. Then the connection stays open.
+    Without `size_bytes`, `run` writes HTTP chunks. With it, `run` writes exactly that many bytes or raises
+    ConnectionResetError, and the connection can be reused after a complete body.
     """
 
     run: Callable[[Outlet], Awaitable[None]]
     size_bytes: int | None = None
     close: Callable[[], None] = lambda: None
-    """Releases what the response holds. Called however it ends, even if `run` never starts."""
+    """Releases the response's resources. Always called, even if `run` fails or never starts."""
 
 
 def json_answer(value: Any, status: int = 200) -> Response:
@@ -85,7 +86,7 @@ def json_answer(value: Any, status: int = 200) -> Response:
 
 
 def error_answer(error: RaftosError, *, leader: str | None = None) -> Response:
-    """The error in its JSON shape; `leader` is a hint for errors that may be tried elsewhere."""
+    """Render an error as a JSON response. For retryable errors, `leader` hints where to retry."""
     body = encode_json({"error": error_body(error, leader)})
     return Response(error.http_status, body, headers=retry_header(error))
 
@@ -95,7 +96,7 @@ def retry_header(error: RaftosError) -> str:
 
 
 def time_headers(time_ms: int, ahead_ms: int) -> str:
-    """Cluster time, and where wall clocks show another one, by how much they are ahead of it."""
+    """Return headers with the cluster time and, if nonzero, how far wall clocks are ahead of it."""
     ahead = f"Raftos-Ahead-Ms: {ahead_ms}\r\n" if ahead_ms else ""
     return f"Raftos-Time: {time_ms}\r\n{ahead}"
 

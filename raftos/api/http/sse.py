@@ -1,23 +1,22 @@
-"""Events as server-sent events (WHATWG HTML, 9.2), in the blocks that many watchers share.
+"""Renders events as server-sent events (WHATWG HTML, 9.2), in blocks that many watchers share.
 
-    event: kv.written                       an event; `id:` stands only on the last one of a revision, so
-    id: 42                                  that whoever resumes after an id never splits a revision
+    event: kv.written                       an event; only the last one of a revision has an `id:`, so
+    id: 42                                  resuming after an id never splits a revision
     data: {"revision":42,"time_ms":1763700000000,"type":"kv.written","key":"a","version":1}
 
-Whoever asks for values is told those of written keys too, as `value` (or `value_base64`), null if the key has
-changed again: then a later event has the new one.
+A watcher that asks for values also receives a written key's `value` (or `value_base64`). It is null if the
+key has changed again, in which case a later event carries the new value.
 
-    event: bookmark                         nothing that this watcher wants has happened up to the revision
+    event: bookmark                         all matching events up to this revision have been sent
     id: 57
     data: {"revision":57,"member":"n2","age_ms":12}
 
-    event: end                              why the stream ends; the last thing in it
+    event: end                              the final message: why the stream ends
     data: {"error":{"code":"not_ready","message":"...","retryable":true,"leader":null}}
 
-A block is rendered, compressed and framed once for all watchers that want the same. Compression has to
-allow for a watcher that joins in the middle: each block is deflated on its own and ends in a full flush
-(RFC 1951, 3.2.4), so any watcher's header followed by any blocks is one valid gzip stream. It has no
-trailer, as it has no end.
+A block is rendered, compressed and framed once for all watchers with the same filter. Because a watcher can
+join at any point, each block is deflated independently and ends in a full flush (RFC 1951, 3.2.4): a gzip
+header followed by any blocks is a valid gzip stream. The stream is endless, so it has no trailer.
 """
 
 from __future__ import annotations
@@ -37,8 +36,8 @@ from raftos.state.domains.table import CONTENTS, EVENTS
 from raftos.state.events import EventBatch
 
 CONTENT_TYPE = "text/event-stream"
-LEAST_DEFLATED_BYTES = 1024
-"""Below this a block is stored as it is: compressing it would take longer than sending it."""
+MIN_DEFLATE_BYTES = 1024
+"""Smaller blocks are sent uncompressed, because compressing them would take longer than sending them."""
 GZIP_HEADER = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _DOMAINS = frozenset(tag.partition(".")[0] for tag in EVENTS)
@@ -48,9 +47,10 @@ _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
 class Filter(msgspec.Struct, frozen=True):
-    """What a watcher wants. `topics` are types of events; None stands for all, as an empty prefix does.
+    """Selects the events that a watcher receives.
 
-    With `values`, events come with what they are about.
+    `topics` holds event types. None matches all types, and an empty `prefix` matches all subjects. With
+    `values`, events include the written value.
     """
 
     topics: frozenset[str] | None = None
@@ -94,8 +94,8 @@ class Filter(msgspec.Struct, frozen=True):
 
 
 def topics_of(text: str) -> frozenset[str]:
-    """`"kv,chat.posted"` -> the types of events it stands for. Raises InvalidInput."""
-    found: set[str] = set()
+    """Expand a topic list such as `"kv,chat.posted"` into event types. Raises InvalidInput."""
+    event_types: set[str] = set()
     for topic in text.split(","):
         kinds = {tag for tag in EVENTS if topic in {tag, tag.partition(".")[0]}}
         if not kinds:
@@ -103,14 +103,14 @@ def topics_of(text: str) -> frozenset[str]:
             raise InvalidInput(
                 f"unknown event topic {topic!r}; topics are {known}, or one type such as kv.written"
             )
-        found |= kinds
-    return frozenset(found)
+        event_types |= kinds
+    return frozenset(event_types)
 
 
-def subjects_of(told: Sequence[EventBatch]) -> frozenset[str]:
-    """All that these events are about: whoever watches another subject has nothing to hear."""
+def subjects_of(batches: Sequence[EventBatch]) -> frozenset[str]:
+    """Return the subjects of all these events, so that watchers of other subjects can be skipped."""
     subjects = set()
-    for entry in told:
+    for entry in batches:
         for _, event in _decode(entry.body):
             subjects.add(str(event[EVENTS[event["type"]]]))
             if event["type"] in LOCK_EVENTS:
@@ -120,21 +120,21 @@ def subjects_of(told: Sequence[EventBatch]) -> frozenset[str]:
     return frozenset(subjects)
 
 
-def render(told: Sequence[EventBatch], wanted: Filter) -> bytes:
-    """The events of whole log entries that a filter accepts."""
-    return b"".join(_entry(entry, wanted) for entry in told)
+def render(batches: Sequence[EventBatch], wanted: Filter) -> bytes:
+    """Render the events in these log entries that the filter accepts."""
+    return b"".join(_render_entry(entry, wanted) for entry in batches)
 
 
-def _entry(entry: EventBatch, wanted: Filter) -> bytes:
-    # Backwards, because the last accepted event of a revision carries its id.
+def _render_entry(entry: EventBatch, event_filter: Filter) -> bytes:
+    # Iterate backwards, because the last accepted event of a revision carries its id.
     parts: list[bytes] = []
     marked = None
     stamped = _decode(entry.body)
-    for place in range(len(stamped) - 1, -1, -1):
-        revision, stored = stamped[place]
-        if (event := wanted.select(stored)) is not None:
-            if wanted.values and event["type"] in _WITH_VALUE:
-                event = readable({**event, "value": entry.contents[place]})
+    for index in range(len(stamped) - 1, -1, -1):
+        revision, stored = stamped[index]
+        if (event := event_filter.select(stored)) is not None:
+            if event_filter.values and event["type"] in _WITH_VALUE:
+                event = readable({**event, "value": entry.contents[index]})
             mark = b"" if revision == marked else b"id: %d\n" % revision
             fields = encode_json(event)[1:]
             head = b'event: %b\n%bdata: {"revision":%d,"time_ms":%d,' % (
@@ -147,7 +147,7 @@ def _entry(entry: EventBatch, wanted: Filter) -> bytes:
 
 
 def bookmark(revision: int, member: str, age_ms: int) -> bytes:
-    """Everything up to `revision` was said; the member knew itself up to date `age_ms` ago."""
+    """Render a bookmark: all events up to `revision` were sent, and the member was current `age_ms` ago."""
     data = encode_json({"revision": revision, "member": member, "age_ms": age_ms})
     return b"event: bookmark\nid: %d\ndata: %b\n\n" % (revision, data)
 
@@ -157,8 +157,8 @@ def ending(error: RaftosError, leader: str | None) -> bytes:
 
 
 def deflated(data: bytes) -> bytes:
-    """One block of a gzip stream that has no end."""
-    if len(data) < LEAST_DEFLATED_BYTES:
+    """Compress `data` as one self-contained block of an endless gzip stream."""
+    if len(data) < MIN_DEFLATE_BYTES:
         size = len(data).to_bytes(2, "little")
         return b"".join((b"\0", size, (len(data) ^ 0xFFFF).to_bytes(2, "little"), data))
     compressor = zlib.compressobj(1, zlib.DEFLATED, -zlib.MAX_WBITS)

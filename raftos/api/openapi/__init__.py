@@ -1,8 +1,9 @@
-"""`/openapi.json`: the whole API as OpenAPI 3.1, derived from what serves it.
+"""`/openapi.json`: the whole API as OpenAPI 3.1, generated from the code that serves it.
 
-The paths come from the table of routes itself, the fields from the types of the domains and services, the
-errors from `raftos/errors.py`; only what `fixed.py` says of the other routes is written by hand. It is
-made at the first request, kept compressed (some 10 KiB), and needs no secret: it tells nothing of a cluster.
+Paths come from the route table, fields from the types of the domains and RPCs, and errors from
+`raftos/errors.py`; only the remaining routes, in `fixed.py` and `contents.py`, are described by hand. The
+document is built on the first request and cached compressed (about 10 KiB). It reveals nothing about a
+cluster, so it needs no credential.
 """
 
 from __future__ import annotations
@@ -56,40 +57,45 @@ returns its first result.
 """
 
 Routes = Mapping[str, Mapping[str, Any]]
-"""Path -> method -> handler; only the first two are read here."""
+"""The route table: path -> method -> handler. This module ignores the handlers."""
 
 
 class OpenApi:
     """The handler of `/openapi.json`."""
 
     def __init__(self, routes: Routes, open_routes: Collection[str], version: str) -> None:
-        self._given = (routes, open_routes, version)
+        self._arguments = (routes, open_routes, version)
         self._compressed = b""
 
     async def __call__(self, request: Request) -> Response:
         if not self._compressed:
-            # A quarter of a second of work, during which the member has to go on.
+            # Building the document takes about 0.25 s, which must not block the event loop.
             self._compressed = await asyncio.to_thread(self._compress)
         return compressed_answer(request, self._compressed, JSON)
 
     def _compress(self) -> bytes:
-        return gzip.compress(encode_json(document(*self._given)), mtime=0)
+        return gzip.compress(encode_json(document(*self._arguments)), mtime=0)
 
 
 def document(routes: Routes, open_routes: Collection[str], version: str) -> Schema:
-    """The description of these routes. Raises KeyError for a route that nothing describes."""
+    """Build the OpenAPI document for these routes. Raises KeyError for a route without a description."""
     catalogue = _catalogue()
-    known = {**fixed.operations(), **contents.operations(), **_services(catalogue), **_operations(catalogue)}
+    known = {
+        **fixed.operations(),
+        **contents.operations(),
+        **_rpc_operations(catalogue),
+        **_domain_operations(catalogue),
+    }
     paths: dict[str, Schema] = {}
     for path, methods in routes.items():
         if path == "/" or path.startswith("/page/"):
-            continue  # The dashboard is for people.
-        shown = "/docs/{file}" if path.startswith("/docs/") else path
+            continue  # The dashboard is not part of the API.
+        documented_path = "/docs/{file}" if path.startswith("/docs/") else path
         for method in methods:
-            described = known[method, shown]
+            described = known[method, documented_path]
             if path in open_routes:
                 described = {**described, "security": []}
-            paths.setdefault(shown, {})[method.lower()] = described
+            paths.setdefault(documented_path, {})[method.lower()] = described
     used = {described["tags"][0] for methods in paths.values() for described in methods.values()}
     return {
         "openapi": "3.1.0",
@@ -116,13 +122,13 @@ def _catalogue() -> Catalogue:
         kinds = [*domain.offered, *domain.queries, *domain.answers.values(), *domain.events]
         catalogue.add(kinds, f"{domain.name}.")
         for event in domain.events:
-            _stamp(catalogue.schema(event))
+            _add_stream_fields(catalogue.schema(event))
     catalogue.schema(ErrorBody)["properties"]["code"]["enum"] = sorted(BY_CODE)
     return catalogue
 
 
-def _stamp(event: Schema) -> None:
-    """What the stream adds to every event."""
+def _add_stream_fields(event: Schema) -> None:
+    """Add the `revision` and `time_ms` fields, which the event stream inserts, to an event's schema."""
     event["properties"] |= {"revision": {"type": "integer"}, "time_ms": {"type": "integer"}}
     event["required"] += ["revision", "time_ms"]
 
@@ -141,74 +147,80 @@ def _components(catalogue: Catalogue) -> Schema:
 
 
 def _tags() -> list[Schema]:
-    """The domains first, with the sentence that opens their essay."""
+    """Return the OpenAPI tags, domains first, each described by the summary of its module's docstring."""
     domains = [
-        {"name": domain.name, "description": _opening(f"raftos.state.domains.{domain.name}.types")}
+        {"name": domain.name, "description": _module_summary(f"raftos.state.domains.{domain.name}.types")}
         for domain in DOMAINS
     ]
-    services = {name: _opening(f"raftos.rpc.{name}") for name in SERVICES}
-    # A tag has one description; where a domain and a service share one, that of the service is the wider.
-    said_of = {tag["name"]: tag for tag in domains} | {
-        name: {"name": name, "description": said} for name, said in {**services, **fixed.TAGS}.items()
+    services = {name: _module_summary(f"raftos.rpc.{name}") for name in SERVICES}
+    # If a domain and an RPC namespace share a tag, use the namespace's description, which is broader.
+    by_name = {tag["name"]: tag for tag in domains} | {
+        name: {"name": name, "description": description}
+        for name, description in {**services, **fixed.TAGS}.items()
     }
-    return list(said_of.values())
+    return list(by_name.values())
 
 
-def _opening(module: str) -> str:
+def _module_summary(module: str) -> str:
     return sentence((sys.modules[module].__doc__ or "").partition("\n\n")[0])
 
 
-def _services(catalogue: Catalogue) -> dict[tuple[str, str], Schema]:
-    """What the services do, by method and path."""
+def _rpc_operations(catalogue: Catalogue) -> dict[tuple[str, str], Schema]:
+    """Return the OpenAPI operations of all RPCs, keyed by method and path."""
     return {
-        (verb.method, verb.route): _verb(name, verb, catalogue)
+        (verb.method, verb.route): _rpc_operation(name, verb, catalogue)
         for name, verbs in SERVICES.items()
         for verb in verbs
     }
 
 
-def _verb(service: str, verb: Verb[Any, Any], catalogue: Catalogue) -> Schema:
+def _rpc_operation(service: str, verb: Verb[Any, Any], catalogue: Catalogue) -> Schema:
     fields = catalogue.schema(verb.request)
-    shown = example(fields, catalogue.schemas)
-    given: dict[str, Any] = {"parameters": [TIMEOUT]}
+    sample = example(fields, catalogue.schemas)
+    arguments: dict[str, Any] = {"parameters": [TIMEOUT]}
     if verb.method == "GET":
-        given["parameters"] = [*_with_examples(parameters(fields), shown), TIMEOUT]
+        arguments["parameters"] = [*_with_examples(parameters(fields), sample), TIMEOUT]
     else:
-        given["requestBody"] = body(catalogue[verb.request], shown, MSGPACK)
+        arguments["requestBody"] = body(catalogue[verb.request], sample, MSGPACK)
     if verb.answer is bytes:
-        answer = answered({"type": "string", "format": "binary"}, media=verb.media)
+        response = answered({"type": "string", "format": "binary"}, media=verb.media)
     else:
         reference = catalogue[verb.answer]
-        answer = answered(reference, example(reference, catalogue.schemas, whole=True))
+        response = answered(reference, example(reference, catalogue.schemas, whole=True))
     errors = {*SERVICE_ERRORS[verb.method], *(error.http_status for error in verb.raises)}
     return operation(
-        service, verb.name.replace(".", "_"), sentence(verb.request.__doc__), answer, sorted(errors), **given
+        service,
+        verb.name.replace(".", "_"),
+        sentence(verb.request.__doc__),
+        response,
+        sorted(errors),
+        **arguments,
     )
 
 
-def _operations(catalogue: Catalogue) -> dict[tuple[str, str], Schema]:
-    """What the domains' commands and queries do, by method and path."""
-    found: dict[tuple[str, str], Schema] = {}
+def _domain_operations(catalogue: Catalogue) -> dict[tuple[str, str], Schema]:
+    """Return the OpenAPI operations of the domains' commands and queries, keyed by method and path."""
+    operations: dict[tuple[str, str], Schema] = {}
     for domain in DOMAINS:
-        found.update((("POST", path), described) for path, described in _commands(domain, catalogue))
-        found.update((("GET", path), described) for path, described in _queries(domain, catalogue))
-    return found
+        operations.update((("POST", path), described) for path, described in _commands(domain, catalogue))
+        operations.update((("GET", path), described) for path, described in _queries(domain, catalogue))
+    return operations
 
 
 def _commands(domain: Domain, catalogue: Catalogue) -> Iterator[tuple[str, Schema]]:
     for kind in domain.offered:
         fields = without(catalogue.schema(kind), "type")
-        shown = example(fields, catalogue.schemas)
+        sample = example(fields, catalogue.schemas)
         fields["properties"] |= {"request_id": REQUEST_ID}
         errors = (*WRITE_ERRORS, *(GROWING_ERRORS if kind in domain.grows else ()))
         described = operation(
             domain.name,
             _name(kind),
             sentence(kind.__doc__),
-            _answer(domain, kind, catalogue),
+            _response(domain, kind, catalogue),
             errors,
             parameters=[TIMEOUT],
-            requestBody=body(fields, shown),
+            requestBody=body(fields, sample),
         )
         yield path_of(tag_of(kind)), described
 
@@ -221,21 +233,21 @@ def _queries(domain: Domain, catalogue: Catalogue) -> Iterator[tuple[str, Schema
             domain.name,
             _name(kind),
             sentence(kind.__doc__),
-            _answer(domain, kind, catalogue, aged=True),
+            _response(domain, kind, catalogue, aged=True),
             READ_ERRORS,
             parameters=[*_with_examples(parameters(fields), samples), CONSISTENCY, TIMEOUT],
         )
         yield path_of(tag_of(kind)), described
 
 
-def _with_examples(found: list[Schema], samples: Mapping[str, Any]) -> list[Schema]:
+def _with_examples(params: list[Schema], samples: Mapping[str, Any]) -> list[Schema]:
     return [
         parameter | {"example": samples[parameter["name"]]} if parameter["name"] in samples else parameter
-        for parameter in found
+        for parameter in params
     ]
 
 
-def _answer(
+def _response(
     domain: Domain, kind: type[Command | Query], catalogue: Catalogue, *, aged: bool = False
 ) -> Schema:
     reference = catalogue[domain.answers[kind]]

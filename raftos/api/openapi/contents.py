@@ -1,4 +1,4 @@
-"""The operations whose bodies are bytes of files (`api/routes/bytes.py`)."""
+"""OpenAPI operations for the routes that transfer file contents (`api/routes/bytes.py`)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _WRITE_ERRORS = (400, 401, 403, 404, 409, 412, 413, 429, 500, 503, 504, 507)
 
 
 def operations() -> dict[tuple[str, str], Schema]:
-    """By method and path."""
+    """Return the OpenAPI operations for file contents and chunks, keyed by method and path."""
     return {**_contents(), **_chunks()}
 
 

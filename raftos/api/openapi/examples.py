@@ -1,8 +1,8 @@
-"""Examples of requests and answers, so that "Try it out" has something to send.
+"""Example requests and responses for the OpenAPI document, which Swagger UI's "Try it out" sends.
 
-One sample for each field name, used wherever the field occurs unless its own schema has `examples`; what has
-none gets the plainest value its schema allows. An example shows what is required and no more: a request id
-would make the second try a repetition of the first, an expected version a conflict.
+Each field name has one sample value, used wherever the field occurs unless its schema has `examples`. Other
+fields get the simplest value that their schema allows. Request examples contain only required fields: a
+request id would turn a second attempt into a duplicate, and an expected version would make it conflict.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ SAMPLES: dict[str, Any] = {
     "version": 1,
 }
 
-_PLAINEST = {"string": "text", "integer": 1, "number": 1.0, "boolean": True, "array": [], "object": {}}
+_DEFAULTS = {"string": "text", "integer": 1, "number": 1.0, "boolean": True, "array": [], "object": {}}
 
 
 def example(schema: Schema, schemas: dict[str, Schema], name: str = "", *, whole: bool = False) -> Any:
-    """A value this schema allows. `whole` shows the optional fields of an object too."""
+    """Return an example value that matches `schema`. With `whole`, include optional fields."""
     if "examples" in schema and isinstance(schema["examples"][0], dict):
         return schema["examples"][0]
     if "$ref" in schema:
@@ -63,14 +63,14 @@ def example(schema: Schema, schemas: dict[str, Schema], name: str = "", *, whole
     if "examples" in schema:
         return schema["examples"][0]
     sample = SAMPLES.get(name)
-    if sample is not None and _is(sample, kind):
+    if sample is not None and _has_type(sample, kind):
         return sample
-    return schema.get("default", schema.get("minimum", _PLAINEST[kind]))
+    return schema.get("default", schema.get("minimum", _DEFAULTS[kind]))
 
 
 def _object(schema: Schema, schemas: dict[str, Schema], *, whole: bool) -> dict[str, Any]:
     required = set(schema.get("required", ()))
-    # Bytes are required under one of two names; the first of them is the text.
+    # A required bytes field has two alternative names; use the first, which is the text form.
     required.update(either["oneOf"][0]["required"][0] for either in schema.get("allOf", ()))
     left_out = {name for name in schema["properties"] if name.endswith("_base64")}
     return {
@@ -80,5 +80,5 @@ def _object(schema: Schema, schemas: dict[str, Schema], *, whole: bool) -> dict[
     }
 
 
-def _is(sample: Any, kind: str) -> bool:
+def _has_type(sample: Any, kind: str) -> bool:
     return isinstance(sample, {"string": str, "integer": int, "number": int | float}.get(kind, object))

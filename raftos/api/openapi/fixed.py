@@ -1,6 +1,6 @@
-"""The operations that follow from no table: batches, events, health and metrics.
+"""Hand-written OpenAPI operations: batches, events, health, metrics and documentation.
 
-A route of `api/app.py` that is written down there has its entry here; a test holds the two together.
+Each route that `api/app.py` lists explicitly has an entry here; a test checks that the two agree.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ TAGS = {
 
 
 def operations() -> dict[tuple[str, str], Schema]:
-    """By method and path."""
+    """Return the hand-written OpenAPI operations, keyed by method and path."""
     return {**_batch(), **_events(), **_health(), **_documentation()}
 
 
@@ -92,7 +92,7 @@ def _events() -> dict[tuple[str, str], Schema]:
         '"key":"greeting","version":1}\n\n'
         'event: bookmark\nid: 17\ndata: {"revision":17,"member":"n1","age_ms":4}\n\n'
     )
-    answer = answered(
+    response = answered(
         {"type": "string", "description": f"Server-sent events; `data` is one of `{FOLDER}Event`."},
         stream,
         media=EVENT_STREAM,
@@ -104,7 +104,7 @@ def _events() -> dict[tuple[str, str], Schema]:
             "Watch for changes. Each message is one event; only the last event of a revision has an `id`, "
             "so resuming never splits a revision. A `bookmark` reports the position of an idle stream, and "
             "`end` reports why a stream closes. The stream stays open: use a streaming client.",
-            answer,
+            response,
             (400, 401, 403, 410, 429, 500, 503),
             parameters=_event_parameters(),
         )

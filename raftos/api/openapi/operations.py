@@ -1,7 +1,8 @@
-"""The pieces every operation of `/openapi.json` is made of: answers, errors, parameters.
+"""Building blocks of OpenAPI operations: responses, errors and parameters.
 
-Errors have one shape, so each status is one component that operations refer to. `SAID` names what every
-status means; a status that some error has and that stands not here fails a test.
+All errors have one format, so each status is a single component that operations refer to.
+`STATUS_DESCRIPTIONS` explains each status; a test fails if an error class uses a status that is missing
+there.
 """
 
 from __future__ import annotations
@@ -37,14 +38,14 @@ SAID = {
 }
 
 OPEN_ERRORS = (403, 500)
-"""What even a request without a secret can meet."""
+"""Error statuses of routes that need no credential."""
 READ_ERRORS = (400, 401, 403, 404, 409, 413, 429, 500, 503)
 WRITE_ERRORS = (400, 401, 403, 404, 409, 413, 415, 429, 500, 503, 504)
 GROWING_ERRORS = (507,)
-"""What only a command that stores something can meet."""
+"""Additional error statuses of commands that grow the state."""
 
 SERVICE_ERRORS = {"GET": (400, 401, 403, 429, 500), "POST": (400, 401, 403, 413, 415, 429, 500)}
-"""What any verb of a service can meet, by method."""
+"""Error statuses that any RPC can return, by HTTP method."""
 
 TIMEOUT = {"$ref": "#/components/parameters/timeout"}
 CONSISTENCY = {"$ref": "#/components/parameters/consistency"}
@@ -99,7 +100,9 @@ _AGE = {"Raftos-Age-Ms": {"$ref": "#/components/headers/age"}}
 
 
 def operation(tag: str, name: str, text: str, answer: Schema, errors: Sequence[int], **more: Any) -> Schema:
-    """One operation. The first sentence of `text` is its summary; `answer` is the response of status 200."""
+    """Build an OpenAPI operation. The first sentence of `text` is its summary; `answer` is its 200
+    response.
+    """
     summary, _, rest = text.partition(". ")
     described = {"description": rest} if rest else {}
     return {
@@ -113,14 +116,14 @@ def operation(tag: str, name: str, text: str, answer: Schema, errors: Sequence[i
 
 
 def answered(schema: Schema, example: Any = None, *, media: str = JSON, aged: bool = False) -> Schema:
-    """A response of status 200 with a body."""
+    """Build an OpenAPI 200 response with a body. `aged` adds the `Raftos-Age-Ms` header."""
     content = {"schema": schema} if example is None else {"schema": schema, "example": example}
     headers = {**_TIME, **_AGE} if aged else _TIME
     return {"description": "Done.", "headers": headers, "content": {media: content}}
 
 
 def body(schema: Schema, example: Any, *others: str) -> Schema:
-    """What a request has to carry, as JSON or in one of the other media types."""
+    """Build a required OpenAPI request body, in JSON or any of the media types in `others`."""
     shown = {"schema": schema, "example": example}
     content = {JSON: shown, **{media: {"schema": schema} for media in others}}
     return {"required": True, "content": content}
@@ -131,7 +134,7 @@ def error_reference(status: int) -> Schema:
 
 
 def error_responses() -> Schema:
-    """One response for each status, with the codes it may have and an example."""
+    """Build one OpenAPI response per error status, with its possible codes and an example."""
     codes: dict[int, list[str]] = defaultdict(list)
     for code, kind in BY_CODE.items():
         codes[kind.http_status].append(code)

@@ -1,11 +1,11 @@
-"""JSON schemas of raftos' types, as `/openapi.json` shows them.
+"""JSON schemas of raftos' types, as published in `/openapi.json`.
 
-msgspec knows the schema of every type; this file says them in the words of the API:
+msgspec generates the schemas, and this module adapts them to the API's conventions:
 
 * **Names.** Two domains may both have a `Get`; as components they are `kv.Get` and `members.Get`.
-* **Bytes.** JSON has none: a bytes field `value` is text under `value`, or base64 under `value_base64`
-  where it is not UTF-8. A required one is required under one of the two names.
-* **Prose.** Docstrings become one paragraph, and a type that may be null says so in one word.
+* **Bytes.** A bytes field `value` is text under `value` or, if it is not UTF-8, base64 under `value_base64`.
+  If the field is required, one of the two names is.
+* **Brevity.** Docstrings become one paragraph, and a nullable type becomes a `type` list.
 """
 
 from __future__ import annotations
@@ -24,60 +24,60 @@ FOLDER = "#/components/schemas/"
 
 
 class Catalogue:
-    """The schemas of types, by component name; `self[kind]` refers to one."""
+    """JSON schemas by component name. `self[kind]` returns a `$ref` to the schema of a type."""
 
     def __init__(self) -> None:
         self.schemas: dict[str, Schema] = {}
         self._references: dict[type, Schema] = {}
 
     def add(self, kinds: Iterable[type[msgspec.Struct]], prefix: str = "") -> None:
-        """Take in these types and those they are made of, all named with this prefix."""
-        wanted = list(dict.fromkeys(kinds))
-        references, schemas = msgspec.json.schema_components(wanted, ref_template=f"{FOLDER}{prefix}{{name}}")
-        # Two classes with one name are told apart by their module, whose released path is public.
+        """Add the schemas of these types and their nested types, with `prefix` before each name."""
+        unique = list(dict.fromkeys(kinds))
+        references, schemas = msgspec.json.schema_components(unique, ref_template=f"{FOLDER}{prefix}{{name}}")
+        # Classes that share a name are qualified by module. That name is public, so keep its released form.
         pinned = re.sub(
             rb"raftos\.rpc(?=\.\w+\.[A-Z])", b"raftos.services", msgspec.json.encode((references, schemas))
         )
         references, schemas = msgspec.json.decode(pinned)
-        self._references.update(zip(wanted, references, strict=True))
+        self._references.update(zip(unique, references, strict=True))
         self.schemas.update({f"{prefix}{name}": tidy(schema) for name, schema in schemas.items()})
 
     def __getitem__(self, kind: type[msgspec.Struct]) -> Schema:
         return self._references[kind]
 
     def schema(self, kind: type[msgspec.Struct]) -> Schema:
-        """The schema itself of a type that was added."""
+        """Return the schema, rather than a `$ref`, of a type that was added."""
         return self.schemas[self[kind]["$ref"].removeprefix(FOLDER)]
 
 
 def sentence(text: str | None) -> str:
-    """A docstring as one paragraph."""
+    """Collapse a docstring into one paragraph."""
     return " ".join((text or "").split())
 
 
 def tidy(schema: Any) -> Any:
-    """The schema in the words of the API; see the top of this file."""
+    """Adapt a msgspec schema to the API's conventions for bytes, descriptions and nullable types."""
     if isinstance(schema, list | tuple):
         return [tidy(part) for part in schema]
     if not isinstance(schema, dict):
         return schema
-    plain = {word: tidy(part) for word, part in schema.items() if not _is_noise(word, part)}
+    plain = {keyword: tidy(part) for keyword, part in schema.items() if not _is_redundant(keyword, part)}
     if isinstance(plain.get("description"), str):
         plain["description"] = sentence(plain["description"])
-    return _with_bytes_as_text(_with_types_in_one_word(plain))
+    return _with_bytes_as_text(_with_type_list(plain))
 
 
-def _is_noise(word: str, part: Any) -> bool:
-    """A title repeats the component's name; a default of null says no more than being optional."""
-    return (word == "title" and isinstance(part, str)) or (word == "default" and part is None)
+def _is_redundant(keyword: str, part: Any) -> bool:
+    """Whether a schema keyword is redundant: a title repeats the name, and a null default means optional."""
+    return (keyword == "title" and isinstance(part, str)) or (keyword == "default" and part is None)
 
 
-def _with_types_in_one_word(schema: Schema) -> Schema:
-    """`anyOf: [{type: integer}, {type: null}]` as `type: [integer, null]`."""
+def _with_type_list(schema: Schema) -> Schema:
+    """Rewrite `anyOf: [{type: integer}, {type: null}]` as `type: [integer, null]`."""
     parts = schema.get("anyOf")
     if not isinstance(parts, list) or any(list(part) != ["type"] for part in parts):
         return schema
-    rest = {word: part for word, part in schema.items() if word != "anyOf"}
+    rest = {keyword: part for keyword, part in schema.items() if keyword != "anyOf"}
     return {"type": [part["type"] for part in parts], **rest}
 
 
@@ -111,10 +111,10 @@ def _holds_bytes(field: Any) -> bool:
 
 
 def _both_names(name: str, field: Schema) -> Schema:
-    said = sentence(f"{field.get('description', '')} As text, where it is UTF-8.")
-    limits = {word: part for word, part in field.items() if word in {"maxLength", "examples"}}
+    description = sentence(f"{field.get('description', '')} As text, where it is UTF-8.")
+    limits = {keyword: part for keyword, part in field.items() if keyword in {"maxLength", "examples"}}
     return {
-        name: {"type": "string", "description": said, **limits},
+        name: {"type": "string", "description": description, **limits},
         name + SUFFIX: {
             "type": "string",
             "contentEncoding": "base64",
@@ -124,7 +124,7 @@ def _both_names(name: str, field: Schema) -> Schema:
 
 
 def without(schema: Schema, name: str) -> Schema:
-    """An object's schema less one field."""
+    """Return an object's schema without the field `name`."""
     return {
         **schema,
         "properties": {field: part for field, part in schema["properties"].items() if field != name},
@@ -133,15 +133,15 @@ def without(schema: Schema, name: str) -> Schema:
 
 
 def parameters(schema: Schema) -> list[Schema]:
-    """The fields of an object as parameters of a URL, where nothing can be null."""
+    """Convert an object schema's fields to URL query parameters, which cannot be null."""
     required = schema.get("required", [])
-    found: list[Schema] = []
+    params: list[Schema] = []
     for name, field in schema["properties"].items():
-        limits = {word: part for word, part in field.items() if word != "description"}
+        limits = {keyword: part for keyword, part in field.items() if keyword != "description"}
         if isinstance(limits.get("type"), list):
             limits["type"] = next(kind for kind in limits["type"] if kind != "null")
         parameter = {"name": name, "in": "query", "required": name in required, "schema": limits}
         if "description" in field:
             parameter["description"] = field["description"]
-        found.append(parameter)
-    return found
+        params.append(parameter)
+    return params

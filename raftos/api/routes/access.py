@@ -1,7 +1,7 @@
-"""The public side of the cluster's keys; neither route needs a credential.
+"""Routes that publish the cluster's public keys; neither needs a credential.
 
-`/authority.pem`: the certificate to know the cluster by, for clients that have no more than its pin.
-`/.well-known/jwks.json`: the keys with which others check JWTs.
+`/authority.pem` returns the CA certificate, for clients that have only its pin. `/.well-known/jwks.json`
+returns the keys that verify the cluster's JWTs.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ PEM = "application/x-pem-file"
 
 
 class AuthorityRoute:
-    """`authority` has the certificates as PEM; without TLS there are none."""
+    """Serves `/authority.pem`. `authority` holds the CA certificates as PEM, and is empty without TLS."""
 
     def __init__(self, authority: str) -> None:
         self._authority = authority
@@ -27,7 +27,7 @@ class AuthorityRoute:
 
 
 class KeysRoute:
-    """Made when it is first asked for: few clusters use JWTs."""
+    """Serves the JWT public keys, which are derived on first use because few clusters need them."""
 
     def __init__(self, credentials: Credentials) -> None:
         self._credentials = credentials

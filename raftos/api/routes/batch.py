@@ -1,11 +1,11 @@
 """`POST /v1/batch`: many commands and queries in one request, in JSON or msgpack.
 
-Independent, in order, not atomic, one result each. All commands become one proposal; the queries run
-when the writes of the same batch are answered. An item that is wrong gets its error in its place and
-the others go on: a batch is often the work of many callers who do not know of each other.
+Items are independent, ordered and not atomic, and each has one result. All commands form one proposal, and
+the queries run after the commands complete. An invalid item gets an error as its result without affecting the
+others, because a batch often combines the calls of unrelated callers.
 
-In msgpack this is the fast path of the SDK: a whole batch is decoded at once, straight into commands,
-and successful results are passed through as they came out of the log.
+With msgpack this is the SDK's fast path: the whole batch is decoded directly into commands in one call, and
+successful results are passed through without re-encoding.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ AnyQuery: Any = reduce(or_, QUERIES.values())
 
 
 class Item(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One command or one query."""
+    """A batch item: one command or one query."""
 
     request_id: bytes | None = None
     command: AnyCommand | None = None
@@ -60,9 +60,9 @@ _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 _decode_plain = msgspec.msgpack.Decoder().decode
 
 Outcome = bytes | RaftosError | Any
-"""An encoded `Ok`, an error, or the typed value of a query."""
+"""The result of a batch item: a command's encoded `Ok`, an error, or a query's typed value."""
 Leader = Callable[[], str | None]
-"""Says who leads, for those who may try again there."""
+"""Returns the leader's name, which is included in retryable errors."""
 
 
 class BatchRoute:
@@ -89,41 +89,41 @@ class BatchRoute:
         outcomes: list[Outcome] = list(items)
         writes: dict[int, Write] = {}
         queries: dict[Consistency, dict[int, Query]] = {"linearizable": {}, "stale": {}}
-        for place, item in enumerate(items):
+        for index, item in enumerate(items):
             if isinstance(item, RaftosError):
                 continue
             if (item.command is None) == (item.query is None):
-                outcomes[place] = InvalidInput("an item must have either a `command` or a `query`")
+                outcomes[index] = InvalidInput("an item must have either a `command` or a `query`")
             elif item.query is not None:
-                queries[item.consistency][place] = item.query
+                queries[item.consistency][index] = item.query
             elif item.command is not None:
-                writes[place] = (item.request_id, item.command)
+                writes[index] = (item.request_id, item.command)
         if writes:
             _fill(outcomes, writes, await self._member.submit(who, list(writes.values()), until))
-        for consistency, asked in queries.items():
-            if asked:
-                answers = await self._member.query(who, list(asked.values()), consistency, until)
-                _fill(outcomes, asked, answers)
+        for consistency, pending in queries.items():
+            if pending:
+                results = await self._member.query(who, list(pending.values()), consistency, until)
+                _fill(outcomes, pending, results)
         return outcomes
 
 
-def _fill(outcomes: list[Outcome], places: Iterable[int], found: Sequence[Outcome]) -> None:
-    for place, outcome in zip(places, found, strict=True):
-        outcomes[place] = outcome
+def _fill(outcomes: list[Outcome], indexes: Iterable[int], results: Sequence[Outcome]) -> None:
+    for index, outcome in zip(indexes, results, strict=True):
+        outcomes[index] = outcome
 
 
-# Reading.
+# Decoding requests.
 
 
 def _read(body: bytes, kind: str) -> tuple[Sequence[Item | RaftosError], int | None]:
-    """The items of a batch and its timeout. Raises InvalidInput when it is not a batch at all."""
+    """Decode a batch into its items and its timeout. Raises InvalidInput if the body is not a batch."""
     if kind == JSON:
         return _read_one_by_one(codec.decode_object(body))
     try:
         try:
             batch = _decode_batch(body)
         except msgspec.ValidationError:
-            # Perhaps one item of many is wrong: find out which, and serve the others.
+            # Perhaps only some items are invalid: decode them one by one, so that the others are served.
             return _read_one_by_one(_decode_plain(body))
     except UNDECODABLE as error:
         raise InvalidInput(f"the body is not msgpack: {error}") from None
@@ -137,21 +137,21 @@ def _read_one_by_one(value: Any) -> tuple[Sequence[Item | RaftosError], int | No
 
 def _read_item(item: dict[str, Any]) -> Item | RaftosError:
     try:
-        given = item.get("request_id")
-        if given is not None and not isinstance(given, bytes):
-            item = item | {"request_id": codec.request_id(given)}
+        raw_id = item.get("request_id")
+        if raw_id is not None and not isinstance(raw_id, bytes):
+            item = item | {"request_id": codec.request_id(raw_id)}
         return codec.typed(item, Item)
     except InvalidInput as error:
         return error
 
 
-# Writing.
+# Encoding responses.
 
 
 def _render_msgpack(
     items: Sequence[Item | RaftosError], outcomes: Sequence[Outcome], leader: Leader
 ) -> bytes:
-    """`{"results": [...]}`: what came out of the log is already `{"ok": value}`."""
+    """Encode `{"results": [...]}` as msgpack. Command results are already encoded as `{"ok": value}`."""
     parts = [_MSGPACK_HEAD, len(outcomes).to_bytes(4, "big")]
     for item, outcome in zip(items, outcomes, strict=True):
         if isinstance(outcome, RaftosError):

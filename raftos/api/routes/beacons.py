@@ -1,4 +1,4 @@
-"""`/v1/beacons`: what clients say of themselves for a moment. Soft state: answered without a leader too."""
+"""`/v1/beacons`: short-lived data announced by clients. It is not in the log, so it needs no leader."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raftos.rpc.base import Identity
 from raftos.rpc.beacons import ANNOUNCE, CHAT_TOPICS, LIST, Announce, Announced, Beacon, Listed, ListTopic
 
 OWN = "raftos/"
-"""Topics by which members tell where they are. Clients of etcd's API go there, with their tokens."""
+"""Topic prefix reserved for members' addresses. Clients of the etcd API send their tokens to those."""
 
 
 class BeaconService:
@@ -18,15 +18,17 @@ class BeaconService:
         self._member = member
         self.served = (LIST.by(self._list), ANNOUNCE.by(self._announce))
 
-    async def _announce(self, wanted: Announce, who: Identity, _deadline: float) -> Announced:
-        if wanted.topic.startswith(OWN):
+    async def _announce(self, request: Announce, who: Identity, _deadline: float) -> Announced:
+        if request.topic.startswith(OWN):
             raise InvalidInput(f"topics that begin with {OWN} are reserved for members; choose another one")
-        name = who.name if who.role == "user" and wanted.topic.startswith(CHAT_TOPICS) else wanted.name
-        self._member.beacons.announce(wanted.topic, name, wanted.state, wanted.ttl_ms)
-        return Announced(wanted.topic, name)
+        name = who.name if who.role == "user" and request.topic.startswith(CHAT_TOPICS) else request.name
+        self._member.beacons.announce(request.topic, name, request.state, request.ttl_ms)
+        return Announced(request.topic, name)
 
-    async def _list(self, wanted: ListTopic, _who: Identity, _deadline: float) -> Listed:
-        return Listed([self._named(beacon) for beacon in self._member.beacons.listed(wanted.topic)])
+    async def _list(self, request: ListTopic, _who: Identity, _deadline: float) -> Listed:
+        return Listed(
+            [self._with_member_name(beacon) for beacon in self._member.beacons.listed(request.topic)]
+        )
 
-    def _named(self, beacon: Beacon) -> Beacon:
+    def _with_member_name(self, beacon: Beacon) -> Beacon:
         return msgspec.structs.replace(beacon, member=self._member.roster.name_of(beacon.member))

@@ -1,6 +1,6 @@
-"""The routes whose bodies are bytes of files, and the role that each takes.
+"""The routes that transfer file contents, and the permission that each requires.
 
-They are judged like any other; only that their bodies are read by their handlers, or written piece by piece.
+They are authorized like other routes, but their request and response bodies are streamed.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ NEEDS: Mapping[tuple[str, str], str] = {
     ("PUT", STORE): "stores.keep",
     ("GET", STORE): "stores.read",
 }
-"""By method and path, the command, query or verb that one has to be allowed to (`rpc/roles.py`)."""
+"""(method, path) -> the command, query or RPC that the client needs permission for (`rpc/roles.py`)."""
 
 
 def byte_routes(member: Member, files: Files) -> dict[str, dict[str, Handler]]:
-    """Path -> method -> handler."""
+    """Return the routes for file contents and chunks: path -> method -> handler."""
     contents, chunks = ContentRoutes(member, files), ChunkRoutes(files)
     handlers: dict[tuple[str, str], Handler] = {
         ("GET", content.ROUTE): contents.read,
@@ -44,11 +44,11 @@ def byte_routes(member: Member, files: Files) -> dict[str, dict[str, Handler]]:
     }
     routes: dict[str, dict[str, Handler]] = {}
     for (method, path), handler in handlers.items():
-        routes.setdefault(path, {})[method] = _allowed(member, NEEDS[method, path], handler)
+        routes.setdefault(path, {})[method] = _with_permission_check(member, NEEDS[method, path], handler)
     return routes
 
 
-def _allowed(member: Member, name: str, handler: Handler) -> Handler:
+def _with_permission_check(member: Member, name: str, handler: Handler) -> Handler:
     async def answer(request: Request) -> Response:
         member.allow(request.who, name)
         try:

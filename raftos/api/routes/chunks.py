@@ -1,7 +1,7 @@
-"""Single chunks: `PUT /v1/chunks/{hash}` from clients, `PUT` and `GET /v1/stores/{hash}` between members.
+"""Routes for single chunks: `/v1/chunks/{hash}` for clients, and `/v1/stores/{hash}` between members.
 
-The first is answered once a majority of the holders of its group has synced the chunk, the others are about
-the disk of the member that is asked.
+A PUT to `/v1/chunks` succeeds once a majority of the replicas in the chunk's placement group have synced it.
+`/v1/stores` writes to and reads from the disk of the member that receives the request.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ OCTETS = "application/octet-stream"
 
 
 class Target(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The parameters of a chunk that a client sends."""
+    """The query parameters of a chunk request: the chunk's placement group."""
 
     group: Annotated[int, msgspec.Meta(ge=0, lt=GROUPS)]
 
 
 def name_in(request: Request) -> bytes:
-    """The hash at the end of the path. Raises InvalidInput."""
+    """Parse the chunk hash at the end of the request's path. Raises InvalidInput."""
     try:
         name = bytes.fromhex(request.path.rpartition("/")[2])
     except ValueError:
@@ -51,7 +51,7 @@ class ChunkRoutes:
         self._files = files
 
     async def send(self, request: Request) -> Response:
-        """A chunk for the holders of its group."""
+        """Receive a chunk from a client, and store it on a quorum of its placement group."""
         name, group = name_in(request), typed(parameters(request.query), Target, from_text=True).group
         with closing(Loan(self._files.store.from_clients)) as loan:
             size_bytes = await self._receive(request, loan)
@@ -61,7 +61,7 @@ class ChunkRoutes:
         return json_answer(Stored(1))
 
     async def keep(self, request: Request) -> Response:
-        """A chunk for the disk of this member."""
+        """Receive a chunk from another member, and store it on this member's disk."""
         name = name_in(request)
         with closing(Loan(self._files.store.from_members)) as loan:
             size_bytes = await self._receive(request, loan)
@@ -76,7 +76,7 @@ class ChunkRoutes:
         return await Receiver(self._files.store, intake.fill, intake.inflow).receive(loan)
 
     async def read(self, request: Request) -> Response:
-        """A chunk from the disk of this member; with `?group=`, from any member that has it."""
+        """Send a chunk from this member's disk or, with `?group=`, from any member that has it."""
         store, name = self._files.store, name_in(request)
         relay = typed(parameters(request.query), Target, from_text=True) if request.query else None
         # A relay waits for other members, so it must not hold a buffer that they may be waiting for.

@@ -1,5 +1,6 @@
-"""Status and leadership, as services (`rpc/cluster.py`); `member/handlers/membership.py` has the rest of
-them.
+"""Handlers of the status and leadership RPCs in `rpc/cluster.py`.
+
+The membership RPCs are handled in `member/handlers/membership.py`.
 """
 
 from __future__ import annotations
@@ -39,12 +40,12 @@ class ClusterService:
     async def _leader(self, _: ShowLeader, _who: Identity, _deadline: float) -> Leader:
         return self._member.roster.leader()
 
-    async def _transfer(self, wanted: Transfer, _who: Identity, deadline: float) -> Transferred:
-        return Transferred(await self._member.roster.transfer(wanted.target, deadline))
+    async def _transfer(self, request: Transfer, _who: Identity, deadline: float) -> Transferred:
+        return Transferred(await self._member.roster.transfer(request.target, deadline))
 
     async def _seed(self, _: ShowSeed, _who: Identity, _deadline: float) -> Seed:
         config = self._member.config
-        # Who was removed before it ever ran joins like anybody else.
+        # Omit removed initial members: one that was removed before it first ran must join as a new member.
         removed = self._member.consensus.status().removed
         founders = () if config.joined else config.voters
         return Seed(

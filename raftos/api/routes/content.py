@@ -1,17 +1,17 @@
-"""`/v1/files/content/{path}`: the bytes of a file, for any client of HTTP.
+"""`/v1/files/content/{path}`: file contents over plain HTTP.
 
-| method      | does                                                                          |
-|-------------|-------------------------------------------------------------------------------|
-| GET, HEAD   | the newest version, or `?version=N`; a `Range`; 304 if `If-None-Match` has it |
-| PUT         | the next version; it may depend on `If-Match`, or on `If-None-Match: *`       |
-| DELETE      | delete the file; it may depend on `If-Match`                                  |
+| method    | action                                                                               |
+|-----------|--------------------------------------------------------------------------------------|
+| GET, HEAD | read the newest version, or `?version=N`; supports `Range` and `If-None-Match` (304) |
+| PUT       | write the next version; supports `If-Match` and `If-None-Match: *`                   |
+| DELETE    | delete the file; supports `If-Match`                                                 |
 
-An **ETag** is `"VERSION-DIGITS"`, with the first digits of the SHA-256; where there is none, with the number
-of the contents. A condition that does not hold is `conflict`, with the status 412: judged before the body is
-sent, and again when the file is made, so of two writers at once exactly one wins.
+An **ETag** is `"VERSION-DIGITS"`, where DIGITS are the start of the SHA-256 or, without one, the number of
+the contents. A failed precondition is a `conflict` with status 412. Preconditions are checked before the body
+is sent and again on commit, so exactly one of two concurrent writers succeeds.
 
-Files come from anybody, and are shown by the origin that the API has: so a page among them runs no script,
-sends no credential, and is taken for nothing but its type.
+Files are untrusted but are served from the API's origin. They are therefore sandboxed: an HTML file runs no
+scripts and sends no credentials, and content types are not sniffed.
 """
 
 from __future__ import annotations
@@ -55,13 +55,13 @@ class OutOfRange(InvalidInput):
 
 
 class Chosen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The parameters of a download."""
+    """The query parameters of a download."""
 
     version: int | None = None
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """A file that was made, and how many of its bytes had to be stored."""
+    """The response to an upload: the new version of the file, and how many of its bytes had to be stored."""
 
     path: str
     version: int
@@ -71,7 +71,7 @@ class Sent(msgspec.Struct, frozen=True):
 
 
 def path_in(request: Request) -> str:
-    """The path of the file. Raises InvalidInput."""
+    """Return the file path from the request's URL. Raises InvalidInput."""
     try:
         return "/" + unquote_to_bytes(request.path.removeprefix(PREFIX)).decode()
     except UnicodeDecodeError:
@@ -88,14 +88,14 @@ class ContentRoutes:
     async def read(self, request: Request) -> Response:
         opened = await self._open(request)
         etag = opened.etag
-        _require(request, etag)
+        _check_if_match(request, etag)
         headers = (
             f"{SAFE}ETag: {etag}\r\nAccept-Ranges: bytes\r\nRaftos-Version: {opened.version}\r\n"
             f"Raftos-Sha256: {opened.sha256}\r\n"
             f"Last-Modified: {formatdate(opened.modified_ms // 1000, usegmt=True)}\r\n"
         )
         kind = _TYPES.guess_type(opened.path)[0] or OCTETS
-        if _names(request.header(b"if-none-match"), etag):
+        if _matches_etag(request.header(b"if-none-match"), etag):
             return Response(304, b"", kind, headers)
         status, start, stop = 200, 0, opened.size_bytes
         if (part := _range(request, opened.size_bytes, etag)) is not None:
@@ -109,8 +109,8 @@ class ContentRoutes:
         return with_body(response, await self._files.downloads.begin(opened, start, stop), opened.path)
 
     async def _open(self, request: Request) -> files.Opened:
-        chosen = codec.typed(codec.parameters(request.query), Chosen, from_text=True)
-        query = checked(files.Open(path_in(request), chosen.version))
+        params = codec.typed(codec.parameters(request.query), Chosen, from_text=True)
+        query = checked(files.Open(path_in(request), params.version))
         until = deadline(request, self._member.config.request_timeout_ms)
         [found] = await self._member.query(request.who, [query], "linearizable", until)
         if isinstance(found, RaftosError):
@@ -118,35 +118,40 @@ class ContentRoutes:
         assert isinstance(found, files.Opened)
         return found
 
-    # Changes
+    # Uploads and deletes
 
     async def write(self, request: Request) -> Response:
-        """The next version of a file. All that can be said against it is said before its body is read."""
+        """Upload the next version of a file. The request is validated before its body is read."""
         intake = request.intake
         assert intake is not None
         path = path_in(request)
         request.who.grants.require("write", "files", path)
-        expected = await self._expected(request)
+        expected = await self._expected_version(request)
         files.check_path(path)
-        wish = UploadRequest(
+        upload = UploadRequest(
             path=path, size_bytes=intake.size_bytes, sha256=_digest(request), expect_version=expected
         )
         try:
-            written, sent_bytes = await self._files.uploads.receive(request.who, wish, intake.fill)
+            written, sent_bytes = await self._files.uploads.receive(request.who, upload, intake.fill)
         except Conflict as error:
             raise PreconditionFailed(error.message) if expected is not None else error from None
         if request.who.grants.restricted:
             sent_bytes = written.size_bytes  # A lower number would reveal that another user has this data.
-        answer = json_answer(Sent(path, written.version, written.size_bytes, written.sha256, sent_bytes))
-        answer.headers = f'ETag: "{written.version}-{written.sha256[:16]}"\r\n'
-        return answer
+        response = json_answer(Sent(path, written.version, written.size_bytes, written.sha256, sent_bytes))
+        response.headers = f'ETag: "{written.version}-{written.sha256[:16]}"\r\n'
+        return response
 
     async def remove(self, request: Request) -> Response:
-        command = checked(files.Remove(path_in(request), expect_version=await self._expected(request)))
+        command = checked(
+            files.Remove(path_in(request), expect_version=await self._expected_version(request))
+        )
         return json_answer(await self._files.uploads.submit(request.who, command, files.Removed))
 
-    async def _expected(self, request: Request) -> int | None:
-        """The version that a file has to have for a change. Raises PreconditionFailed."""
+    async def _expected_version(self, request: Request) -> int | None:
+        """Convert the preconditions to an expected version: None for any, 0 for a file that must not exist.
+
+        Raises PreconditionFailed.
+        """
         if request.header(b"if-none-match") is None and request.header(b"if-match") is None:
             return None
         try:
@@ -155,38 +160,38 @@ class ContentRoutes:
             if request.header(b"if-match") is not None:
                 raise PreconditionFailed("If-Match was given, but the file does not exist") from None
             return 0
-        _require(request, opened.etag)
-        if _names(request.header(b"if-none-match"), opened.etag):
+        _check_if_match(request, opened.etag)
+        if _matches_etag(request.header(b"if-none-match"), opened.etag):
             raise PreconditionFailed(f"the file exists already, with version {opened.version}")
         return opened.version
 
 
-def _names(condition: str | None, etag: str) -> bool:
-    """Whether a list of ETags has this one, or means any."""
+def _matches_etag(condition: str | None, etag: str) -> bool:
+    """Whether an If-Match or If-None-Match header lists `etag` or is `*`."""
     return condition is not None and (condition.strip() == "*" or etag in condition)
 
 
-def _require(request: Request, etag: str) -> None:
+def _check_if_match(request: Request, etag: str) -> None:
     condition = request.header(b"if-match")
-    if condition is not None and not _names(condition, etag):
+    if condition is not None and not _matches_etag(condition, etag):
         raise PreconditionFailed(f"the file's ETag is {etag}, not {condition}; read it again")
 
 
 def _range(request: Request, size_bytes: int, etag: str) -> tuple[int, int] | None:
-    """The one range that is asked for, if there is one that counts. Raises OutOfRange."""
-    wanted = parse_range(request.header(b"range") or "", size_bytes)
-    if wanted is None or request.header(b"if-range") not in {None, etag}:
+    """Return the requested byte range, or None to send the whole file. Raises OutOfRange."""
+    span = parse_range(request.header(b"range") or "", size_bytes)
+    if span is None or request.header(b"if-range") not in {None, etag}:
         return None
-    start, stop = wanted
+    start, stop = span
     if start >= stop:
         raise OutOfRange(f"the range is not satisfiable: the file has {size_bytes} bytes")
     return start, stop
 
 
 def _digest(request: Request) -> str | None:
-    """The SHA-256 that the client says the file has (`Content-Digest`, RFC 9530)."""
-    said = _DIGEST.search(request.header(b"content-digest") or "")
+    """Return the SHA-256 from the `Content-Digest` header (RFC 9530) as hex, or None."""
+    match = _DIGEST.search(request.header(b"content-digest") or "")
     try:
-        return b64decode(said[1], validate=True).hex() if said else None
+        return b64decode(match[1], validate=True).hex() if match else None
     except ValueError:
         raise InvalidInput("Content-Digest must be `sha-256=:BASE64:`") from None

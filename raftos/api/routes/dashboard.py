@@ -1,10 +1,10 @@
 """Serves the dashboard at `/` with its content security policy.
 
-No script may stand in the page itself, come from elsewhere, or be made of text (Trusted Types), so whatever
-people write into keys, names and messages stays text. The other members are named, as the page goes on at one
-of them when this one is lost.
+The policy forbids inline scripts, scripts from other origins and scripts built from strings (Trusted Types),
+so text in keys, names and messages cannot execute. It allows connections to the other members, because the
+dashboard fails over to them.
 
-Only the files that lie in the folder exist; they are kept compressed, some 40 kB together.
+Only the files in the dashboard's directory are served. They are cached compressed, about 40 kB in total.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ FILES = {
     for path in sorted(PAGE.rglob("*"))
     if path.suffix in TYPES
 }
-"""Path -> file."""
+"""The dashboard's static files, by URL path."""
 
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
@@ -41,8 +41,8 @@ _POLICY = (
 
 
 def routes(member: Member) -> dict[str, dict[str, Handler]]:
-    """Path -> method -> handler."""
-    return {path: {"GET": partial(_answer, member, file)} for path, file in FILES.items()}
+    """Return the dashboard's routes: path -> method -> handler."""
+    return {path: {"GET": partial(_serve_file, member, file)} for path, file in FILES.items()}
 
 
 @cache
@@ -50,16 +50,16 @@ def _compressed(file: Path) -> bytes:
     return gzip.compress(file.read_bytes(), mtime=0)
 
 
-async def _answer(member: Member, file: Path, request: Request) -> Response:
-    answer = compressed_answer(request, _compressed(file), TYPES[file.suffix])
+async def _serve_file(member: Member, file: Path, request: Request) -> Response:
+    response = compressed_answer(request, _compressed(file), TYPES[file.suffix])
     others = "".join(f" {endpoint}" for endpoint in _endpoints(member))
-    answer.headers += (
+    response.headers += (
         f"Content-Security-Policy: {_POLICY.format(others=others)}\r\nReferrer-Policy: no-referrer\r\n"
     )
-    return answer
+    return response
 
 
 def _endpoints(member: Member) -> list[str]:
-    """The other members, as far as an address can stand in a header."""
+    """Return the other members' endpoints, omitting any that are unsafe in a header."""
     known = {record.endpoint for record in member.roster.records().values()} - {member.endpoint}
     return sorted(each for each in known if each.isascii() and not set(each) & set(" ;,\r\n'"))

@@ -1,6 +1,6 @@
-"""The routes that follow from the domains: `POST /v1/kv/put` from `kv.put`, `GET /v1/kv/get` from `kv.get`.
+"""Routes generated from the domains: `POST /v1/kv/put` from `kv.put`, `GET /v1/kv/get` from `kv.get`.
 
-Nothing here knows a domain. A new command or query is a route as soon as its domain is registered.
+A new command or query gets a route as soon as its domain is registered.
 """
 
 from __future__ import annotations
@@ -29,22 +29,22 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 def routes(member: Member) -> dict[str, dict[str, Handler]]:
-    """Path -> method -> handler, for every registered query, and every command that is not internal."""
-    found: dict[str, dict[str, Handler]] = {}
+    """Return a route (path -> method -> handler) for every query and every command that is not internal."""
+    table: dict[str, dict[str, Handler]] = {}
     for tag, command in OFFERED.items():
-        found.setdefault(path_of(tag), {})["POST"] = _command_handler(member, command)
+        table.setdefault(path_of(tag), {})["POST"] = _command_handler(member, command)
     for tag, query in QUERIES.items():
-        found.setdefault(path_of(tag), {})["GET"] = _query_handler(member, query)
-    return found
+        table.setdefault(path_of(tag), {})["GET"] = _query_handler(member, query)
+    return table
 
 
 def path_of(tag: str) -> str:
-    """`"kv.put"` -> `"/v1/kv/put"`."""
+    """Return the URL path of a command or query: `"kv.put"` -> `"/v1/kv/put"`."""
     return "/v1/" + tag.replace(".", "/")
 
 
 def value_of(outcome: Outcome) -> Any:
-    """The plain value of an encoded `Ok`. Raises the error that it is instead."""
+    """Decode the value of an encoded `Ok`. If the outcome is an error, raise it."""
     if isinstance(outcome, RaftosError):
         raise outcome
     return _decode(memoryview(outcome)[_OK_KEY_BYTES:])
@@ -61,27 +61,27 @@ def consistency_of(value: Any) -> Consistency:
 def _command_handler(member: Member, kind: type[Command]) -> Handler:
     tag = tag_of(kind)
 
-    async def answer(request: Request) -> Response:
-        member.allow(request.who, tag)  # Before its body is looked at.
+    async def handle(request: Request) -> Response:
+        member.allow(request.who, tag)  # Authorize before parsing the body.
         content_type(request, JSON)
         write = read_write(kind, request.body)
         until = deadline(request, member.config.request_timeout_ms)
         [outcome] = await member.submit(request.who, [write], until)
         return answer_of(outcome)
 
-    return answer
+    return handle
 
 
 def read_write(kind: type[Command], body: bytes) -> Write:
-    """The command in a JSON body, with its request id if it has one. Raises InvalidInput."""
+    """Decode a JSON body into its optional request id and its command. Raises InvalidInput."""
     fields = codec.decode_object(body)
-    given = fields.pop("request_id", None)
-    request_id = None if given is None else codec.request_id(given)
+    raw_id = fields.pop("request_id", None)
+    request_id = None if raw_id is None else codec.request_id(raw_id)
     return request_id, codec.typed(fields, kind)
 
 
 def answer_of(outcome: Outcome) -> Response:
-    """The answer to a command. Raises the error that the outcome is instead."""
+    """Render a command's outcome as a JSON response. If the outcome is an error, raise it."""
     return Response(200, encode_json(codec.readable(value_of(outcome))))
 
 
@@ -95,7 +95,7 @@ def _discovery_defaults(member: Member, fields: dict[str, Any]) -> dict[str, Any
 def _query_handler(member: Member, kind: type[Query]) -> Handler:
     tag = tag_of(kind)
 
-    async def answer(request: Request) -> Response:
+    async def handle(request: Request) -> Response:
         member.allow(request.who, tag)
         fields = codec.parameters(request.query)
         if kind is FindInstances:
@@ -109,4 +109,4 @@ def _query_handler(member: Member, kind: type[Query]) -> Handler:
         age = f"Raftos-Age-Ms: {member.reads.age_ms()}\r\n" if consistency == "stale" else ""
         return Response(200, encode_json(codec.readable(codec.plain(value))), headers=age)
 
-    return answer
+    return handle

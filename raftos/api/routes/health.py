@@ -1,8 +1,8 @@
-"""`/livez` and `/readyz`: the two questions an orchestrator asks. They need no secret.
+"""`/livez` and `/readyz`: liveness and readiness probes, which need no credential.
 
-Alive means that this answers. Ready means that a request sent here now would be served: a leader is
-known, this member has applied close to what is committed, and its disk takes writes. One whose disk is new
-has its copies of files, too.
+A member is live if it responds. It is ready if it can serve a request now: a leader is known, the applied
+index is close to the commit index, and the disk is writable. A member with a new disk must also have fetched
+its file replicas.
 """
 
 from __future__ import annotations

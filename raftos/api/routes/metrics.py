@@ -1,7 +1,7 @@
 """`/metrics`, for Prometheus.
 
-A request costs two additions and a bisection here; names, labels and text are made when somebody
-scrapes. What consensus and the machine know is read at that moment too, so nothing is kept twice.
+Recording a request costs two additions and a bisection; names, labels and text are generated at scrape time.
+Values from consensus and the state machine are also read then, so nothing is stored twice.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Metrics(Collector):
-    """The handler of `/metrics`, and what the API tells it."""
+    """Serves `/metrics`, and records the latency of API requests."""
 
     def __init__(
         self, member: Member, streams: Streams, refusals: AuthThrottle, store: Store | None = None
@@ -46,7 +46,7 @@ class Metrics(Collector):
         return Response(200, generate_latest(self._registry), TEXT_FORMAT)
 
     def observe(self, route: str, status: int, seconds: float) -> None:
-        """One request served. `route` is a known path or `unknown`, never what a client made up."""
+        """Record one served request. To bound label values, `route` is a known route or `unknown`."""
         series = self._requests.get((route, status))
         if series is None:
             series = self._requests[route, status] = Histogram(BUCKETS_S)
@@ -138,10 +138,10 @@ class Metrics(Collector):
         machine = self._member.machine
         tally = GaugeMetricFamily("raftos_tally", "Current usage of each quota.", labels=["name"])
         limit = GaugeMetricFamily("raftos_tally_limit", "The limit of each quota.", labels=["name"])
-        for name, most in machine.limits.items():
-            if most < UNLIMITED:
+        for name, maximum in machine.limits.items():
+            if maximum < UNLIMITED:
                 tally.add_metric([name], machine.tallies[name])
-                limit.add_metric([name], most)
+                limit.add_metric([name], maximum)
         yield from (tally, limit)
 
     def _consensus_metrics(self) -> Iterator[Metric]:
@@ -165,5 +165,5 @@ class Metrics(Collector):
             "raftos_level": ("The feature level that is enabled.", self._member.machine.level),
             "raftos_revision": ("The revision of the state.", self._member.machine.revision),
         }
-        for name, (sentence, value) in gauges.items():
-            yield GaugeMetricFamily(name, sentence, value=float(value))
+        for name, (description, value) in gauges.items():
+            yield GaugeMetricFamily(name, description, value=float(value))

@@ -1,6 +1,6 @@
 """HTTP routes derived from RPC methods: `cluster.promote` is `POST /v1/cluster/promote`.
 
-A request that carries msgpack is answered in msgpack, in which bytes need no rule; anything else in JSON.
+A msgpack request gets a msgpack response, which carries bytes natively. All other requests get JSON.
 """
 
 from __future__ import annotations
@@ -19,54 +19,57 @@ from raftos.errors import RaftosError
 from raftos.member.member import Member
 from raftos.rpc.base import Served, Verb
 
-Dress = Callable[[Request, Any, Any], tuple[Any, str]]
-"""`dress(request, wanted, given)` gives the answer as it is sent, and headers for it."""
+Finisher = Callable[[Request, Any, Any], tuple[Any, str]]
+"""Adapts an RPC's result to HTTP: (HTTP request, RPC request, result) -> (result to send, headers)."""
 
 
 def routes(
-    member: Member, served: Iterable[Served], dressed: Mapping[str, Dress]
+    member: Member, served: Iterable[Served], finishers: Mapping[str, Finisher]
 ) -> dict[str, dict[str, Handler]]:
-    """Path -> method -> handler. `dressed` has the names of verbs whose answers depend on HTTP."""
-    found: dict[str, dict[str, Handler]] = {}
+    """Return the RPC routes: path -> method -> handler.
+
+    `finishers` maps the name of an RPC, such as login, to a function that adapts its result to HTTP.
+    """
+    table: dict[str, dict[str, Handler]] = {}
     for each in served:
-        found.setdefault(each.verb.route, {})[each.verb.method] = _handler(
-            member, each, dressed.get(each.verb.name)
+        table.setdefault(each.verb.route, {})[each.verb.method] = _handler(
+            member, each, finishers.get(each.verb.name)
         )
-    return found
+    return table
 
 
-def _handler(member: Member, served: Served, dress: Dress | None) -> Handler:
+def _handler(member: Member, served: Served, finish: Finisher | None) -> Handler:
     verb, serve = served
 
-    async def answer(request: Request) -> Response:
+    async def handle(request: Request) -> Response:
         if not verb.is_open:
             member.allow(request.who, verb.name)
-        wanted, kind = _read(request, verb)
+        arguments, kind = _read(request, verb)
         until = deadline(request, member.config.request_timeout_ms)
         if not verb.is_open:
-            await member.authorizer.authorize(request.who, verb.name, wanted, until)
+            await member.authorizer.authorize(request.who, verb.name, arguments, until)
         try:
-            given = await serve(wanted, request.who, until)
+            result = await serve(arguments, request.who, until)
         except RaftosError as error:
-            member.writes.done(request.who, verb.name, wanted, error)
+            member.writes.done(request.who, verb.name, arguments, error)
             raise
-        member.writes.done(request.who, verb.name, wanted, None)
-        given, headers = dress(request, wanted, given) if dress else (given, "")
-        if isinstance(given, Response):  # It sends its body piece by piece.
-            return given
+        member.writes.done(request.who, verb.name, arguments, None)
+        result, headers = finish(request, arguments, result) if finish else (result, "")
+        if isinstance(result, Response):  # The handler returned a streamed response.
+            return result
         if kind == MSGPACK:
-            return Response(200, encode_msgpack(given), MSGPACK, headers)
-        body = encode_json(codec.readable(codec.plain(given)))
+            return Response(200, encode_msgpack(result), MSGPACK, headers)
+        body = encode_json(codec.readable(codec.plain(result)))
         if verb.is_long and "gzip" in (request.header(b"accept-encoding") or ""):
             body = await asyncio.to_thread(gzip.compress, body, 6)
             headers += "Content-Encoding: gzip\r\nVary: Accept-Encoding\r\n"
         return Response(200, body, JSON, headers)
 
-    return answer
+    return handle
 
 
 def _read(request: Request, verb: Verb[Any, Any]) -> tuple[Any, str]:
-    """The request, and the content type of its answer. Raises InvalidInput, UnsupportedMediaType."""
+    """Decode an RPC request and choose its response type. Raises InvalidInput, UnsupportedMediaType."""
     if verb.method == "GET":
         return codec.typed(codec.parameters(request.query), verb.request, from_text=True), JSON
     kind = content_type(request, JSON, MSGPACK)

@@ -1,8 +1,8 @@
-"""`GET /v1/snapshot`: the whole state of this member as one file.
+"""`GET /v1/snapshot`: this member's whole state as one file.
 
-The file is made, or an existing one is held, before the first byte is sent; it is read piece by piece on a
-thread, as fast as the reader takes it, and let go when the reader leaves. What breaks in the middle breaks
-the connection, so that nobody takes a part for the whole: the length was said before.
+A snapshot is created, or an existing one is pinned, before the first byte is sent. It is read in pieces on a
+thread, at the client's pace, and released when the client disconnects. An error in mid-transfer aborts the
+connection, and the Content-Length lets the client detect the truncation.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftos.rpc.snapshot import SAVE, Save
 
 PIECE_BYTES = 256 * 1024
 MAX_READERS = 4
-"""So many may read snapshots of one member at once: each keeps the disk busy."""
+"""Maximum concurrent snapshot downloads from one member; each one keeps the disk busy."""
 
 _log = structlog.get_logger(__name__)
 
@@ -31,13 +31,13 @@ class SnapshotService:
         self._readers = 0
         self.served = (SAVE.by(self._save),)
 
-    async def _save(self, wanted: Save, _who: Identity, deadline: float) -> StreamAnswer:
+    async def _save(self, request: Save, _who: Identity, deadline: float) -> StreamAnswer:
         if self._readers >= MAX_READERS:
             raise LimitReached(f"{MAX_READERS} snapshots of this member are being read; try another member")
         self._readers += 1
         try:
-            return await self._begin(wanted.consistency, deadline)
-        except BaseException:  # However it ends, also by cancelling: this reader no longer counts.
+            return await self._begin(request.consistency, deadline)
+        except BaseException:  # Free the download slot on any failure, including cancellation.
             self._readers -= 1
             raise
 
@@ -59,13 +59,13 @@ class SnapshotService:
 
 
 async def _send(snapshot: Snapshot, outlet: Outlet) -> None:
-    """Raises ConnectionResetError where the file cannot be read to its end."""
+    """Stream the snapshot to the client. Raises ConnectionResetError if it cannot be read in full."""
     sent = 0
     while sent < snapshot.size_bytes:
         try:
             piece = await asyncio.to_thread(snapshot.read, sent, PIECE_BYTES)
         except RaftosError as error:
-            _log.error("a snapshot was not sent to its end", reason=error.message)
+            _log.error("snapshot download aborted: cannot read the snapshot", reason=error.message)
             raise ConnectionResetError("the snapshot cannot be read") from error
         if not piece:
             raise ConnectionResetError("the snapshot was truncated")

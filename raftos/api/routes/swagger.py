@@ -1,12 +1,11 @@
-"""Serves Swagger UI at `/docs`.
+"""Serves Swagger UI for `/openapi.json` at `/docs`.
 
-It is Swagger UI over `/openapi.json`. Nothing comes from anywhere else, and the page's policy forbids it;
-it needs no secret to look, but what is sent from it does ("Authorize"). Only the files named here exist, so
-there is no path to climb out of, and none is kept in memory: each is read when it is asked for. The largest
-takes the event loop about a millisecond, or ten where a client takes no gzip, which every browser does.
+The content security policy forbids resources from other origins. Viewing the page needs no credential, but
+requests sent from it do ("Authorize"). Only the files listed here are served, which rules out path traversal.
+They are read on each request rather than cached: the largest blocks the event loop for about 1 ms, or 10 ms
+for a client that does not accept gzip.
 
-Swagger UI's own files are kept compressed, as most browsers ask for them; `web/README.md` says where
-they are from.
+Swagger UI's own files are stored compressed, since browsers accept gzip; `web/README.md` gives their source.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ FILES = {
     "/docs/swagger-ui.css": ("swagger-ui.css.gz", "text/css; charset=utf-8"),
     "/docs/swagger-ui-bundle.js": ("swagger-ui-bundle.js.gz", "text/javascript; charset=utf-8"),
 }
-"""Path -> file and content type."""
+"""URL path -> file name and content type."""
 
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
@@ -39,21 +38,21 @@ HEADERS = f"Content-Security-Policy: {POLICY}\r\nReferrer-Policy: no-referrer\r\
 
 
 def routes() -> dict[str, dict[str, Callable[[Request], Awaitable[Response]]]]:
-    """Path -> method -> handler."""
-    return {path: {"GET": partial(_answer, *named)} for path, named in FILES.items()}
+    """Return the Swagger UI routes: path -> method -> handler."""
+    return {path: {"GET": partial(_serve_file, *named)} for path, named in FILES.items()}
 
 
-async def _answer(name: str, content_type: str, request: Request) -> Response:
+async def _serve_file(name: str, content_type: str, request: Request) -> Response:
     content = (FOLDER / name).read_bytes()
     if not name.endswith(".gz"):
         return Response(200, content, content_type, HEADERS)
-    answer = compressed_answer(request, content, content_type)
-    answer.headers += HEADERS
-    return answer
+    response = compressed_answer(request, content, content_type)
+    response.headers += HEADERS
+    return response
 
 
 def compressed_answer(request: Request, compressed: bytes, content_type: str) -> Response:
-    """An answer whose body is kept compressed, for whoever takes it so, and for whoever does not."""
+    """Build a response from a gzipped body, decompressing it if the client does not accept gzip."""
     vary = "Vary: Accept-Encoding\r\n"
     if "gzip" in (request.header(b"accept-encoding") or ""):
         return Response(200, compressed, content_type, f"Content-Encoding: gzip\r\n{vary}")

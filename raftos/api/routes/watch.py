@@ -1,26 +1,26 @@
 """`GET /v1/events`: replays stored events from a revision, then streams new ones.
 
-A watcher's life:
+The life cycle of a watcher:
 
-| state       | is given                                               | ends when                          |
-|-------------|--------------------------------------------------------|------------------------------------|
-| catching up | pages of kept events, as fast as it takes them         | it is at the present: it goes live |
-| live        | what each turn of the machine tells, once it was saved | its buffer is full, or this member |
-|             |                                                        | lost its leader, stops, or went on |
-|             |                                                        | from a snapshot                    |
-| ended       | `event: end` with the reason                           | it resumes, here or elsewhere      |
+| state       | receives                                    | leaves the state when                       |
+|-------------|---------------------------------------------|---------------------------------------------|
+| catching up | pages of stored events, at its own pace     | it reaches the current revision             |
+| live        | the events of each apply batch, once saved  | its buffer is full, or this member loses    |
+|             |                                             | its leader, stops, or installs a snapshot   |
+| ended       | `event: end` with the reason                | the client resumes, at any member           |
 
-**No gap, nothing twice.** The last page is read and the watcher goes live in one turn of the event loop,
-on which entries are applied too: what is applied later is told later.
+**No gaps or duplicates.** A watcher reads its last page and goes live in one iteration of the event loop.
+Entries are applied on the same loop, so none can be applied in between.
 
-**Many watchers.** Those that want the same form a group: a block is rendered once for all of them. Blocks
-are handed out a few milliseconds at a time, and after more than a millisecond the next ones are rendered only
-after a rest in proportion, so that a thousand watchers cannot take the loop away from consensus: they get
-fewer, larger blocks.
+**Many watchers.** Watchers with the same filter form a group, for which each block of events is rendered
+once. Blocks are delivered in time slices of a few milliseconds, and a round that takes over a millisecond is
+followed by a proportional pause. A thousand watchers therefore cannot starve consensus; they get fewer,
+larger blocks.
 
-**Slow watchers** hold nobody up: one whose buffer is full is cut off, and resumes from its last id.
+**Slow watchers** block no others: a watcher whose buffer is full is disconnected, and resumes from its last
+id.
 
-**Logins** end, and with them what they opened, a moment later.
+**Logins.** When a login ends, its streams are closed shortly afterwards.
 """
 
 from __future__ import annotations
@@ -49,25 +49,25 @@ from raftos.state.tally import EVENTS_DROPPED
 MAX_WATCHERS = 4_096
 MAX_WATCHERS_PER_IDENTITY = 2_048
 MAX_BACKLOG_BYTES = 1024 * 1024
-"""A live watcher that has not taken this much is cut off."""
+"""A live watcher with more unread data than this is disconnected."""
 PAGE_BYTES = 256 * 1024
 VALUES_BYTES = 16 * 1024
-"""A page whose values are read on the event loop: a few hundred events at most."""
+"""Size limit of a page whose values are read on the event loop: a few hundred events at most."""
 IDLE_S = 2.0
-"""A watcher hears a bookmark when it has heard nothing else for this long."""
+"""A watcher that has received nothing for this long is sent a bookmark."""
 LOST_S = 2.0
-"""A member without a leader for this long sends its watchers to another one."""
+"""After this long without a leader, a member ends its watches so that clients move to another member."""
 TICK_S = 0.25
 SLICE_S = 0.002
 SLICE_WATCHERS = 16
 REST = 3
-"""After handing out blocks for a while, this many times that while passes before the next ones ..."""
-UNRESTED_S = 0.001
-"""... unless it was shorter than this: few watchers hear of everything at once."""
+"""The pause after a round of deliveries, as a multiple of the round's duration."""
+PAUSE_THRESHOLD_S = 0.001
+"""Delivery rounds shorter than this are not followed by a pause, so a few watchers see no added delay."""
 
 
 class WatchOptions(msgspec.Struct, frozen=True):
-    """A request for events: which, from where, and whether a member without a leader will do."""
+    """A watch request: its filter, starting revision and encoding. `stale` allows a leaderless member."""
 
     wanted: sse.Filter
     since: int | None = None
@@ -76,7 +76,9 @@ class WatchOptions(msgspec.Struct, frozen=True):
 
 
 class Watcher(msgspec.Struct, eq=False):
-    """One open stream. Everything up to `position` was sent; `ended` says why there is no more."""
+    """One open event stream. Events up to `position` were sent; `ended` resolves to the reason for
+    closing.
+    """
 
     wish: WatchOptions
     identity: Identity
@@ -93,7 +95,7 @@ class Watcher(msgspec.Struct, eq=False):
 
 
 class Group:
-    """The live watchers that want the same, in the same encoding."""
+    """Live watchers with the same filter and encoding, which share rendered blocks."""
 
     def __init__(self) -> None:
         self.watchers: set[Watcher] = set()
@@ -101,7 +103,7 @@ class Group:
 
 
 class Streams:
-    """All watchers of one member. `most_per_identity` watchers at once may use one credential."""
+    """Serves all watchers of a member. `most_per_identity` limits concurrent watchers per credential."""
 
     def __init__(self, member: Member, *, most_per_identity: int = MAX_WATCHERS_PER_IDENTITY) -> None:
         self._member = member
@@ -113,51 +115,55 @@ class Streams:
         self._deliveries: deque[tuple[Watcher, bytes]] = deque()
         self._round: asyncio.Handle | None = None
         self._worked_s = 0.0
-        self._rest_until = 0.0
+        self._paused_until = 0.0
         self._lost_at: float | None = None
         self._ticker: asyncio.Task[None] | None = None
-        self._in_doubt = False
-        """Users or tokens have changed since the watchers were judged."""
+        self._credentials_changed = False
+        """Whether users or tokens have changed since the watchers were last authorized."""
         self.cut = 0
-        """Watchers cut off because they were too slow, since the start."""
-        member.machine.on_events(self._tell)
-        member.machine.on_replaced(self._leap)
-        member.credentials.on_change(self._doubt)
+        """Number of slow watchers disconnected since startup."""
+        member.machine.on_events(self._on_events)
+        member.machine.on_replaced(self._on_snapshot_installed)
+        member.credentials.on_change(self._on_credentials_changed)
 
     def __len__(self) -> int:
         return len(self._watchers)
 
     async def __call__(self, request: Request) -> StreamAnswer:
         self._member.allow(request.who, "events")
-        wish = read_wish(request)
-        check_watch(request.who.grants, wish.wanted.topics, wish.wanted.prefix, wish.wanted.subject)
+        options = parse_watch_options(request)
+        check_watch(request.who.grants, options.wanted.topics, options.wanted.prefix, options.wanted.subject)
         audience = audience_of(request.who, self._member.read_now)
-        wish = msgspec.structs.replace(wish, wanted=msgspec.structs.replace(wish.wanted, audience=audience))
+        options = msgspec.structs.replace(
+            options, wanted=msgspec.structs.replace(options.wanted, audience=audience)
+        )
         self._admit(request.who)
-        if not wish.stale:
+        if not options.stale:
             until = deadline(request, self._member.config.request_timeout_ms)
             await self._member.consensus.read_barrier(until)
-        position = start_of(wish, self._member.machine)
+        position = start_of(options, self._member.machine)
 
         async def run(outlet: Outlet) -> None:
-            watcher = Watcher(wish, request.who, position, outlet, asyncio.get_running_loop().create_future())
+            watcher = Watcher(
+                options, request.who, position, outlet, asyncio.get_running_loop().create_future()
+            )
             await self._serve(watcher)
 
-        encoding = "Content-Encoding: gzip\r\nVary: Accept-Encoding\r\n" if wish.gzip else ""
+        encoding = "Content-Encoding: gzip\r\nVary: Accept-Encoding\r\n" if options.gzip else ""
         return StreamAnswer(200, b"", sse.CONTENT_TYPE, encoding, run=run)
 
-    def _leap(self) -> None:
-        """This member went on from a snapshot: live watchers were not told what lies between."""
+    def _on_snapshot_installed(self) -> None:
+        """End all live watches after a snapshot install, because they missed the events that it covers."""
         for group in self._groups.values():
             for watcher in group.watchers:
                 watcher.end(NotReady("this member installed a snapshot; resume from the last id"))
 
     def close(self) -> None:
-        """Send every watcher to another member."""
+        """End all watches, telling the clients to resume on another member."""
         for watcher in self._watchers:
             watcher.end(NotReady("this member is stopping; resume on another one"))
 
-    # From a request to a place in the events.
+    # Admission.
 
     def _admit(self, identity: Identity) -> None:
         if len(self._watchers) >= MAX_WATCHERS:
@@ -168,7 +174,7 @@ class Streams:
                 "one, or try another member"
             )
 
-    # One watcher.
+    # Serving one watcher.
 
     async def _serve(self, watcher: Watcher) -> None:
         self._watchers.add(watcher)
@@ -190,27 +196,27 @@ class Streams:
             self._leave(watcher)
 
     async def _catch_up(self, watcher: Watcher) -> None:
-        member, wanted = self._member, watcher.wish.wanted
-        wants = wanted.accepts if wanted.values else None
-        latest_bytes = VALUES_BYTES if wanted.values else PAGE_BYTES
+        member, event_filter = self._member, watcher.wish.wanted
+        accepts = event_filter.accepts if event_filter.values else None
+        latest_bytes = VALUES_BYTES if event_filter.values else PAGE_BYTES
         more = True
         while more:
             if watcher.position < member.machine.revision:
                 more = self._send_page(
-                    watcher, await member.reads.past_events(watcher.position, PAGE_BYTES, wants)
+                    watcher, await member.reads.past_events(watcher.position, PAGE_BYTES, accepts)
                 )
                 await watcher.outlet.drained()
             if watcher.ended.done():
                 return
             if not more or watcher.position == member.machine.revision:
-                # From here to `_go_live` nothing may wait.
+                # There must be no await between here and `_go_live`, or events could be missed.
                 more = self._send_page(
-                    watcher, member.reads.latest_events(watcher.position, latest_bytes, wants)
+                    watcher, member.reads.latest_events(watcher.position, latest_bytes, accepts)
                 )
         self._go_live(watcher)
 
     def _send_page(self, watcher: Watcher, page: Page) -> bool:
-        """Send a page of kept events; whether there are more. Raises Compacted."""
+        """Send a page of stored events, and return whether more follow. Raises Compacted."""
         if page.dropped > watcher.position:
             raise compacted(watcher.position, page.dropped)
         if page.entries:
@@ -221,7 +227,7 @@ class Streams:
         return page.more
 
     def _go_live(self, watcher: Watcher) -> None:
-        # What is pending is for those that were live before: this watcher has read it.
+        # Flush pending events to the existing watchers first: this one has already read them from storage.
         self._render()
         self._schedule()
         group = self._groups.setdefault((watcher.wish.wanted, watcher.wish.gzip), Group())
@@ -234,71 +240,75 @@ class Streams:
         self._identities[watcher.identity] -= 1
         if not self._identities[watcher.identity]:
             del self._identities[watcher.identity]
-        self._retire(watcher)
+        self._remove_from_group(watcher)
         watcher.end(NotReady("the watcher disconnected"))
         if not self._watchers and self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
             self._member.consensus.watching(False)
 
-    def _retire(self, watcher: Watcher) -> None:
-        """Take a watcher out of its group: it is given nothing more."""
+    def _remove_from_group(self, watcher: Watcher) -> None:
+        """Remove a watcher from its group, so that it receives no more events."""
         key = (watcher.wish.wanted, watcher.wish.gzip)
         group = self._groups.get(key)
         if group is not None:
             group.watchers.discard(watcher)
             if not group.watchers:
                 del self._groups[key]
-                self._member.machine.tells_contents = any(wanted.values for wanted, _ in self._groups)
+                self._member.machine.tells_contents = any(
+                    event_filter.values for event_filter, _ in self._groups
+                )
 
-    # All live watchers.
+    # Delivering to live watchers.
 
-    def _tell(self, told: Sequence[EventBatch]) -> None:
+    def _on_events(self, batches: Sequence[EventBatch]) -> None:
         if self._groups:
-            self._pending += told
+            self._pending += batches
             self._schedule()
 
     def _schedule(self) -> None:
         if self._round is None and (self._pending or self._deliveries):
-            self._round = asyncio.get_running_loop().call_at(self._rest_until, self._hand_out)
+            self._round = asyncio.get_running_loop().call_at(self._paused_until, self._deliver_slice)
 
     def _render(self) -> None:
-        """Make blocks of what is pending, and line them up for their watchers."""
-        if self._in_doubt:
-            self._judge()
-        told, self._pending = self._pending, []
-        if told and any(wanted.values and wanted.names_lock_keys for wanted, _ in self._groups):
-            told = self._with_holders(told)
-        # A thousand who wait for one task each cost no more than those whose task it is.
-        is_exact = any(wanted.subject is not None for wanted, _ in self._groups)
-        subjects = sse.subjects_of(told) if told and is_exact else frozenset()
-        for (wanted, gzip), group in self._groups.items() if told else ():
-            if wanted.subject is not None and wanted.subject not in subjects:
+        """Render the pending events into blocks, and queue them for their watchers."""
+        if self._credentials_changed:
+            self._check_access()
+        batches, self._pending = self._pending, []
+        if batches and any(
+            event_filter.values and event_filter.names_lock_keys for event_filter, _ in self._groups
+        ):
+            batches = self._with_holders(batches)
+        # Skip groups whose subject has no events, so that many single-subject watchers stay cheap.
+        is_exact = any(event_filter.subject is not None for event_filter, _ in self._groups)
+        subjects = sse.subjects_of(batches) if batches and is_exact else frozenset()
+        for (event_filter, gzip), group in self._groups.items() if batches else ():
+            if event_filter.subject is not None and event_filter.subject not in subjects:
                 continue
             try:
-                data = sse.render(told, wanted)
+                data = sse.render(batches, event_filter)
             except RaftosError as error:
                 for watcher in group.watchers:
                     watcher.end(error)
                 continue
             if data:
-                self._line_up(group, data, gzip=gzip)
+                self._enqueue(group, data, gzip=gzip)
 
-    def _with_holders(self, told: list[EventBatch]) -> list[EventBatch]:
+    def _with_holders(self, batches: list[EventBatch]) -> list[EventBatch]:
         try:
-            return self._member.read_now(lambda db: compat_locks.with_holders(db, told))
+            return self._member.read_now(lambda db: compat_locks.with_holders(db, batches))
         except RaftosError as error:
             for watcher in self._watchers:
                 watcher.end(error)
             return []
 
-    def _line_up(self, group: Group, data: bytes, *, gzip: bool) -> None:
+    def _enqueue(self, group: Group, data: bytes, *, gzip: bool) -> None:
         group.told_at = time.monotonic()
         block = chunk(sse.deflated(data) if gzip else data)
         self._deliveries += [(watcher, block) for watcher in group.watchers]
 
-    def _hand_out(self) -> None:
-        """Hand out blocks for a slice of time; the next are rendered when these are handed out."""
+    def _deliver_slice(self) -> None:
+        """Deliver queued blocks for one time slice. New blocks are rendered only once the queue is empty."""
         loop = asyncio.get_running_loop()
         self._round = None
         began = loop.time() if self._deliveries else self._begin_round()
@@ -307,8 +317,8 @@ class Streams:
                 self._deliver(*self._deliveries.popleft())
         now = loop.time()
         self._worked_s += now - began
-        is_due = not self._deliveries and self._worked_s > UNRESTED_S
-        self._rest_until = now + REST * self._worked_s if is_due else now
+        is_due = not self._deliveries and self._worked_s > PAUSE_THRESHOLD_S
+        self._paused_until = now + REST * self._worked_s if is_due else now
         self._schedule()
 
     def _begin_round(self) -> float:
@@ -320,12 +330,12 @@ class Streams:
     def _deliver(self, watcher: Watcher, block: bytes) -> None:
         if watcher.ended.done():
             return
-        # What it left of earlier blocks: this one may be large because a value is.
+        # Check only the backlog of earlier blocks: a large value can make this one exceed the limit alone.
         if watcher.outlet.backlog_bytes <= MAX_BACKLOG_BYTES:
             watcher.outlet.write(block)
         else:
             self.cut += 1
-            self._retire(watcher)
+            self._remove_from_group(watcher)
             watcher.end(
                 SlowWatcher(
                     f"this watcher left {MAX_BACKLOG_BYTES} bytes unread; read faster, or watch less, and "
@@ -337,15 +347,15 @@ class Streams:
         while True:
             await asyncio.sleep(TICK_S)
             now = time.monotonic()
-            self._notice_loss(now)
-            self._judge()
-            self._render()  # A bookmark comes after all there is to say.
+            self._check_leader(now)
+            self._check_access()
+            self._render()  # Bookmarks must follow all pending events.
             for (_, gzip), group in self._groups.items():
                 if group.told_at <= now - IDLE_S:
-                    self._line_up(group, self._bookmark(), gzip=gzip)
+                    self._enqueue(group, self._bookmark(), gzip=gzip)
             self._schedule()
 
-    def _notice_loss(self, now: float) -> None:
+    def _check_leader(self, now: float) -> None:
         reason = self._member.not_ready()
         if self._member.lost is not None:
             for watcher in self._watchers:
@@ -359,13 +369,13 @@ class Streams:
                 if not watcher.wish.stale:
                     watcher.end(NotReady(reason))
 
-    def _doubt(self) -> None:
-        self._in_doubt = True
+    def _on_credentials_changed(self) -> None:
+        self._credentials_changed = True
 
-    def _judge(self) -> None:
-        """End the streams of logins that have expired, were revoked, or may not watch any more."""
-        has_changed, self._in_doubt = self._in_doubt, False
-        refused: dict[Identity, RaftosError] = {}
+    def _check_access(self) -> None:
+        """End the streams of logins that have expired, were revoked, or are no longer allowed to watch."""
+        has_changed, self._credentials_changed = self._credentials_changed, False
+        rejected: dict[Identity, RaftosError] = {}
         for identity in self._identities:
             try:
                 if has_changed:
@@ -373,10 +383,10 @@ class Streams:
                 else:
                     self._member.allow(identity, "events")
             except RaftosError as error:
-                refused[identity] = error
-        for watcher in self._watchers if refused else ():
-            if watcher.identity in refused:
-                watcher.end(refused[watcher.identity])
+                rejected[identity] = error
+        for watcher in self._watchers if rejected else ():
+            if watcher.identity in rejected:
+                watcher.end(rejected[watcher.identity])
 
     def _reauthorize(self, identity: Identity) -> None:
         """Raises Denied if the identity lost a grant, and NotReady if it gained one: clients then resume."""
@@ -391,8 +401,8 @@ class Streams:
         return sse.bookmark(member.machine.revision, member.config.name, member.reads.age_ms())
 
 
-def read_wish(request: Request) -> WatchOptions:
-    """The parameters of a request for events. Raises InvalidInput."""
+def parse_watch_options(request: Request) -> WatchOptions:
+    """Parse the parameters of a watch request. Raises InvalidInput."""
     fields = codec.parameters(request.query)
     stale = consistency_of(fields.pop("consistency", "linearizable")) == "stale"
     since = fields.pop("since", request.header(b"last-event-id"))
@@ -422,22 +432,22 @@ def _revision(text: str) -> int:
     raise InvalidInput(f"{text!r} is not a revision; write a whole number, -20 for the last twenty")
 
 
-def start_of(wish: WatchOptions, machine: Machine) -> int:
-    """The revision after which the events are wanted. Raises InvalidInput, Compacted."""
+def start_of(options: WatchOptions, machine: Machine) -> int:
+    """Return the revision after which the watch starts. Raises InvalidInput, Compacted."""
     newest, dropped = machine.revision, machine.tallies[EVENTS_DROPPED]
-    if wish.since is None:
+    if options.since is None:
         return newest
-    if wish.since < 0:
-        return max(newest + wish.since, dropped)
-    if wish.since > newest:
-        raise InvalidInput(f"revision {wish.since} is in the future: the newest is {newest}")
-    if wish.since < dropped:
-        raise compacted(wish.since, dropped)
-    return wish.since
+    if options.since < 0:
+        return max(newest + options.since, dropped)
+    if options.since > newest:
+        raise InvalidInput(f"revision {options.since} is in the future: the newest is {newest}")
+    if options.since < dropped:
+        raise compacted(options.since, dropped)
+    return options.since
 
 
 def compacted(since: int, dropped: int) -> Compacted:
-    """What is not kept any more cannot be told."""
+    """Build the error for a watch that starts before the oldest retained revision."""
     return Compacted(
         f"the events after revision {since} were compacted; read the state again, or resume from {dropped}, "
         "the oldest available revision",

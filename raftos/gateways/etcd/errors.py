@@ -1,4 +1,4 @@
-"""The errors of etcd's API: a code of gRPC, its status in HTTP, and a sentence that programs compare."""
+"""Maps raftos errors to etcd's: a gRPC code, an HTTP status, and a message that clients match on."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _STATUS = {
     UNIMPLEMENTED: 501, INTERNAL: 500, UNAVAILABLE: 503, UNAUTHENTICATED: 401,
 }  # fmt: skip
 _OUT_OF_RANGE: Final = {etcd.IS_COMPACTED, etcd.IS_FUTURE, etcd.LONG_LEASE}
-# The first kind that fits counts.
+# Error class -> gRPC code. The first match wins.
 _KINDS: Final = (
     (NotEnabled, UNAVAILABLE), (TooLarge, INVALID), (InvalidInput, INVALID), (NotFound, NOT_FOUND),
     (Conflict, FAILED), (LimitReached, EXHAUSTED), (NoSpace, EXHAUSTED), (Unauthorized, UNAUTHENTICATED),
@@ -39,7 +39,7 @@ _KINDS: Final = (
 
 
 class NoToken(InvalidInput):
-    """Nobody says who asks; etcd calls that a wrong request."""
+    """The request has no token, which etcd reports as an invalid argument."""
 
 
 def code_of(error: RaftosError) -> int:
@@ -49,10 +49,10 @@ def code_of(error: RaftosError) -> int:
 
 
 def body_of(error: RaftosError) -> dict[str, str | int]:
-    code, sentence = code_of(error), error.message
+    code, message = code_of(error), error.message
     if code == UNAVAILABLE:
-        sentence = f"etcdserver: request timed out ({sentence})"
-    return {"error": sentence, "message": sentence, "code": code}
+        message = f"etcdserver: request timed out ({message})"
+    return {"error": message, "message": message, "code": code}
 
 
 def refusal(error: RaftosError) -> Response:

@@ -1,15 +1,16 @@
-"""etcd's API, version 3, as JSON over HTTP, on a listener of its own.
+"""The etcd v3 API as JSON over HTTP, on a separate listener.
 
-    request --> who asks --> wire.py --> the domain `etcd`, by way of the member --> wire.py --> answer
+    request --> authenticate --> wire.py --> the `etcd` domain, through the member --> wire.py --> response
 
-A request is judged like any other (`Member.allow`), by the role of the login behind its token. Software that
-cannot log in needs `etcd_open`, which is for loopback alone; even there no web page gets in.
+Requests are authorized like any other (`Member.allow`), by the role of the token's login. Software that
+cannot log in needs `etcd_open`, which is limited to loopback and still rejects requests from web pages.
 
-**Deadlines.** Clients of etcd turn to the next member after a few seconds, so an answer comes before that,
-whatever it is. A write whose outcome is not known is sent again under the same request id until then, and so
-made once.
+**Deadlines.** etcd clients fail over to another member after a few seconds, so the gateway always responds
+before that. Until the deadline, a write with an unknown outcome is retried under the same request id, so it
+is applied once.
 
-**Where the others are** every member tells by a beacon, as their listeners are no part of the agreed state.
+**Discovery.** Each member announces its etcd listener in a beacon, because listeners are not part of the
+replicated state.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ from raftos.state.domains import etcd
 from raftos.state.domains.access.policies import ANONYMOUS
 
 VERSION = "3.4.23"
-"""Clients choose their words by it; what came later is not spoken here."""
+"""The etcd version reported to clients, which choose features by it. Later features are not supported."""
 DEADLINE_S = 2.5
 RETRY_S = 0.05
 TOPIC, BEACON_MS = "raftos/etcd", 60_000
@@ -59,12 +60,13 @@ PREFIXES = ("/v3/", "/v3beta/", "/v3alpha/")
 STREAMS = {"watch", "lease/keepalive"}
 """The routes that accept several messages in one body."""
 ALARMS = {NO_SPACE: 1, CORRUPT: 2}
-"""The alarms that etcd has under the same names, with its numbers."""
+"""The alarms that etcd has under the same names, mapped to its enum values."""
 OPEN = {"cluster/member/list", "auth/authenticate"}
-"""Answered to anybody, also with a token that is worth nothing any more: Patroni asks who there is before it
-logs in, and after an outage with the token that it had."""
+"""Routes that ignore the token. Patroni lists members before it logs in, and after an outage it does so with
+an expired token.
+"""
 OPENED = Identity("etcd", "user", principal=ANONYMOUS)
-"""Whoever reaches a listener that is open."""
+"""The identity of every client of a listener with `etcd_open`."""
 
 Json = dict[str, Any]
 Wanted = TypeVar("Wanted", bound=msgspec.Struct)
@@ -74,7 +76,10 @@ _log = structlog.get_logger(__name__)
 
 
 class Gateway:
-    """A site for a `Server` (raftos/api/server.py). `url` is where clients find it; `is_open`: no login."""
+    """The etcd API, as an application for `Server` (raftos/api/server.py).
+
+    `url` is the address advertised to clients. With `is_open`, no login is required.
+    """
 
     def __init__(
         self, member: Member, access: AccessService, refusals: AuthThrottle, url: str, *, is_open: bool
@@ -86,8 +91,8 @@ class Gateway:
         self._url = url
         self._is_open = is_open
         self._has_caught_up = False
-        """Whether it knows all that was agreed on when it started: etcd serves nobody before."""
-        self._watching = Watching(member, self._header)
+        """Whether a linearizable read has succeeded since startup. Like etcd, serve no stale reads before."""
+        self._watches = Watching(member, self._header)
         self._cluster = _number(member.config.cluster_id)
         self._routes: dict[str, tuple[type[msgspec.Struct], Handler]] = {
             "kv/range": (wire.RangeRequest, self._range),
@@ -109,11 +114,11 @@ class Gateway:
             self._routes[f"lease/{name}"] = self._routes[f"kv/lease/{name}"] = (wire.LeaseRequest, handler)
 
     def announce(self) -> None:
-        """Tell the other members where this listener is; to be repeated within a minute."""
+        """Announce this listener's URL to the other members. Call this at least once a minute."""
         self._member.beacons.announce(TOPIC, self._member.config.name, self._url, BEACON_MS)
 
     def close(self) -> None:
-        self._watching.close()
+        self._watches.close()
 
     # Requests
 
@@ -124,8 +129,8 @@ class Gateway:
             if isinstance(error, Unauthorized | Denied):
                 self.refusals.note("credential", request.remote, error.message)
             return refusal(error)
-        except Exception as error:  # noqa: BLE001 - a bug of ours must not take the connection with it
-            _log.exception("a request to the etcd API ended in a bug", path=request.path)
+        except Exception as error:  # noqa: BLE001 - a bug must not break the connection
+            _log.exception("internal error while serving an etcd request", path=request.path)
             return refusal(Fault(f"etcdserver: a bug in raftos: {type(error).__name__}"))
 
     async def _answer(self, request: Request) -> Response:
@@ -143,7 +148,7 @@ class Gateway:
         who = await self._identify(request, name, deadline)
         self._member.rate_limiter.admit(who)
         if name == "watch":
-            run = await self._watching.begin(wire.read_stream(request.body, wire.WatchRequest), who, deadline)
+            run = await self._watches.begin(wire.read_stream(request.body, wire.WatchRequest), who, deadline)
             return StreamAnswer(200, b"", run=run)
         if name == "lease/keepalive":
             leases = wire.read_stream(request.body, wire.LeaseRequest)
@@ -153,7 +158,7 @@ class Gateway:
         return _json(await handler(wire.read(request.body, kind), who, deadline))
 
     async def _identify(self, request: Request, name: str, deadline: float) -> Identity:
-        """The login behind a request. Raises InvalidInput without a token, Unauthorized, Denied."""
+        """Authenticate a request. Raises InvalidInput if it has no token, Unauthorized or Denied."""
         if self._is_open:
             host = (request.header(b"host") or "").rpartition(":")[0].strip("[]")
             if b"origin" in request.headers or host not in {"127.0.0.1", "localhost", "::1"}:
@@ -169,8 +174,8 @@ class Gateway:
         except Unauthorized:
             raise Unauthorized("etcdserver: invalid auth token") from None
 
-    async def _do(self, who: Identity, command: Command, kind: type[Wanted], deadline: float) -> Wanted:
-        """Agree on a command. One of unknown outcome is sent again, which the cluster counts once."""
+    async def _commit(self, who: Identity, command: Command, kind: type[Wanted], deadline: float) -> Wanted:
+        """Commit a command and return its result, retrying under one request id until the deadline."""
         consensus = self._member.consensus
         request_id, is_first = new_request_id(consensus.cluster_time_ms()), True
         while True:
@@ -178,7 +183,8 @@ class Gateway:
             if not isinstance(outcome, RaftosError):
                 return msgspec.convert(msgspec.msgpack.decode(outcome)["ok"], kind)
             if isinstance(outcome, Expired) and is_first:
-                # This member's clock had stood still since its start; the entry that was refused sets it.
+                # This member's cluster time has been stale since startup; applying the rejected entry updates
+                # it.
                 await consensus.read_barrier(deadline)
                 request_id = new_request_id(consensus.cluster_time_ms())
             elif not isinstance(outcome, Unavailable) or time.monotonic() + RETRY_S >= deadline:
@@ -208,56 +214,60 @@ class Gateway:
 
     # Keys
 
-    async def _range(self, wanted: wire.RangeRequest, who: Identity, deadline: float) -> Json:
-        found = await self._ask(who, etcd.Range(**wire.finding(wanted)), deadline, stale=wanted.serializable)
+    async def _range(self, request: wire.RangeRequest, who: Identity, deadline: float) -> Json:
+        found = await self._ask(
+            who, etcd.Range(**wire.finding(request)), deadline, stale=request.serializable
+        )
         return wire.outcome(found, self._header(found.revision))[1]
 
-    async def _put(self, wanted: wire.PutRequest, who: Identity, deadline: float) -> Json:
-        return await self._step(who, wire.putting(wanted), deadline)
+    async def _put(self, request: wire.PutRequest, who: Identity, deadline: float) -> Json:
+        return await self._run_single_op(who, wire.putting(request), deadline)
 
-    async def _delete(self, wanted: wire.DeleteRangeRequest, who: Identity, deadline: float) -> Json:
-        return await self._step(who, etcd.Remove(wanted.key, wanted.range_end, wanted.prev_kv), deadline)
+    async def _delete(self, request: wire.DeleteRangeRequest, who: Identity, deadline: float) -> Json:
+        return await self._run_single_op(
+            who, etcd.Remove(request.key, request.range_end, request.prev_kv), deadline
+        )
 
-    async def _step(self, who: Identity, step: etcd.Put | etcd.Remove, deadline: float) -> Json:
-        """A transaction of one step, told as that step."""
+    async def _run_single_op(self, who: Identity, step: etcd.Put | etcd.Remove, deadline: float) -> Json:
+        """Run a put or delete as a one-operation transaction, and return that operation's response."""
         txn = etcd.Txn((etcd.Branch(success=(step,)),), alone=True)
-        done = await self._do(who, txn, etcd.Done, deadline)
+        done = await self._commit(who, txn, etcd.Done, deadline)
         outcome: Any = done.branches[0].outcomes[0]
         return wire.outcome(outcome, self._header(done.revision))[1]
 
-    async def _txn(self, wanted: wire.TxnRequest, who: Identity, deadline: float) -> Json:
-        done = await self._do(who, wire.transaction(wanted), etcd.Done, deadline)
+    async def _txn(self, request: wire.TxnRequest, who: Identity, deadline: float) -> Json:
+        done = await self._commit(who, wire.transaction(request), etcd.Done, deadline)
         return wire.done(done, self._header(done.revision))
 
-    async def _compact(self, wanted: wire.CompactionRequest, who: Identity, deadline: float) -> Json:
-        done = await self._do(who, etcd.Compact(wanted.revision), etcd.Reached, deadline)
+    async def _compact(self, request: wire.CompactionRequest, who: Identity, deadline: float) -> Json:
+        done = await self._commit(who, etcd.Compact(request.revision), etcd.Reached, deadline)
         return {"header": self._header(done.revision)}
 
     # Leases
 
-    async def _grant(self, wanted: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
-        lease = wanted.ID or secrets.randbelow(2**62) + 1
-        made = await self._do(who, etcd.Grant(lease, wanted.TTL), etcd.Lease, deadline)
+    async def _grant(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
+        lease = request.ID or secrets.randbelow(2**62) + 1
+        made = await self._commit(who, etcd.Grant(lease, request.TTL), etcd.Lease, deadline)
         return wire.filled({"header": self._header(made.revision), "ID": made.id, "TTL": made.ttl_s})
 
-    async def _renew(self, wanted: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
-        lease = await self._do(who, etcd.Renew(wanted.ID), etcd.Lease, deadline)
-        return wire.filled({"header": self._header(lease.revision), "ID": wanted.ID, "TTL": lease.ttl_s})
+    async def _renew(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
+        lease = await self._commit(who, etcd.Renew(request.ID), etcd.Lease, deadline)
+        return wire.filled({"header": self._header(lease.revision), "ID": request.ID, "TTL": lease.ttl_s})
 
-    async def _revoke(self, wanted: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
-        done = await self._do(who, etcd.Revoke(wanted.ID), etcd.Reached, deadline)
+    async def _revoke(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
+        done = await self._commit(who, etcd.Revoke(request.ID), etcd.Reached, deadline)
         return {"header": self._header(done.revision)}
 
-    async def _lease(self, wanted: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
+    async def _lease(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Json:
         now_ms = self._member.consensus.cluster_time_ms()
-        lease: etcd.Lease = await self._ask(who, etcd.ShowLease(wanted.ID, now_ms), deadline)
+        lease: etcd.Lease = await self._ask(who, etcd.ShowLease(request.ID, now_ms), deadline)
         return wire.filled(
             {
                 "header": self._header(lease.revision),
                 "ID": lease.id,
                 "TTL": lease.ttl_s,
                 "grantedTTL": lease.granted_s,
-                "keys": lease.keys if wanted.keys else None,
+                "keys": lease.keys if request.keys else None,
             }
         )
 
@@ -269,7 +279,7 @@ class Gateway:
     # The cluster
 
     async def _health(self) -> Json:
-        """Whether this member can answer now; `/health` tells nothing else."""
+        """Serve `/health`, which reports only whether this member can complete a read barrier."""
         await self._member.consensus.read_barrier(time.monotonic() + DEADLINE_S)
         return {"health": "true"}
 
@@ -292,14 +302,14 @@ class Gateway:
             }
         )
 
-    async def _alarms(self, wanted: wire.AlarmRequest, who: Identity, _deadline: float) -> Json:
+    async def _alarms(self, request: wire.AlarmRequest, who: Identity, _deadline: float) -> Json:
         self._member.allow(who, "status")
-        if wanted.action not in {0, "GET"}:
+        if request.action not in {0, "GET"}:
             raise InvalidInput("etcdserver: alarms can only be listed; raftos raises and clears them itself")
         found = [
             {"memberID": self._member_id(each.node or self._member.config.name), "alarm": each.alarm}
             for each in self._member.alarms()
-            if each.alarm in ALARMS and wanted.alarm in {0, "NONE", each.alarm, ALARMS[each.alarm]}
+            if each.alarm in ALARMS and request.alarm in {0, "NONE", each.alarm, ALARMS[each.alarm]}
         ]
         return wire.filled({"alarms": found})
 
@@ -308,7 +318,7 @@ class Gateway:
         return str(_number(ids.get(name, name)))
 
     async def _members(self, _: wire.Nothing, _who: Identity, _deadline: float) -> Json:
-        """The members whose listeners are known, this one among them."""
+        """List this member and all others that have announced an etcd listener."""
         urls = {each.name: each.state for each in self._member.beacons.listed(TOPIC)}
         urls[self._member.config.name] = self._url
         found = [
@@ -322,10 +332,10 @@ class Gateway:
         ]
         return {"header": self._header(0), "members": found}
 
-    async def _authenticate(self, wanted: wire.Authenticate, who: Identity, deadline: float) -> Json:
+    async def _authenticate(self, request: wire.Authenticate, who: Identity, deadline: float) -> Json:
         if self._is_open:
             raise Conflict("etcdserver: authentication is not enabled")
-        login = LogIn(wanted.name, wanted.password)
+        login = LogIn(request.name, request.password)
         try:
             token = await self._access.token_for(login, None, who.address, deadline)
         except Unauthorized as error:
@@ -340,5 +350,5 @@ def _json(value: Json) -> Response:
 
 
 def _number(name: str) -> int:
-    """An id as etcd has them: 64 bits, not zero, and the same after each start."""
+    """Derive an etcd-style id from a name: 64 bits, nonzero, and stable across restarts."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") | 1

@@ -1,8 +1,8 @@
-"""etcd's JSON, and the commands and answers it stands for.
+"""Conversion between etcd's JSON messages and the commands and results of the `etcd` domain.
 
-It is that of grpc-gateway: bytes in base64, 64-bit numbers as text, values that are zero left out, names of
-enumerations or their numbers, and whatever is unknown ignored. In requests `range_end` may be `rangeEnd`, as
-libraries made from etcd's protocol files write it, and null is the same as a field left out.
+The JSON follows grpc-gateway: bytes are base64, 64-bit numbers are strings, zero values are omitted, enums
+are names or numbers, and unknown fields are ignored. Requests may spell `range_end` as `rangeEnd`, as clients
+generated from etcd's proto files do, and null is the same as an omitted field.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _COMPARE_NAMES = {
     "EQUAL": 0, "GREATER": 1, "LESS": 2, "NOT_EQUAL": 3,
 }  # fmt: skip
 
-_HUMP = re.compile("(?<=[a-z])[A-Z]")
+_CAMEL_HUMP = re.compile("(?<=[a-z])[A-Z]")
 
 Named = int | str
 
@@ -137,19 +137,19 @@ class Authenticate(msgspec.Struct):
 
 
 class Nothing(msgspec.Struct):
-    """A request that says nothing."""
+    """A request without fields."""
 
 
-# Inward
+# Decoding requests
 
 
 def read(body: bytes, kind: type[Wanted]) -> Wanted:
-    """A request. Raises InvalidInput."""
-    return _converted(lambda: _plain(msgspec.json.decode(body or b"{}")), kind)
+    """Decode a JSON request body as `kind`. Raises InvalidInput."""
+    return _convert(lambda: _normalize(msgspec.json.decode(body or b"{}")), kind)
 
 
 def read_stream(body: bytes, kind: type[Wanted]) -> list[Wanted]:
-    """The concatenated messages of a streaming request; at least one. Raises InvalidInput."""
+    """Decode the concatenated messages of a streaming request; at least one. Raises InvalidInput."""
     messages: list[bytes] = []
     try:
         rest = body.decode()
@@ -164,47 +164,47 @@ def read_stream(body: bytes, kind: type[Wanted]) -> list[Wanted]:
     return [read(message, kind) for message in messages or [body]]
 
 
-def _plain(value: Any) -> Any:
-    """The same with etcd's own names of the fields, and without those that are null."""
+def _normalize(value: Any) -> Any:
+    """Recursively convert camelCase field names to snake_case, and drop null fields."""
     if isinstance(value, dict):
         return {
-            _HUMP.sub(lambda hump: f"_{hump[0].lower()}", name): _plain(each)
+            _CAMEL_HUMP.sub(lambda hump: f"_{hump[0].lower()}", name): _normalize(each)
             for name, each in value.items()
             if each is not None
         }
-    return [_plain(each) for each in value] if isinstance(value, list) else value
+    return [_normalize(each) for each in value] if isinstance(value, list) else value
 
 
-def _converted(load: Callable[[], Any], kind: type[Wanted]) -> Wanted:
+def _convert(load: Callable[[], Any], kind: type[Wanted]) -> Wanted:
     try:
-        # Numbers may be text, so all is converted; base64 is taken with and without its padding.
+        # Non-strict mode accepts numbers as strings. Base64 is accepted with or without padding.
         return msgspec.convert(load(), kind, strict=False, builtin_types=())
     except UNDECODABLE as error:
         raise InvalidInput(f"etcdserver: cannot read the request: {error}") from None
 
 
-def _one_of(names: Mapping[str, int], given: Named, choices: Sequence[Any]) -> Any:
-    place = names.get(given, -1) if isinstance(given, str) and not given.isdigit() else int(given)
-    if not 0 <= place < len(choices):
-        raise InvalidInput(f"etcdserver: invalid sort option or comparison: {given}")
-    return choices[place]
+def _one_of(names: Mapping[str, int], value: Named, choices: Sequence[Any]) -> Any:
+    index = names.get(value, -1) if isinstance(value, str) and not value.isdigit() else int(value)
+    if not 0 <= index < len(choices):
+        raise InvalidInput(f"etcdserver: invalid sort option or comparison: {value}")
+    return choices[index]
 
 
-def finding(wanted: RangeRequest) -> Json:
-    """The fields that `etcd.Find` and `etcd.Range` share."""
+def finding(request: RangeRequest) -> Json:
+    """Convert a range request to the fields that `etcd.Find` and `etcd.Range` share."""
     return {
-        "key": wanted.key,
-        "range_end": wanted.range_end,
-        "revision": max(0, wanted.revision),
-        "limit": max(0, wanted.limit),
-        "sort_target": _one_of(_NAMES, wanted.sort_target, _TARGETS),
-        "sort_order": _one_of(_NAMES, wanted.sort_order, _ORDERS),
-        "keys_only": wanted.keys_only,
-        "count_only": wanted.count_only,
-        "min_mod": wanted.min_mod_revision,
-        "max_mod": wanted.max_mod_revision,
-        "min_created": wanted.min_create_revision,
-        "max_created": wanted.max_create_revision,
+        "key": request.key,
+        "range_end": request.range_end,
+        "revision": max(0, request.revision),
+        "limit": max(0, request.limit),
+        "sort_target": _one_of(_NAMES, request.sort_target, _TARGETS),
+        "sort_order": _one_of(_NAMES, request.sort_order, _ORDERS),
+        "keys_only": request.keys_only,
+        "count_only": request.count_only,
+        "min_mod": request.min_mod_revision,
+        "max_mod": request.max_mod_revision,
+        "min_created": request.min_create_revision,
+        "max_created": request.max_create_revision,
     }
 
 
@@ -214,62 +214,62 @@ def putting(wanted: PutRequest) -> etcd.Put:
     )
 
 
-def transaction(wanted: TxnRequest) -> etcd.Txn:
-    """The branches of a transaction, one after the other. Raises InvalidInput."""
+def transaction(request: TxnRequest) -> etcd.Txn:
+    """Convert a transaction to a command, flattening nested ones into branches. Raises InvalidInput."""
     branches: list[etcd.Branch] = []
 
-    def take(txn: TxnRequest, depth: int) -> int:
+    def add_branch(txn: TxnRequest, depth: int) -> int:
         if depth > MAX_DEPTH:
             raise InvalidInput(etcd.TOO_MANY_STEPS)
-        place = len(branches)
+        index = len(branches)
         branches.append(etcd.Branch())
-        branches[place] = etcd.Branch(
+        branches[index] = etcd.Branch(
             tuple(map(_compare, txn.compare)),
             tuple(step(each, depth) for each in txn.success),
             tuple(step(each, depth) for each in txn.failure),
         )
-        return place
+        return index
 
     def step(each: Operation, depth: int) -> etcd.Step:
         if each.request_put is not None:
             return putting(each.request_put)
         if each.request_range is not None:
             return etcd.Find(**finding(each.request_range))
-        if (gone := each.request_delete_range) is not None:
-            return etcd.Remove(gone.key, gone.range_end, gone.prev_kv)
+        if (delete := each.request_delete_range) is not None:
+            return etcd.Remove(delete.key, delete.range_end, delete.prev_kv)
         if each.request_txn is not None:
-            return etcd.Nested(take(_converted(lambda: each.request_txn, TxnRequest), depth + 1))
+            return etcd.Nested(add_branch(_convert(lambda: each.request_txn, TxnRequest), depth + 1))
         raise InvalidInput(etcd.NO_KEY)
 
-    take(wanted, 0)
+    add_branch(request, 0)
     return etcd.Txn(tuple(branches))
 
 
-def _compare(wanted: CompareRequest) -> etcd.Compare:
-    target = _one_of(_COMPARE_NAMES, wanted.target, _COMPARED)
+def _compare(request: CompareRequest) -> etcd.Compare:
+    target = _one_of(_COMPARE_NAMES, request.target, _COMPARED)
     numbers = {
-        "version": wanted.version, "created": wanted.create_revision,
-        "mod": wanted.mod_revision, "lease": wanted.lease, "value": 0,
+        "version": request.version, "created": request.create_revision,
+        "mod": request.mod_revision, "lease": request.lease, "value": 0,
     }  # fmt: skip
     return etcd.Compare(
-        wanted.key,
+        request.key,
         target,
-        _one_of(_COMPARE_NAMES, wanted.result, _SIGNS),
+        _one_of(_COMPARE_NAMES, request.result, _SIGNS),
         numbers[target],
-        wanted.value if target == "value" else b"",
-        wanted.range_end,
+        request.value if target == "value" else b"",
+        request.range_end,
     )
 
 
-# Outward
+# Encoding responses
 
 
 def filled(fields: Json) -> Json:
-    """These fields as etcd writes them: numbers as text, and nothing that is zero, empty or false."""
-    return {name: _said(value) for name, value in fields.items() if value or value == {}}
+    """Encode fields as etcd does: numbers as strings, with zero, empty and false values omitted."""
+    return {name: _encode_value(value) for name, value in fields.items() if value or value == {}}
 
 
-def _said(value: Any) -> Any:
+def _encode_value(value: Any) -> Any:
     return str(value) if isinstance(value, int) and not isinstance(value, bool) else value
 
 
@@ -291,7 +291,7 @@ def _pairs(found: Iterable[etcd.Pair]) -> list[Json]:
 
 
 def outcome(found: etcd.Found | etcd.Wrote | etcd.Removed, header: Json | None = None) -> tuple[str, Json]:
-    """The name of a step's answer, and the answer."""
+    """Encode one operation's result; return its field name in a transaction response, and the response."""
     head = filled({"revision": found.revision}) if header is None else header
     match found:
         case etcd.Found():
@@ -306,25 +306,25 @@ def outcome(found: etcd.Found | etcd.Wrote | etcd.Removed, header: Json | None =
             return "response_delete_range", filled({"header": head, **fields})
 
 
-def done(given: etcd.Done, header: Json) -> Json:
-    """The answer to a transaction; a nested one stands where its step was."""
-    taken = {each.branch: each for each in given.branches}
+def done(result: etcd.Done, header: Json) -> Json:
+    """Encode a transaction's response, with nested transactions in place of their operations."""
+    taken = {each.branch: each for each in result.branches}
 
-    def told(place: int, head: Json) -> Json:
-        branch = taken[place]
+    def encode_branch(index: int, head: Json) -> Json:
+        branch = taken[index]
         responses = [
-            {"response_txn": told(each.branch, {})}
+            {"response_txn": encode_branch(each.branch, {})}
             if isinstance(each, etcd.Nested)
             else dict([outcome(each)])
             for each in branch.outcomes
         ]
         return filled({"header": head, "succeeded": branch.succeeded, "responses": responses})
 
-    return told(0, header)
+    return encode_branch(0, header)
 
 
 def change(found: etcd.Change, *, prev: bool) -> Json:
-    """One event of a watch. Of a deleted key there is its name and the revision."""
+    """Encode one watch event. A delete event carries only the key and the revision."""
     is_delete = found.pair.version == 0
     kv = filled({"key": found.pair.key, "mod_revision": found.pair.mod}) if is_delete else pair(found.pair)
     return filled(

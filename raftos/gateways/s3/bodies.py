@@ -1,16 +1,16 @@
-r"""The body of an upload: read out of its wrapping, and compared with all that the client says of it.
+r"""Decodes the body of an S3 upload, and verifies it against the client's hashes and signatures.
 
-| `x-amz-content-sha256`                       | the body is                                         |
-|----------------------------------------------|-----------------------------------------------------|
-| 64 digits                                    | as it is, with this SHA-256                         |
-| `UNSIGNED-PAYLOAD`                           | as it is                                            |
-| `STREAMING-UNSIGNED-PAYLOAD-TRAILER`         | in chunks, a checksum behind them                   |
-| `STREAMING-AWS4-HMAC-SHA256-PAYLOAD`         | in chunks, each signed together with the one before |
-| `STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER` | both                                                |
+| `x-amz-content-sha256`                       | the body is                                     |
+|----------------------------------------------|-------------------------------------------------|
+| 64 hex digits                                | plain, with this SHA-256                        |
+| `UNSIGNED-PAYLOAD`                           | plain                                           |
+| `STREAMING-UNSIGNED-PAYLOAD-TRAILER`         | chunked, with a trailing checksum               |
+| `STREAMING-AWS4-HMAC-SHA256-PAYLOAD`         | chunked, with a chain of chunk signatures       |
+| `STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER` | chunked, with signatures and a trailer          |
 
     SIZE;chunk-signature=...\r\n BYTES \r\n ... 0;chunk-signature=...\r\n name:value\r\n \r\n
 
-Hashes are computed on a thread. Nothing becomes a file before `check` has found all of them right.
+Hashes are computed on a thread. An upload is committed only after `check` has verified all of them.
 """
 
 from __future__ import annotations
@@ -42,11 +42,14 @@ BLOCK_BYTES = 64 * 1024
 _EMPTY = hashlib.sha256().hexdigest()
 _SHA256 = re.compile("[0-9a-f]{64}")
 _SIZE = re.compile("[0-9a-fA-F]{1,16}")
-_CUT_OFF = "the request body is incomplete; retry the upload"
+_INCOMPLETE = "the request body is incomplete; retry the upload"
 
 
 class Body:
-    """`key` signed the request; `algorithm` is that of a checksum to be made, whatever the client sends."""
+    """Reads and verifies the body of one upload.
+
+    `key` is the request's signing key. `algorithm` names the checksum to compute if the client sends none.
+    """
 
     def __init__(self, request: Request, claim: Claim, key: bytes, run: Run, algorithm: str = "") -> None:
         assert request.intake is not None
@@ -60,10 +63,10 @@ class Body:
         if claim.payload.startswith(STREAMING):
             if claim.payload not in KINDS:
                 raise S3Error("NotImplemented", f"the payload type {claim.payload} is not supported", 501)
-            said = self._headers.get("x-amz-decoded-content-length", "")
-            if not said.isdecimal():
+            declared = self._headers.get("x-amz-decoded-content-length", "")
+            if not declared.isdecimal():
                 raise S3Error("MissingContentLength", "x-amz-decoded-content-length is missing", 411)
-            self.size_bytes = int(said)
+            self.size_bytes = int(declared)
             self._chunks = Chunks(request.intake.fill, claim, key, run)
             self._fill = self._chunks.fill
         elif claim.payload != UNSIGNED and not _SHA256.fullmatch(claim.payload):
@@ -72,16 +75,16 @@ class Body:
             )
         self._md5 = hashlib.md5(usedforsecurity=False)
         trailer = self._headers.get("x-amz-trailer", "").strip().lower().removeprefix(checksums.PREFIX)
-        wanted = checksums.wanted(self._headers)
-        self._name = wanted[0] if wanted else trailer if trailer in checksums.NAMES else algorithm.lower()
+        expected = checksums.wanted(self._headers)
+        self._name = expected[0] if expected else trailer if trailer in checksums.NAMES else algorithm.lower()
         self._checksum = checksums.begin(self._name) if self._name else None
 
     async def fill(self, buffer: memoryview) -> int:
-        """As `Uploads` wants it. Raises S3Error for a body that is cut off or wrongly signed."""
+        """Read the decoded body into `buffer`. Raises S3Error if it is truncated or wrongly signed."""
         try:
             return await self._fill(buffer)
         except ConnectionResetError as error:
-            raise S3Error("IncompleteBody", _CUT_OFF) from error
+            raise S3Error("IncompleteBody", _INCOMPLETE) from error
 
     def look(self, content: memoryview) -> None:
         self._md5.update(content)
@@ -90,23 +93,25 @@ class Body:
 
     @property
     def needs_sha256(self) -> bool:
-        """Whether `check` compares it."""
+        """Whether the client signed the body's SHA-256, so that `check` needs it."""
         return _SHA256.fullmatch(self._payload) is not None
 
     def check(self, stored: Stored) -> None:
-        """Raises S3Error if the body is not what the client says."""
+        """Raise S3Error if the stored body does not match the declared size, hashes or checksum."""
         if self.size_bytes not in {None, stored.size_bytes}:
             raise S3Error("IncompleteBody", f"received {stored.size_bytes} bytes, expected {self.size_bytes}")
         if self.needs_sha256 and self._payload != stored.sha256:
             raise S3Error("XAmzContentSHA256Mismatch", "the body does not match the signed SHA-256")
-        if (said := self._headers.get("content-md5")) is not None and _decoded(said) != self._md5.digest():
+        if (declared := self._headers.get("content-md5")) is not None and _decode_md5(
+            declared
+        ) != self._md5.digest():
             raise S3Error("BadDigest", "the body does not match Content-MD5")
         trailers = self._chunks.trailers if self._chunks else {}
         if self._headers.get("x-amz-trailer", "").strip().lower() not in {"", *trailers}:
             raise S3Error("MalformedTrailerError", "the trailing checksum is missing")
-        wanted = checksums.wanted({**self._headers, **trailers})
-        if wanted and self.checksum.get(checksums.PREFIX + wanted[0]) != wanted[1]:
-            raise S3Error("BadDigest", f"the body does not match the declared {wanted[0]}")
+        expected = checksums.wanted({**self._headers, **trailers})
+        if expected and self.checksum.get(checksums.PREFIX + expected[0]) != expected[1]:
+            raise S3Error("BadDigest", f"the body does not match the declared {expected[0]}")
 
     @property
     def etag(self) -> str:
@@ -114,28 +119,28 @@ class Body:
 
     @property
     def checksum(self) -> dict[str, str]:
-        """As headers; empty without one."""
+        """The body's checksum as S3 headers; empty if none was computed."""
         return checksums.shown(self._name, self._checksum.digest()) if self._checksum else {}
 
 
-def _decoded(text: str) -> bytes:
+def _decode_md5(text: str) -> bytes:
     try:
-        found = b64decode(text, validate=True)
+        digest = b64decode(text, validate=True)
     except ValueError:
-        found = b""
-    if len(found) != hashlib.md5(usedforsecurity=False).digest_size:
+        digest = b""
+    if len(digest) != hashlib.md5(usedforsecurity=False).digest_size:
         raise S3Error("InvalidDigest", "Content-MD5 must be the base64 of 16 bytes")
-    return found
+    return digest
 
 
 class Chunks:
-    """A body in chunks. Each piece of a chunk is read right into the memory that is to be filled."""
+    """Decodes an `aws-chunked` body directly into the caller's buffer, and verifies its signatures."""
 
     def __init__(self, fill: Fill, claim: Claim, key: bytes, run: Run) -> None:
         self._source = fill
         self._block = memoryview(bytearray(BLOCK_BYTES))
         self._rest = self._block[:0]
-        """Bytes that were read and not taken yet."""
+        """Bytes read from the connection but not yet consumed."""
         self._claim = claim
         self._key = key
         self._run = run
@@ -153,13 +158,13 @@ class Chunks:
         pieces: list[memoryview | str] = []
         while filled < len(buffer) and not self._ended:
             if self._left_bytes:
-                got = await self._take(buffer[filled : filled + self._left_bytes])
-                pieces.append(buffer[filled : filled + got])
-                filled += got
-                self._left_bytes -= got
+                count = await self._read_into(buffer[filled : filled + self._left_bytes])
+                pieces.append(buffer[filled : filled + count])
+                filled += count
+                self._left_bytes -= count
                 if not self._left_bytes:
                     pieces.append(self._signature)
-                    await self._line()
+                    await self._read_line()
             else:
                 await self._begin_chunk(pieces)
         if self._is_signed and pieces:
@@ -169,8 +174,9 @@ class Chunks:
         return filled
 
     async def _begin_chunk(self, pieces: list[memoryview | str]) -> None:
-        size, _, self._signature = (await self._line()).partition(";chunk-signature=")
-        if not _SIZE.fullmatch(size):  # `int` takes signs too, and nobody reads to the end of -1 bytes.
+        size, _, self._signature = (await self._read_line()).partition(";chunk-signature=")
+        # `int` alone would accept a negative size, which would never be consumed.
+        if not _SIZE.fullmatch(size):
             raise S3Error("InvalidRequest", "the chunked encoding of the body is invalid")
         self._left_bytes = int(size, 16)
         if not self._left_bytes:
@@ -180,50 +186,54 @@ class Chunks:
     def _verify(self, pieces: list[memoryview | str]) -> None:
         for piece in pieces:
             if isinstance(piece, str):
-                self._compare("PAYLOAD", f"{_EMPTY}\n{self._hash.hexdigest()}", piece)
+                self._check_signature("PAYLOAD", f"{_EMPTY}\n{self._hash.hexdigest()}", piece)
                 self._hash = hashlib.sha256()
             else:
                 self._hash.update(piece)
 
-    def _compare(self, kind: str, text: str, said: str) -> None:
+    def _check_signature(self, kind: str, text: str, declared: str) -> None:
         claim = self._claim
         whole = "\n".join((f"{ALGORITHM}-{kind}", claim.moment, claim.scope, self._previous, text))
         self._previous = signature(self._key, whole)
-        if not hmac.compare_digest(self._previous.encode(), said.encode()):
+        if not hmac.compare_digest(self._previous.encode(), declared.encode()):
             raise S3Error("SignatureDoesNotMatch", "a chunk of the body has a wrong signature", 403)
 
     async def _read_trailers(self) -> None:
-        while line := await self._line(may_end=True):
+        while line := await self._read_line(may_end=True):
             name, _, value = line.partition(":")
             self.trailers[name.strip().lower()] = value.strip()
             if len(self.trailers) > MAX_TRAILERS:
                 raise S3Error("InvalidRequest", "there are too many trailers")
-        said = self.trailers.pop("x-amz-trailer-signature", None)
+        declared = self.trailers.pop("x-amz-trailer-signature", None)
         if self._is_signed and self.trailers:
             text = "".join(f"{name}:{value}\n" for name, value in self.trailers.items())
-            self._compare("TRAILER", hashlib.sha256(text.encode("latin-1")).hexdigest(), said or "")
+            self._check_signature(
+                "TRAILER", hashlib.sha256(text.encode("latin-1")).hexdigest(), declared or ""
+            )
 
-    async def _take(self, target: memoryview) -> int:
-        """Some bytes, at least one."""
+    async def _read_into(self, target: memoryview) -> int:
+        """Read at least one byte into `target`, and return the count. Raises S3Error if the body has
+        ended.
+        """
         if self._rest:
-            got = min(len(self._rest), len(target))
-            target[:got], self._rest = self._rest[:got], self._rest[got:]
-            return got
-        if got := await self._source(target):
-            return got
-        raise S3Error("IncompleteBody", _CUT_OFF)
+            count = min(len(self._rest), len(target))
+            target[:count], self._rest = self._rest[:count], self._rest[count:]
+            return count
+        if count := await self._source(target):
+            return count
+        raise S3Error("IncompleteBody", _INCOMPLETE)
 
-    async def _line(self, *, may_end: bool = False) -> str:
-        """Up to the next line end, without it."""
+    async def _read_line(self, *, may_end: bool = False) -> str:
+        """Read one line, and return it without its line ending."""
         line = b""
         while len(line) < MAX_LINE_BYTES:
             if not self._rest:
-                got = await self._source(self._block)
-                if not got and may_end:
+                count = await self._source(self._block)
+                if not count and may_end:
                     return line.decode("latin-1").strip()
-                if not got:
-                    raise S3Error("IncompleteBody", _CUT_OFF)
-                self._rest = self._block[:got]
+                if not count:
+                    raise S3Error("IncompleteBody", _INCOMPLETE)
+                self._rest = self._block[:count]
             piece = bytes(self._rest[:MAX_LINE_BYTES])
             end = piece.find(b"\n") + 1
             line += piece[:end] if end else piece

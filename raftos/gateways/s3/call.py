@@ -1,7 +1,7 @@
-"""One request of S3 that has shown who asks, and the file space as it may use it.
+"""An authenticated S3 request, and its access to the file store.
 
-A bucket is a folder at the top, and a key the path from there on. Every command and query goes through the
-member's one check, under the identity behind the access key.
+A bucket is a top-level folder, and a key is the path below it. The member authorizes every command and query
+under the identity that owns the access key.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Value = TypeVar("Value")
 KEPT = (
     "content-type", "cache-control", "content-disposition", "content-encoding", "content-language", "expires",
 )  # fmt: skip
-"""Headers that come back as they were given, beside those of the user."""
+"""Standard headers that are stored with an object and returned unchanged, like user metadata."""
 FOLDER_TYPE = "application/x-directory"
 EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
 META = "x-amz-meta-"
@@ -36,7 +36,7 @@ MAX_META_BYTES = 2 * 1024
 
 
 class Space:
-    """The file space, for calls."""
+    """The member and the file store that S3 requests operate on."""
 
     def __init__(self, member: Member, contents: Files) -> None:
         self.member = member
@@ -44,7 +44,7 @@ class Space:
 
 
 class Call:
-    """`bucket` and `key` are empty where the address names none."""
+    """One authenticated S3 request. `bucket` and `key` are empty if the URL does not name them."""
 
     def __init__(
         self, space: Space, request: Request, parameters: Mapping[str, str], claim: Claim, signing_key: bytes
@@ -66,7 +66,7 @@ class Call:
         return path_of(self.bucket, self.key)
 
     def header(self, name: str) -> str | None:
-        """A header as text: UTF-8 where it is, as clients send names of files so."""
+        """Return a header decoded as UTF-8, which clients use for file names, or else as Latin-1."""
         value = self.request.headers.get(name.encode())
         if value is None:
             return None
@@ -76,13 +76,13 @@ class Call:
             return value.decode("latin-1")
 
     def allow(self, name: str) -> None:
-        """Check a write to this call's object before its body is read. Raises Denied."""
+        """Authorize a write to this request's object, before its body is read. Raises Denied."""
         self.space.member.allow(self.who, name)
         if self.key:
             self.who.grants.require("write", "files", self.path)
 
     async def ask(self, query: Query) -> Any:
-        """The answer of the cluster as it is now. Raises RaftosError."""
+        """Run a linearizable query as the client. Raises RaftosError."""
         member = self.space.member
         deadline = time.monotonic() + member.config.request_timeout_ms / 1000
         [found] = await member.query(self.who, [query], "linearizable", deadline)
@@ -91,11 +91,11 @@ class Call:
         return found
 
     async def do(self, command: Command, answer: type[Value]) -> Value:
-        """Agree on a command, and know what became of it. Raises RaftosError."""
+        """Commit a command as the client, and return its result. Raises RaftosError."""
         return await self.files.uploads.submit(self.who, command, answer)
 
     async def require_bucket(self, bucket: str = "") -> None:
-        """Raises S3Error where there is none. A look at this member's own state is enough if it is there."""
+        """Raise S3Error if the bucket does not exist. Only a miss in the local state needs a quorum read."""
         query = files.Stat(path_of(bucket or self.bucket, ""))
         self.space.member.allow(self.who, "files.stat")
         require_visible(self.who, query.path)
@@ -110,7 +110,7 @@ class Call:
             raise S3Error("NoSuchBucket", f"there is no bucket {bucket or self.bucket}", 404)
 
     async def open(self, bucket: str = "", key: str = "") -> files.Opened:
-        """The object of this call, or another one. Raises S3Error."""
+        """Open this request's object, or the one named by `bucket` and `key`. Raises S3Error."""
         bucket, key = bucket or self.bucket, key or self.key
         if key.endswith("/"):
             return await self._open_folder(bucket, key)
@@ -123,7 +123,7 @@ class Call:
         return opened
 
     async def _open_folder(self, bucket: str, key: str) -> files.Opened:
-        """A folder that was created explicitly, as an empty object of version 0."""
+        """Present an explicitly created folder as an empty object of version 0."""
         await self.require_bucket(bucket)
         found = (await self.ask(files.Walk(f"/{bucket}", prefix=key, limit=1))).items
         if not found or found[0].name != key:
@@ -152,10 +152,10 @@ class Call:
                 return found
 
     def described(self) -> dict[str, str]:
-        """The headers to keep with an object. Raises S3Error."""
+        """Return the request's headers that are stored with the object. Raises S3Error."""
         found = {name: value for name in KEPT if (value := self.header(name)) is not None}
         if "content-encoding" in found:
-            # How the body travels is not how it is kept.
+            # `aws-chunked` describes the transfer, not the stored object.
             codings = [each.strip() for each in found.pop("content-encoding").split(",")]
             if kept := ", ".join(each for each in codings if each and each != "aws-chunked"):
                 found["content-encoding"] = kept
@@ -166,15 +166,16 @@ class Call:
         return found | meta
 
     def refuse_what_is_not_there(self) -> None:
-        """Raises S3Error for headers that ask for more than there is, rather than leave it out in silence."""
+        """Raise S3Error if a header requests an unsupported feature, rather than ignoring it silently."""
         for name in (header.decode("latin-1") for header in self.request.headers):
-            if name.startswith(_ABSENT) and name != "x-amz-tagging-directive":  # There are none to copy.
+            # Harmless: there are no tags to copy.
+            if name.startswith(_UNSUPPORTED_HEADERS) and name != "x-amz-tagging-directive":
                 raise S3Error("NotImplemented", f"{name} requests an unsupported feature", 501)
         if self.header("x-amz-storage-class") not in {None, "STANDARD"}:
             raise S3Error("InvalidStorageClass", "only the storage class STANDARD is supported")
 
 
-_ABSENT = (
+_UNSUPPORTED_HEADERS = (
     "x-amz-server-side-encryption", "x-amz-object-lock", "x-amz-tagging", "x-amz-website", "x-amz-grant",
     "x-amz-write-offset", "x-amz-copy-source-server-side", "x-amz-if-match",
 )  # fmt: skip
@@ -185,12 +186,12 @@ def path_of(bucket: str, key: str) -> str:
 
 
 def etag_of(headers: Mapping[str, str], sha256: str) -> str:
-    """The ETag of an object. One that did not come by S3 has no MD5, and its ETag looks like none."""
+    """Return an object's ETag. Files not written through S3 have no MD5, and get a multipart-style ETag."""
     return headers.get("etag") or f"{sha256[:32]}-1"
 
 
 def names(condition: str, etag: str) -> bool:
-    """Whether a list of ETags has this one, or means any; the quotes may be missing."""
+    """Whether a comma-separated list of ETags, quoted or not, contains `etag` or `*`."""
     return any(each.strip().strip('"') in {"*", etag} for each in condition.split(","))
 
 
@@ -199,12 +200,12 @@ def document(root: str, children: list[Element], headers: str = "", status: int 
 
 
 def told(value: str) -> str:
-    """The value of a header, as bytes of UTF-8. Raises S3Error if it would end its line."""
+    """Encode a header value as UTF-8 bytes in a Latin-1 string. Raises S3Error for CR, LF or NUL."""
     if "\r" in value or "\n" in value or "\0" in value:
         raise S3Error("InvalidArgument", "a header cannot contain line breaks")
     return value.encode().decode("latin-1")
 
 
 def lines(headers: Mapping[str, str]) -> str:
-    """Lines of a head. Raises S3Error."""
+    """Format response headers as CRLF-terminated lines. Raises S3Error."""
     return "".join(f"{name}: {told(value)}\r\n" for name, value in headers.items())

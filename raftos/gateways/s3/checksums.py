@@ -1,8 +1,8 @@
-"""The checksums of S3: what clients send, what a file or a part has, and what parts have together.
+"""S3 checksums of objects and parts.
 
-Of a file in parts there are two kinds: the checksum of all parts' checksums, with their number (`COMPOSITE`),
-or that of the whole, which follows from those of the parts without reading them again (`FULL_OBJECT`). Only
-CRCs have the second.
+A multipart object has one of two checksum types: a checksum of its parts' checksums, followed by their count
+(`COMPOSITE`), or a checksum of the whole object, combined from the parts' without rereading them
+(`FULL_OBJECT`). Only CRCs support the second.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class _Crc:
 
 
 def _model(name: str) -> Any:
-    import anycrc  # Only who sends these needs it.
+    import anycrc  # Imported lazily: few clients use these CRCs.
 
     return anycrc.Model(_MODELS[name])
 
@@ -59,7 +59,7 @@ def begin(name: str) -> Digest:
 
 
 def shown(name: str, digest: bytes) -> dict[str, str]:
-    """A checksum of something whole, as headers."""
+    """Format a full-object checksum as S3 headers."""
     return {PREFIX + name: b64encode(digest).decode(), TYPE: FULL}
 
 
@@ -72,7 +72,7 @@ def elements(headers: Mapping[str, str], *, with_type: bool = True) -> list[Elem
 
 
 def wanted(headers: Mapping[str, str]) -> tuple[str, str] | None:
-    """The checksum that a client says its body has: its name, and the value. Raises S3Error."""
+    """Return the algorithm and value of the checksum in a request's headers, or None. Raises S3Error."""
     found = [
         (name.removeprefix(PREFIX), value)
         for name, value in headers.items()
@@ -86,7 +86,10 @@ def wanted(headers: Mapping[str, str]) -> tuple[str, str] | None:
 
 
 def agreed(headers: Mapping[str, str]) -> dict[str, str]:
-    """The beginning of a file in parts: the algorithm and the type, as headers. Raises S3Error."""
+    """Validate a new multipart upload's checksum algorithm and type, and return them as headers.
+
+    Raises S3Error.
+    """
     name = headers.get(ALGORITHM, "").lower()
     if not name:
         return {}
@@ -103,7 +106,7 @@ def agreed(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def together(begun: Mapping[str, str], parts: Sequence[tuple[int, Mapping[str, str]]]) -> dict[str, str]:
-    """The checksum of a file of parts, each with its size and headers; empty if a part has none."""
+    """Combine the checksums of parts, given as (size, headers); empty if any part has no checksum."""
     name = begun.get(ALGORITHM, "").lower()
     values = [headers.get(PREFIX + name, "") for _, headers in parts]
     if not name or not all(values):

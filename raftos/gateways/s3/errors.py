@@ -1,4 +1,4 @@
-"""The errors of S3: a code that programs compare, its status in HTTP, and a sentence."""
+"""S3 errors: a code that clients match on, an HTTP status and a message."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from raftos.gateways.s3.xml import XML, render
 
 
 class S3Error(RaftosError):
-    """An error as S3 names it."""
+    """An error with its S3 error code and HTTP status."""
 
     def __init__(self, s3_code: str, message: str, status: int = 400) -> None:
         super().__init__(message)
@@ -31,7 +31,7 @@ class S3Error(RaftosError):
 
 
 def not_there(what: str) -> S3Error:
-    """Say that this part of S3 is not spoken here."""
+    """Build the 501 error for an S3 feature that is not supported."""
     return S3Error("NotImplemented", f"{what}; the S3 guide lists the differences", 501)
 
 
@@ -39,7 +39,7 @@ def precondition(message: str) -> S3Error:
     return S3Error("PreconditionFailed", message, 412)
 
 
-# The first kind that fits counts.
+# Error class, S3 code and HTTP status. The first match wins.
 _KINDS: Final = (
     (TooLarge, "KeyTooLongError", 400),
     (InvalidInput, "InvalidArgument", 400),
@@ -55,7 +55,7 @@ _KINDS: Final = (
 
 
 def s3_error(error: RaftosError) -> S3Error:
-    """Any error of the cluster as S3 has it."""
+    """Convert any raftos error to an S3 error."""
     if isinstance(error, S3Error):
         return error
     for kind, code, status in _KINDS:
@@ -65,7 +65,7 @@ def s3_error(error: RaftosError) -> S3Error:
 
 
 def refusal(error: RaftosError, resource: str, request_id: str) -> Response:
-    found = s3_error(error)
-    told = ("Code", found.s3_code), ("Message", found.message), ("Resource", resource)
-    body = render("Error", [*told, ("RequestId", request_id)], is_error=True)
-    return Response(found.status, body, XML, retry_header(error))
+    converted = s3_error(error)
+    fields = ("Code", converted.s3_code), ("Message", converted.message), ("Resource", resource)
+    body = render("Error", [*fields, ("RequestId", request_id)], is_error=True)
+    return Response(converted.status, body, XML, retry_header(error))

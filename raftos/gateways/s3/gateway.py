@@ -1,8 +1,8 @@
-"""S3 on the port of the API: its requests are known by their signature, so it takes no path from anybody.
+"""The S3 gateway. It shares the API's port and reserves no paths: a signature marks a request as S3.
 
-    request -> signature (sigv4.py) -> who asks -> what is asked for -> the file space, by way of the member
+    request -> signature (sigv4.py) -> identity -> operation -> the file store, through the member
 
-Every member answers alike. What is not there is refused with the status 501, not left out in silence.
+Any member serves any request. Unsupported features are rejected with status 501, never ignored silently.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _log = structlog.get_logger(__name__)
 
 
 async def create_bucket(call: Call) -> Response:
-    """A bucket keeps nothing of what is deleted or replaced, as programs for S3 expect."""
+    """CreateBucket. The bucket retains no deleted or overwritten objects, as S3 clients expect."""
     call.allow("files.mkdir")
     if (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true":
         raise not_there("objects cannot be locked")
@@ -51,7 +51,7 @@ async def create_bucket(call: Call) -> Response:
         raise S3Error(
             "InvalidBucketName", "a bucket name must have 3 to 63 lowercase letters, digits, dots and hyphens"
         )
-    if call.request.intake is not None:  # It may name a region; any will do.
+    if call.request.intake is not None:  # Discard the body: it may name a region, and any is accepted.
         await call.request.intake.fill(memoryview(bytearray(MAX_DOCUMENT_BYTES)))
     try:
         await call.do(files.Mkdir(f"/{call.bucket}", keep_ms=0), files.Status)
@@ -63,7 +63,7 @@ async def create_bucket(call: Call) -> Response:
 async def delete_bucket(call: Call) -> Response:
     call.allow("files.remove")
     await call.require_bucket()
-    # Listed first, so that those of a new bucket with this name are left alone.
+    # List the uploads before deleting, so that those of a re-created bucket are not aborted.
     uploads = [each.upload async for each in uploads_in(call)]
     try:
         await call.do(files.Remove(f"/{call.bucket}"), files.Removed)
@@ -83,13 +83,13 @@ async def head_bucket(call: Call) -> Response:
 
 
 async def locate(call: Call) -> Response:
-    """GetBucketLocation: empty stands for the first region."""
+    """GetBucketLocation: the empty result means us-east-1."""
     await call.require_bucket()
     return document("LocationConstraint", [])
 
 
 async def show_versioning(call: Call) -> Response:
-    """GetBucketVersioning: it was never enabled."""
+    """GetBucketVersioning: reports that versioning was never enabled."""
     await call.require_bucket()
     return document("VersioningConfiguration", [])
 
@@ -121,7 +121,7 @@ OBJECT: Final[Mapping[tuple[str, str], Handler]] = {
     ("DELETE", "uploadId"): multipart.abort,
     ("GET", "uploadId"): multipart.parts,
 }
-"""By method and the part of a bucket or an object that the address names."""
+"""Handlers of object requests, by HTTP method and S3 subresource."""
 
 PARTS: Final = frozenset({
     "abac", "accelerate", "acl", "analytics", "annotation", "attributes", "cors", "default-storage-class",
@@ -132,7 +132,7 @@ PARTS: Final = frozenset({
     "restore", "retention", "select", "session", "tagging", "torrent", "uploadId", "uploads", "versioning",
     "versions", "website",
 })  # fmt: skip
-"""All that S3 has, so that a request for what is not there is never taken for another one."""
+"""Every S3 subresource, so that an unsupported request is never mistaken for a plain one."""
 
 UNSET: Final = {
     "cors": "NoSuchCORSConfiguration",
@@ -143,11 +143,11 @@ UNSET: Final = {
     "tagging": "NoSuchTagSet",
     "website": "NoSuchWebsiteConfiguration",
 }
-"""Settings that a bucket never has: programs that ask for it go on when they hear so."""
+"""Bucket settings that are never configured, with the 404 codes that let clients carry on without them."""
 
 
 class Gateway:
-    """Answers the requests that are S3's."""
+    """Authenticates and serves S3 requests."""
 
     def __init__(self, member: Member, contents: Files, refusals: AuthThrottle) -> None:
         self._member = member
@@ -158,19 +158,19 @@ class Gateway:
         return sigv4.is_signed(request)
 
     async def answer(self, request: Request) -> Response:
-        """Answer one request, and never raise."""
+        """Serve one S3 request. Never raises."""
         request_id = secrets.token_hex(8).upper()
         try:
-            answer = await self._answer(request)
+            response = await self._answer(request)
         except RaftosError as error:
             if isinstance(error, Denied):
                 self._refusals.note("permission", request.remote, error.message)
-            answer = refusal(error, request.path, request_id)
-        except Exception as error:  # noqa: BLE001 - a bug of ours must not take the connection with it
-            _log.exception("a request to S3 ended in a bug", path=request.path)
-            answer = refusal(Fault(f"a bug in raftos: {type(error).__name__}"), request.path, request_id)
-        answer.headers += f"x-amz-request-id: {request_id}\r\n"
-        return answer
+            response = refusal(error, request.path, request_id)
+        except Exception as error:  # noqa: BLE001 - a bug must not break the connection
+            _log.exception("internal error while serving an S3 request", path=request.path)
+            response = refusal(Fault(f"a bug in raftos: {type(error).__name__}"), request.path, request_id)
+        response.headers += f"x-amz-request-id: {request_id}\r\n"
+        return response
 
     async def _answer(self, request: Request) -> Response:
         if request.method == "OPTIONS":
@@ -205,16 +205,16 @@ def _sha256(body: bytes) -> str:
 
 
 def _handler_of(call: Call) -> Handler:
-    """Raises S3Error for what is not there."""
+    """Return the handler for a request. Raises S3Error if the operation is not supported."""
     method = call.request.method
-    part = next((name for name in call.parameters if name in PARTS), "")
-    wanted = part
+    subresource = next((name for name in call.parameters if name in PARTS), "")
+    operation = subresource
     if method == "PUT" and call.key and call.header("x-amz-copy-source") is not None:
-        wanted = f"{part} copy".strip()
+        operation = f"{subresource} copy".strip()
     table = OBJECT if call.key else BUCKET if call.bucket else SERVICE
-    handler = table.get((method, wanted))
+    handler = table.get((method, operation))
     if handler is not None:
         return handler
-    if method == "GET" and part in UNSET:
-        return partial(_report_unset, UNSET[part])
-    raise not_there(f"{method} of {part or 'this'} is not supported")
+    if method == "GET" and subresource in UNSET:
+        return partial(_report_unset, UNSET[subresource])
+    raise not_there(f"{method} of {subresource or 'this'} is not supported")

@@ -1,6 +1,6 @@
 """S3 reads: whole objects, ranges, parts and headers.
 
-Contents come from anybody, and go out from the origin that the API has: so a page among them runs no script.
+Objects are untrusted but are served from the API's origin, so they are sandboxed and cannot run scripts.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ OCTETS = "binary/octet-stream"
 
 
 async def read(call: Call) -> Response:
-    """GET and HEAD of an object."""
+    """GetObject and HeadObject."""
     if call.parameters.get("versionId", "null") != "null":
         raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
     opened = await call.open()
@@ -37,82 +37,89 @@ async def read(call: Call) -> Response:
     }
     if not check_conditions(call, etag, opened.modified_ms):
         return Response(304, b"", OCTETS, lines(headers), no_store=False)
-    status, start, stop, of_part = await _chosen(call, opened, headers)
-    kept = {name: value for name, value in opened.headers.items() if name in KEPT or name.startswith(META)}
-    kept |= _overridden(call)
-    kind = kept.pop("content-type", OCTETS)
+    status, start, stop, of_part = await _select_range(call, opened, headers)
+    stored = {name: value for name, value in opened.headers.items() if name in KEPT or name.startswith(META)}
+    stored |= _header_overrides(call)
+    kind = stored.pop("content-type", OCTETS)
     if (call.header("x-amz-checksum-mode") or "").upper() == "ENABLED" and (
         of_part or stop - start == opened.size_bytes
     ):
-        # The checksum of a part is told with the type that the whole has.
-        kept |= _checksum(opened.headers) and _checksum(
+        # A part's checksum is reported with the checksum type of the whole object.
+        stored |= _checksum(opened.headers) and _checksum(
             {**opened.headers, **(of_part or {}), **_type(opened)}
         )
-    kind, shown = told(kind), lines(headers | kept)
-    response = StreamAnswer(status, b"", kind, shown, no_store=False, run=no_body, size_bytes=stop - start)
+    kind, header_text = told(kind), lines(headers | stored)
+    response = StreamAnswer(
+        status, b"", kind, header_text, no_store=False, run=no_body, size_bytes=stop - start
+    )
     if call.request.method == "HEAD":
         return response
     if (content := call.files.downloads.peek(opened)) is not None:
-        return Response(status, content[start:stop], kind, shown, no_store=False)
+        return Response(status, content[start:stop], kind, header_text, no_store=False)
     return with_body(response, await call.files.downloads.begin(opened, start, stop), opened.path)
 
 
 def check_conditions(call: Call, etag: str, modified_ms: int, prefix: str = "") -> bool:
-    """Whether an object is to be sent: False if the client has it. Raises S3Error (RFC 9110, 13.2.2)."""
-    if (wanted := call.header(f"{prefix}if-match")) is not None:
-        if not names(wanted, etag):
+    """Evaluate conditional headers (RFC 9110, 13.2.2). Return False if the client's copy is current.
+
+    Raises S3Error if a precondition fails.
+    """
+    if (requested := call.header(f"{prefix}if-match")) is not None:
+        if not names(requested, etag):
             raise precondition(f"the object has the ETag {etag} now")
-    elif (since := _moment(call.header(f"{prefix}if-unmodified-since"))) and modified_ms // 1000 > since:
+    elif (
+        since := _parse_http_date(call.header(f"{prefix}if-unmodified-since"))
+    ) and modified_ms // 1000 > since:
         raise precondition("the object was modified after the given time")
     if (known := call.header(f"{prefix}if-none-match")) is not None:
         return not names(known, etag)
-    since = _moment(call.header(f"{prefix}if-modified-since"))
+    since = _parse_http_date(call.header(f"{prefix}if-modified-since"))
     return since is None or since > time.time() or modified_ms // 1000 > since
 
 
-def _moment(text: str | None) -> float | None:
-    """A time in seconds since 1970; what is none counts as not given."""
+def _parse_http_date(text: str | None) -> float | None:
+    """Parse an HTTP date into Unix seconds. Return None if it is missing or invalid."""
     try:
         return parsedate_to_datetime(text).timestamp() if text else None
     except ValueError:
         return None
 
 
-async def _chosen(
+async def _select_range(
     call: Call, opened: files.Opened, headers: dict[str, str]
 ) -> tuple[int, int, int, Mapping[str, str] | None]:
-    """The status, the first byte, the one after the last, and the headers of the part if it is one."""
+    """Select the bytes to send: return the status, start, exclusive end, and a requested part's headers."""
     size_bytes = opened.size_bytes
     if "partNumber" in call.parameters:
         start, stop, number = _part_at(call.parameters["partNumber"], opened, headers)
-        kept = await _part_headers(call, opened, number) if number else None
-        _tell_range(headers, start, stop, size_bytes)
-        return 206 if size_bytes else 200, start, stop, kept
-    if (wanted := call.header("range")) is None or (found := span(wanted, size_bytes)) is None:
+        stored = await _part_headers(call, opened, number) if number else None
+        _set_content_range(headers, start, stop, size_bytes)
+        return 206 if size_bytes else 200, start, stop, stored
+    if (requested := call.header("range")) is None or (found := span(requested, size_bytes)) is None:
         return 200, 0, size_bytes, None
     if (unchanged := call.header("if-range")) is not None and not names(
         unchanged, headers["ETag"].strip('"')
     ):
         return 200, 0, size_bytes, None
-    _tell_range(headers, *found, size_bytes)
+    _set_content_range(headers, *found, size_bytes)
     return 206, *found, None
 
 
 async def _part_headers(call: Call, opened: files.Opened, place: int) -> Mapping[str, str] | None:
-    """The headers of a part by its place: its number is that or a higher one, as some may be left out."""
+    """Return the headers of the part at position `place`, from 1. Gaps may make its part number higher."""
     content = [*dict.fromkeys(each.content for each in opened.segments)][place - 1]
-    kept = await call.files.groups.ask(files.Parts(opened.content, limit=MAX_ROWS, after=place - 1))
-    return next((each.headers for each in kept.items if each.content == content), None)
+    stored = await call.files.groups.ask(files.Parts(opened.content, limit=MAX_ROWS, after=place - 1))
+    return next((each.headers for each in stored.items if each.content == content), None)
 
 
-def _tell_range(headers: dict[str, str], start: int, stop: int, size_bytes: int) -> None:
+def _set_content_range(headers: dict[str, str], start: int, stop: int, size_bytes: int) -> None:
     if size_bytes:
         headers["Content-Range"] = f"bytes {start}-{stop - 1}/{size_bytes}"
 
 
-def span(wanted: str, size_bytes: int) -> tuple[int, int] | None:
-    """One range of bytes; None for several and for other units. Raises S3Error where there are none."""
-    if (found := parse_range(wanted, size_bytes)) is None:
+def span(requested: str, size_bytes: int) -> tuple[int, int] | None:
+    """Parse a single byte range; None for several ranges or other units. Raises S3Error if unsatisfiable."""
+    if (found := parse_range(requested, size_bytes)) is None:
         return None
     start, stop = found
     if start >= stop:
@@ -121,7 +128,7 @@ def span(wanted: str, size_bytes: int) -> tuple[int, int] | None:
 
 
 def parts_in(opened: files.Opened) -> list[int]:
-    """The sizes of the parts that an object came in; none if it came as a whole."""
+    """Return the sizes of a multipart object's parts; empty for an object uploaded in one piece."""
     if "parts" not in opened.headers:
         return []
     return [
@@ -131,7 +138,7 @@ def parts_in(opened: files.Opened) -> list[int]:
 
 
 def _part_at(text: str, opened: files.Opened, headers: dict[str, str]) -> tuple[int, int, int]:
-    """Where a part begins and ends, and its place among them; 0 for an object that has none."""
+    """Return the start, end and position of the requested part. The position is 0 if there are no parts."""
     sizes = parts_in(opened)
     number = int(text) if text.isdecimal() else 0
     if not 1 <= number <= (len(sizes) or 1):
@@ -151,27 +158,27 @@ def _type(opened: files.Opened) -> dict[str, str]:
     return {checksums.TYPE: opened.headers[checksums.TYPE]}
 
 
-def _overridden(call: Call) -> dict[str, str]:
-    """Headers that the address itself asks for, as links for browsers do."""
-    wanted = {name: call.parameters.get(f"response-{name}") for name in KEPT}
-    return {name: value for name, value in wanted.items() if value is not None}
+def _header_overrides(call: Call) -> dict[str, str]:
+    """Return the header overrides from `response-*` query parameters, which presigned links use."""
+    requested = {name: call.parameters.get(f"response-{name}") for name in KEPT}
+    return {name: value for name, value in requested.items() if value is not None}
 
 
 async def attributes(call: Call) -> Response:
-    """GetObjectAttributes: those that are asked for."""
+    """GetObjectAttributes: return the requested attributes."""
     opened = await call.open()
-    wanted = {each.strip() for each in (call.header("x-amz-object-attributes") or "").split(",")}
+    requested = {each.strip() for each in (call.header("x-amz-object-attributes") or "").split(",")}
     found: list[Element] = []
-    if "ETag" in wanted:
+    if "ETag" in requested:
         found.append(("ETag", etag_of(opened.headers, opened.sha256)))
-    if "Checksum" in wanted and (known := checksums.elements(opened.headers)):
+    if "Checksum" in requested and (known := checksums.elements(opened.headers)):
         found.append(("Checksum", known))
-    if "ObjectParts" in wanted and (sizes := parts_in(opened)):
+    if "ObjectParts" in requested and (sizes := parts_in(opened)):
         page = await _part_page(call, opened) if _checksum(opened.headers) else []
         found.append(("ObjectParts", [("PartsCount", len(sizes)), *page]))
-    if "StorageClass" in wanted:
+    if "StorageClass" in requested:
         found.append(("StorageClass", "STANDARD"))
-    if "ObjectSize" in wanted:
+    if "ObjectSize" in requested:
         found.append(("ObjectSize", opened.size_bytes))
     modified = formatdate(opened.modified_ms // 1000, usegmt=True)
     return document("GetObjectAttributesResponse", found, lines({"Last-Modified": modified}))
@@ -197,6 +204,6 @@ async def _part_page(call: Call, opened: files.Opened) -> list[Element]:
 
 
 async def tags(call: Call) -> Response:
-    """GetObjectTagging: there are none."""
+    """GetObjectTagging: tags are not supported, so the tag set is always empty."""
     await call.open()
     return document("Tagging", [("TagSet", [])])

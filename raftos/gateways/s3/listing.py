@@ -1,7 +1,7 @@
-"""Lists of keys, of their one version each, and of buckets.
+"""S3 listings of objects, object versions and buckets.
 
-A list with the delimiter `/`, or with none, is a page of the cluster's own walk. Others are grouped here:
-once a group is found, the walk goes on after all that could be in it.
+A listing with the delimiter `/`, or with none, is one page of the `files.Walk` query. For other delimiters,
+keys are grouped here: after finding a common prefix, the walk skips all keys that share it.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from raftos.gateways.s3.xml import Element
 from raftos.state.domains import files
 
 MOST_KEYS = 1_000
-_LAST = "\U0010ffff"
-"""After every character that a key may have."""
+_MAX_CHAR = "\U0010ffff"
+"""The highest code point, which sorts after any other character of a key."""
 
 
 class Page(NamedTuple):
-    """Keys and groups of one list; `next` is the last of either, if others follow."""
+    """One page of keys and common prefixes. `next` is the last of them if more follow, or else empty."""
 
     keys: list[files.Found]
     groups: list[str]
@@ -33,7 +33,7 @@ class Page(NamedTuple):
 
 
 def moment(time_ms: int) -> str:
-    """A time as documents have it: in whole seconds, so that it equals the Last-Modified header."""
+    """Format a time for S3's XML, in whole seconds so that it equals the Last-Modified header."""
     return f"{_second_of(time_ms // 1000)}.000Z"
 
 
@@ -43,7 +43,7 @@ def _second_of(time_s: int) -> str:
 
 
 class _Listing:
-    """The common side of all lists: prefix, delimiter, size of the page, and how names are written."""
+    """What all object listings share: prefix, delimiter, page size and key encoding."""
 
     def __init__(self, call: Call) -> None:
         self.call = call
@@ -56,14 +56,14 @@ class _Listing:
         return encoded(self.call, text)
 
     async def page(self, after: str) -> Page:
-        """Raises S3Error without the bucket."""
+        """Return the page that follows the key `after`. Raises S3Error if the bucket does not exist."""
         try:
             if not self.limit:
                 await self.call.require_bucket()
                 return Page([], [], "")
             if self.delimiter in {"", "/"}:
-                return await self._walked(after)
-            return await self._grouped(after)
+                return await self._page_by_walk(after)
+            return await self._page_by_grouping(after)
         except NotFound:
             raise S3Error("NoSuchBucket", f"there is no bucket {self.call.bucket}", 404) from None
 
@@ -73,7 +73,7 @@ class _Listing:
         assert isinstance(found, files.FoundFiles)
         return found
 
-    async def _walked(self, after: str) -> Page:
+    async def _page_by_walk(self, after: str) -> Page:
         found = await self._walk(after, self.limit, deep=not self.delimiter)
         is_group = [
             bool(self.delimiter) and each.name[len(self.prefix) :].endswith("/") for each in found.items
@@ -84,7 +84,7 @@ class _Listing:
             found.items[-1].name if found.more else "",
         )
 
-    async def _grouped(self, after: str) -> Page:
+    async def _page_by_grouping(self, after: str) -> Page:
         keys: list[files.Found] = []
         groups: list[str] = []
         last, begun = "", after
@@ -92,13 +92,13 @@ class _Listing:
             found = await self._walk(after, MOST_KEYS)
             for each in found.items:
                 if each.name <= after:
-                    continue  # It belongs to the group that was found last.
+                    continue  # The key falls under the previous common prefix.
                 after, at = each.name, each.name.find(self.delimiter, len(self.prefix))
                 group = each.name[: at + len(self.delimiter)] if at >= 0 else ""
                 if group:
-                    after = group + _LAST
+                    after = group + _MAX_CHAR
                     if group <= begun:
-                        continue  # The page before ended with it.
+                        continue  # The previous page already returned this common prefix.
                 if len(keys) + len(groups) == self.limit:
                     return Page(keys, groups, last)
                 last = group or each.name
@@ -110,7 +110,7 @@ class _Listing:
                 return Page(keys, groups, "")
 
     def elements(self, page: Page, *, plain_prefix: bool = False) -> list[Element]:
-        """The elements that every answer has, but for the keys."""
+        """Return the XML elements common to all listing responses, without the objects."""
         found: list[Element] = [
             ("Name", self.call.bucket),
             ("Prefix", self.prefix if plain_prefix else self.name(self.prefix)),
@@ -142,12 +142,12 @@ def encoded(call: Call, key: str) -> str:
 
 
 def owner(call: Call) -> Element:
-    """Whoever asks: there is no other owner than the cluster."""
+    """Return an Owner element that names the caller, since objects have no individual owners."""
     return "Owner", [("ID", call.who.name), ("DisplayName", call.who.name)]
 
 
 def number_in(call: Call, name: str, most: int) -> int:
-    """A parameter that says how many; `most` without it. Raises S3Error."""
+    """Parse a numeric query parameter, with `most` as its default and its cap. Raises S3Error."""
     return bounded(name, call.parameters.get(name) or str(most), most)
 
 
@@ -159,12 +159,12 @@ def bounded(name: str, text: str, most: int) -> int:
 
 
 async def objects(call: Call) -> Response:
-    """ListObjects, and its second version."""
+    """ListObjects and ListObjectsV2."""
     if call.parameters.get("list-type") == "2":
-        return await _second(call)
+        return await _objects_v2(call)
     listing, marker = _Listing(call), call.parameters.get("marker", "")
     page = await listing.page(marker)
-    # Clients decode the prefix of the other lists, and not of this one.
+    # Clients URL-decode the prefix in the other listings, but not in ListObjects version 1.
     found = [*listing.elements(page, plain_prefix=True), ("Marker", listing.name(marker))]
     if page.next:
         found.append(("NextMarker", listing.name(page.next)))
@@ -172,7 +172,7 @@ async def objects(call: Call) -> Response:
     return document("ListBucketResult", found)
 
 
-async def _second(call: Call) -> Response:
+async def _objects_v2(call: Call) -> Response:
     listing, parameters = _Listing(call), call.parameters
     token, start = parameters.get("continuation-token"), parameters.get("start-after", "")
     page = await listing.page(_read_token(call, token) if token else start)
@@ -193,7 +193,7 @@ def _token(call: Call, name: str) -> str:
 
 
 def _read_token(call: Call, token: str) -> str:
-    """The name after which to go on. Raises S3Error for a token of another list."""
+    """Decode a continuation token into the key to resume after. Raises S3Error if it is not this bucket's."""
     try:
         bucket, _, name = urlsafe_b64decode(token).decode().partition("/")
     except ValueError:
@@ -204,7 +204,7 @@ def _read_token(call: Call, token: str) -> str:
 
 
 async def versions(call: Call) -> Response:
-    """ListObjectVersions: each object has one, `null`."""
+    """ListObjectVersions: each object has a single version, `null`."""
     listing, marker = _Listing(call), call.parameters.get("key-marker", "")
     page = await listing.page(marker)
     found = [*listing.elements(page), ("KeyMarker", listing.name(marker)), ("VersionIdMarker", "")]
@@ -222,7 +222,7 @@ async def buckets(call: Call) -> Response:
     after, found, more = token, list[files.Found](), True
     while more and len(found) <= limit:
         page = await call.ask(files.Walk("/", prefix, after, deep=False))
-        # Files at the top belong to no bucket.
+        # Top-level files are not buckets.
         found += [each for each in page.items if each.name.endswith("/")]
         after, more = page.items[-1].name if page.items else "", page.more
     shown: list[Element] = [

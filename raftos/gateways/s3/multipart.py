@@ -1,7 +1,7 @@
-"""Objects that come in parts: each part is an upload of its own, and completing moves no bytes.
+"""S3 multipart uploads. Each part is stored as its own upload, and completion moves no bytes.
 
-The id of an upload is written in hexadecimal digits. The object keeps it, so that a client that did not hear
-the answer can complete once more and hear the same.
+Upload ids are hexadecimal. The finished object records its upload id, so a client that lost the response can
+retry the completion and get the same result.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from raftos.state.command import MAX_ROWS
 from raftos.state.domains import files
 
 LEAST_BYTES = 5 * 1024 * 1024
-"""Of every part but the last."""
+"""Minimum size of every part except the last."""
 
 
 async def create(call: Call) -> Response:
@@ -36,8 +36,10 @@ async def create(call: Call) -> Response:
     call.refuse_what_is_not_there()
     await call.require_bucket()
     files.check_path(call.path, "key")
-    agreed = checksums.agreed({name: call.header(name) or "" for name in _AGREED if call.header(name)})
-    # Uploads are listed by id, and S3 lists the oldest first.
+    agreed = checksums.agreed(
+        {name: call.header(name) or "" for name in _CHECKSUM_OPTIONS if call.header(name)}
+    )
+    # Start the id with a timestamp: uploads are listed in id order, and S3 lists the oldest first.
     began = (time.time_ns() // 1000).to_bytes(7, "big")
     upload = began + os.urandom(files.UPLOAD_BYTES - len(began))
     await call.do(files.Begin(upload, call.path, {**call.described(), **agreed}), files.BegunFile)
@@ -45,26 +47,26 @@ async def create(call: Call) -> Response:
     return document("InitiateMultipartUploadResult", named, lines(agreed))
 
 
-_AGREED = (checksums.ALGORITHM, checksums.TYPE)
+_CHECKSUM_OPTIONS = (checksums.ALGORITHM, checksums.TYPE)
 
 
-def _unknown() -> S3Error:
+def _no_such_upload() -> S3Error:
     return S3Error(
         "NoSuchUpload", "there is no such upload; it was completed, aborted, or is a week old", 404
     )
 
 
-async def _begun(call: Call) -> files.BegunFile:
-    """The upload of a call. Raises S3Error."""
+async def _find_upload(call: Call) -> files.BegunFile:
+    """Look up the multipart upload that the request names. Raises S3Error."""
     try:
         upload = bytes.fromhex(call.parameters["uploadId"])
         if len(upload) != files.UPLOAD_BYTES:
-            raise _unknown()
+            raise _no_such_upload()
         found = await call.ask(files.Begun(upload))
     except (ValueError, NotFound):
-        raise _unknown() from None
+        raise _no_such_upload() from None
     if found.path != call.path:
-        raise _unknown()
+        raise _no_such_upload()
     assert isinstance(found, files.BegunFile)
     return found
 
@@ -76,7 +78,7 @@ def _number(call: Call) -> int:
     return int(text)
 
 
-async def _keep(
+async def _commit_part(
     call: Call, begun: files.BegunFile, stored: Stored, headers: dict[str, str]
 ) -> files.FilePart:
     command = files.Part(
@@ -85,20 +87,20 @@ async def _keep(
     try:
         return await call.do(command, files.FilePart)
     except NotFound:
-        raise _unknown() from None
+        raise _no_such_upload() from None
 
 
 async def upload_part(call: Call) -> Response:
     """UploadPart."""
     call.allow("files.part")
     _number(call)
-    begun = await _begun(call)
+    begun = await _find_upload(call)
     algorithm = begun.headers.get(checksums.ALGORITHM, "")
     body = Body(call.request, call.claim, call.signing_key, call.files.store.run, algorithm)
 
     async def end(stored: Stored) -> files.FilePart:
         body.check(stored)
-        return await _keep(call, begun, stored, {"etag": body.etag, **body.checksum})
+        return await _commit_part(call, begun, stored, {"etag": body.etag, **body.checksum})
 
     await call.files.uploads.take_in(
         call.path, body.size_bytes, body.fill, end, body.look, with_sha256=body.needs_sha256
@@ -107,15 +109,15 @@ async def upload_part(call: Call) -> Response:
 
 
 async def copy_part(call: Call) -> Response:
-    """UploadPartCopy: some bytes of an object, which this member reads and stores."""
+    """UploadPartCopy: read a range of an object through this member, and store it as a part."""
     call.allow("files.part")
     _number(call)
-    begun = await _begun(call)
+    begun = await _find_upload(call)
     source = await source_of(call)
     start, stop = 0, source.size_bytes
-    if (wanted := call.header("x-amz-copy-source-range")) is not None:
-        found = span(wanted, source.size_bytes)
-        last = wanted.rpartition("-")[2]
+    if (requested := call.header("x-amz-copy-source-range")) is not None:
+        found = span(requested, source.size_bytes)
+        last = requested.rpartition("-")[2]
         if found is None or not last.isdecimal() or int(last) >= source.size_bytes:
             raise S3Error(
                 "InvalidRange", f"the copy range is invalid: the object has {source.size_bytes} bytes"
@@ -125,16 +127,16 @@ async def copy_part(call: Call) -> Response:
     name = begun.headers.get(checksums.ALGORITHM, "").lower()
     digest = checksums.begin(name) if name else None
 
-    def look(content: memoryview) -> None:
+    def update_hashes(content: memoryview) -> None:
         md5.update(content)
         if digest is not None:
             digest.update(content)
 
     async def end(stored: Stored) -> files.FilePart:
         known = checksums.shown(name, digest.digest()) if digest else {}
-        return await _keep(call, begun, stored, {"etag": md5.hexdigest(), **known})
+        return await _commit_part(call, begun, stored, {"etag": md5.hexdigest(), **known})
 
-    part = await pour(call, source, start, stop, end, look, with_sha256=False)
+    part = await pour(call, source, start, stop, end, update_hashes, with_sha256=False)
     return document(
         "CopyPartResult",
         [
@@ -146,33 +148,33 @@ async def copy_part(call: Call) -> Response:
 
 
 def _read_list(body: bytes) -> list[dict[str, str]]:
-    """The parts that a client names. Raises S3Error."""
+    """Parse the list of parts in a CompleteMultipartUpload request. Raises S3Error."""
     try:
-        wanted = Document(body, "CompleteMultipartUpload").items
-        numbers = [int(each["PartNumber"]) for each in wanted]
+        requested = Document(body, "CompleteMultipartUpload").items
+        numbers = [int(each["PartNumber"]) for each in requested]
     except (Malformed, KeyError, ValueError) as error:
         raise S3Error("MalformedXML", f"invalid list of parts: {error}") from None
-    if not wanted:
+    if not requested:
         raise S3Error("MalformedXML", "name at least one part")
     if sorted(set(numbers)) != numbers:
         raise S3Error("InvalidPartOrder", "the parts must be in ascending order")
-    return wanted
+    return requested
 
 
 async def complete(call: Call) -> Response:
     """CompleteMultipartUpload."""
     call.allow("files.join")
-    wanted = _read_list(call.request.body)
+    requested = _read_list(call.request.body)
     try:
-        begun = await _begun(call)
+        begun = await _find_upload(call)
     except S3Error:
         return await _completed_before(call)
     await call.require_bucket()
     expected = await expected_version(call)
-    there = await call.parts_of(begun.content)
+    uploaded = await call.parts_of(begun.content)
     parts: list[files.FilePart] = []
-    for each in wanted:
-        part = there.get(int(each["PartNumber"]))
+    for each in requested:
+        part = uploaded.get(int(each["PartNumber"]))
         if part is None or each.get("ETag", "").strip('"') != part.headers["etag"]:
             raise S3Error("InvalidPart", f"part {each['PartNumber']} does not exist with this ETag")
         if any(each.get(name, value) != value for name, value in checksums.elements(part.headers)):
@@ -184,12 +186,14 @@ async def complete(call: Call) -> Response:
     if call.header("x-amz-mp-object-size") not in {None, str(size_bytes)}:
         raise S3Error("InvalidRequest", f"the parts total {size_bytes} bytes, which is not the declared size")
     checksum = checksums.together(begun.headers, [(part.size_bytes, part.headers) for part in parts])
-    said = checksums.wanted({name: call.header(name) or "" for name in _SAID if call.header(name)})
-    if said and checksum.get(checksums.PREFIX + said[0]) != said[1]:
-        raise S3Error("BadDigest", f"the object does not match the declared {said[0]}")
+    declared = checksums.wanted(
+        {name: call.header(name) or "" for name in _CHECKSUM_HEADERS if call.header(name)}
+    )
+    if declared and checksum.get(checksums.PREFIX + declared[0]) != declared[1]:
+        raise S3Error("BadDigest", f"the object does not match the declared {declared[0]}")
     md5s = b"".join(bytes.fromhex(part.headers["etag"]) for part in parts)
     etag = f"{hashlib.md5(md5s, usedforsecurity=False).hexdigest()}-{len(parts)}"
-    kept = {name: value for name, value in begun.headers.items() if name not in _AGREED}
+    kept = {name: value for name, value in begun.headers.items() if name not in _CHECKSUM_OPTIONS}
     headers = {**kept, "etag": etag, "parts": begun.upload.hex(), **checksum}
     command = files.Join(begun.upload, tuple(part.content for part in parts), expected, headers=headers)
     try:
@@ -197,27 +201,27 @@ async def complete(call: Call) -> Response:
     except NotFound:
         return await _completed_before(call)
     except Conflict as error:
-        if await call.parts_of(begun.content) != there:
-            return await complete(call)  # One came again meanwhile, as one does whose answer was lost.
+        if await call.parts_of(begun.content) != uploaded:
+            return await complete(call)  # A client retry has replaced a part in the meantime.
         raise lost(error, with_condition=expected is not None) from None
-    return _completed(call, headers)
+    return _completion_response(call, headers)
 
 
-_SAID = tuple(checksums.PREFIX + name for name in checksums.NAMES)
+_CHECKSUM_HEADERS = tuple(checksums.PREFIX + name for name in checksums.NAMES)
 
 
 async def _completed_before(call: Call) -> Response:
-    """The same answer again, if the object is that of this upload. Raises S3Error."""
+    """Repeat the response to a completion if this upload produced the object. Raises S3Error otherwise."""
     try:
         opened = await call.open()
     except S3Error:
-        raise _unknown() from None
+        raise _no_such_upload() from None
     if opened.headers.get("parts") != call.parameters["uploadId"]:
-        raise _unknown()
-    return _completed(call, opened.headers)
+        raise _no_such_upload()
+    return _completion_response(call, opened.headers)
 
 
-def _completed(call: Call, headers: Mapping[str, str]) -> Response:
+def _completion_response(call: Call, headers: Mapping[str, str]) -> Response:
     found: list[Element] = [
         ("Location", call.request.path),
         ("Bucket", call.bucket),
@@ -231,17 +235,17 @@ def _completed(call: Call, headers: Mapping[str, str]) -> Response:
 async def abort(call: Call) -> Response:
     """AbortMultipartUpload."""
     call.allow("files.abandon")
-    begun = await _begun(call)
+    begun = await _find_upload(call)
     try:
         await call.do(files.Abandon(begun.upload), files.Abandoned)
     except NotFound:
-        raise _unknown() from None
+        raise _no_such_upload() from None
     return Response(204, b"")
 
 
 async def parts(call: Call) -> Response:
     """ListParts."""
-    begun = await _begun(call)
+    begun = await _find_upload(call)
     limit = number_in(call, "max-parts", MAX_ROWS)
     after = (
         number_in(call, "part-number-marker", files.MAX_PARTS)
@@ -262,11 +266,11 @@ async def parts(call: Call) -> Response:
         owner(call),
     ]
     for part in shown:
-        told: list[Element] = [
+        fields: list[Element] = [
             ("PartNumber", part.number),
             ("LastModified", moment(part.modified_ms)),
             ("ETag", f'"{part.headers["etag"]}"'),
             ("Size", part.size_bytes),
         ]
-        found.append(("Part", [*told, *checksums.elements(part.headers)]))
+        found.append(("Part", [*fields, *checksums.elements(part.headers)]))
     return document("ListPartsResult", found)

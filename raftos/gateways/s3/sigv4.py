@@ -1,10 +1,10 @@
 """Verification of AWS Signature Version 4.
 
-    request -> canonical text -> its hash, time and scope -> HMAC by a key of that day, region and service
+    request -> canonical text -> its hash, time and scope -> HMAC with the key for the day, region and service
 
-The signature stands in `Authorization`, or in the address of a presigned one. Any region will do. All headers
-that are S3's own have to be signed: otherwise whoever holds an address to write one object could have another
-one copied there.
+The signature is in `Authorization`, or in the query string of a presigned URL. Any region is accepted. All
+`x-amz-*` headers must be signed; otherwise the holder of a presigned upload URL could copy another object to
+its key.
 """
 
 from __future__ import annotations
@@ -28,35 +28,35 @@ ALGORITHM = "AWS4-HMAC-SHA256"
 UNSIGNED = "UNSIGNED-PAYLOAD"
 SKEW_S = 15 * 60
 LONGEST_S = 7 * 24 * 3600
-"""How long a presigned address may be good."""
+"""Maximum lifetime of a presigned URL."""
 
 _HEADER = re.compile(
     r"AWS4-HMAC-SHA256\s+Credential=([^,\s]+)\s*,\s*SignedHeaders=([^,\s]+)\s*,\s*Signature=([0-9a-f]{64})\s*"
 )
 _SPACES = re.compile("[ \t]+")
-_MOMENT = "%Y%m%dT%H%M%SZ"
-_NOT_OURS = {"x-amz-content-sha256"}
-"""Some clients add it to presigned addresses, where it changes nothing."""
+_TIMESTAMP_FORMAT = "%Y%m%dT%H%M%SZ"
+_MAY_BE_UNSIGNED = {"x-amz-content-sha256"}
+"""Headers that may be unsigned. Some clients add this one to presigned URLs, where it has no effect."""
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """The signature of a request, and what it says of itself."""
+    """A request's signature and its parameters, not yet verified."""
 
     access_key: str
     scope: str
-    """Day, region and service."""
+    """The credential scope: day, region and service."""
     signed: tuple[str, ...]
-    """The headers that are signed."""
+    """The names of the signed headers."""
     signature: str
     moment: str
     payload: str
-    """The SHA-256 of the body, or how that is signed."""
+    """The SHA-256 of the body, or a payload type such as `UNSIGNED-PAYLOAD`."""
     lasts_s: int | None = None
-    """Of a presigned address."""
+    """The lifetime of a presigned URL; None for a signature in a header."""
 
 
 def is_signed(request: Request) -> bool:
-    """Whether a request is S3's."""
+    """Whether the request has an AWS signature, which marks it as an S3 request."""
     return (
         request.headers.get(b"authorization", b"").startswith(b"AWS4-")
         or "X-Amz-Signature=" in request.query
@@ -65,7 +65,7 @@ def is_signed(request: Request) -> bool:
 
 
 def pairs_in(query: str) -> list[tuple[str, str]]:
-    """The parameters of an address, in their order. Raises S3Error."""
+    """Parse a query string into (name, value) pairs, in order. Raises S3Error."""
     pairs = []
     for part in query.split("&") if query else ():
         name, _, value = part.partition("=")
@@ -74,7 +74,7 @@ def pairs_in(query: str) -> list[tuple[str, str]]:
 
 
 def decoded(text: str) -> str:
-    """Percent-encoded UTF-8. Raises S3Error."""
+    """Decode percent-encoded UTF-8. Raises S3Error."""
     try:
         return unquote_to_bytes(text.encode("latin-1")).decode()
     except UnicodeDecodeError:
@@ -82,9 +82,9 @@ def decoded(text: str) -> str:
 
 
 def headers_in(parameters: Mapping[str, str]) -> dict[bytes, bytes]:
-    """The headers that stand in an address, where some clients sign them.
+    """Return the `x-amz-*` headers that a presigned URL carries as query parameters.
 
-    Checksums there are those of an empty body, as there was none yet.
+    Checksums are dropped: they were computed at signing time, over an empty body.
     """
     return {
         name.encode(): value.encode()
@@ -94,10 +94,10 @@ def headers_in(parameters: Mapping[str, str]) -> dict[bytes, bytes]:
 
 
 def read(request: Request, parameters: dict[str, str]) -> Claim:
-    """The claim of a request. Raises S3Error where it is none, or one of another kind."""
+    """Parse a request's signature. Raises S3Error if it is malformed or not version 4."""
     header = request.header(b"authorization")
     if header is None:
-        return _read_address(parameters)
+        return _read_presigned(parameters)
     found = _HEADER.fullmatch(header)
     if found is None:
         raise S3Error(
@@ -110,11 +110,11 @@ def read(request: Request, parameters: dict[str, str]) -> Claim:
             "InvalidRequest", "x-amz-content-sha256 is missing: the hash of the body, or a payload type"
         )
     signed = tuple(found[2].lower().split(";"))
-    return Claim(access_key, scope, signed, found[3], _moment(request), payload)
+    return Claim(access_key, scope, signed, found[3], _timestamp(request), payload)
 
 
-def _read_address(parameters: dict[str, str]) -> Claim:
-    if "AWSAccessKeyId" in parameters:  # Some programs still make these unless told otherwise.
+def _read_presigned(parameters: dict[str, str]) -> Claim:
+    if "AWSAccessKeyId" in parameters:  # Some clients still presign with version 2 by default.
         raise S3Error(
             "InvalidRequest", "the URL uses signature version 2; create it with `signature_version=s3v4`"
         )
@@ -148,25 +148,25 @@ def _scope(credential: str) -> tuple[str, str]:
     return access_key, scope
 
 
-def _moment(request: Request) -> str:
+def _timestamp(request: Request) -> str:
     moment = request.header(b"x-amz-date")
     if moment is not None:
         return moment
     try:
-        return parsedate_to_datetime(request.header(b"date") or "").strftime(_MOMENT)
+        return parsedate_to_datetime(request.header(b"date") or "").strftime(_TIMESTAMP_FORMAT)
     except ValueError:
         raise S3Error("AccessDenied", "x-amz-date is missing: the time of the signature", 403) from None
 
 
 @lru_cache(maxsize=64)
-def _parse_moment(moment: str) -> int:
-    return timegm(time.strptime(moment, _MOMENT))
+def _parse_timestamp(moment: str) -> int:
+    return timegm(time.strptime(moment, _TIMESTAMP_FORMAT))
 
 
 def check_time(claim: Claim, now_s: float) -> None:
-    """Raises S3Error for a signature of another time than this."""
+    """Raise S3Error if the signature has expired, or its time is malformed or too far from `now_s`."""
     try:
-        signed_s = _parse_moment(claim.moment)
+        signed_s = _parse_timestamp(claim.moment)
     except ValueError:
         raise S3Error(
             "AccessDenied", "the time of the signature must have the form 20270131T235959Z", 403
@@ -189,7 +189,7 @@ def check_time(claim: Claim, now_s: float) -> None:
 
 @lru_cache(maxsize=4096)
 def key_of(secret: str, scope: str) -> bytes:
-    """The key that signs for a day, a region and a service."""
+    """Derive the signing key for a scope: a day, a region and a service."""
     key = f"AWS4{secret}".encode()
     for part in scope.split("/"):
         key = hmac.digest(key, part.encode(), "sha256")
@@ -197,11 +197,11 @@ def key_of(secret: str, scope: str) -> bytes:
 
 
 def check(request: Request, pairs: Sequence[tuple[str, str]], claim: Claim, secrets: Sequence[str]) -> bytes:
-    """The key that a request was signed with. Raises S3Error if it was none that belongs to `secrets`."""
+    """Verify the signature against each of `secrets`, and return the matching signing key. Raises S3Error."""
     unsigned = [
         name
         for name in (header.decode("latin-1") for header in request.headers)
-        if name.startswith("x-amz-") and name not in claim.signed and name not in _NOT_OURS
+        if name.startswith("x-amz-") and name not in claim.signed and name not in _MAY_BE_UNSIGNED
     ]
     if unsigned or "host" not in claim.signed:
         raise S3Error("AccessDenied", f"{', '.join(unsigned) or 'host'} has to be signed too", 403)
@@ -222,7 +222,7 @@ def signature(key: bytes, text: str) -> str:
 
 
 def canonical(request: Request, path: str, pairs: Sequence[tuple[str, str]], claim: Claim) -> str:
-    """The request as both sides write it down, whatever proxies did to spaces and order."""
+    """Build the SigV4 canonical request, which normalizes whitespace and parameter order."""
     query = sorted(
         (quote(name, safe="-_.~"), quote(value, safe="-_.~"))
         for name, value in pairs
@@ -244,5 +244,5 @@ def canonical(request: Request, path: str, pairs: Sequence[tuple[str, str]], cla
 
 
 def _sha256(text: str) -> str:
-    # Header values are bytes, read as Latin-1; what is signed is those bytes.
+    # Header values were decoded as Latin-1; hash the original bytes.
     return hashlib.sha256(text.encode("latin-1", "replace")).hexdigest()

@@ -24,24 +24,27 @@ async def pour(
     *,
     with_sha256: bool = True,
 ) -> Value:
-    """Read some bytes of an object, and store them for the one of this call; as `Uploads.take_in`."""
+    """Stream a byte range of `source` into a new upload for the request's object.
+
+    `end`, `look` and `with_sha256` are passed to `Uploads.take_in`.
+    """
     download = await call.files.downloads.begin(source, start, stop)
     pipe = _Pipe()
     reading = asyncio.create_task(pipe.feed(download))
     # A callback, because a task that is cancelled before it starts runs none of its own cleanup.
     reading.add_done_callback(lambda _task: download.close())
     try:
-        made, _ = await call.files.uploads.take_in(
+        result, _ = await call.files.uploads.take_in(
             call.path, stop - start, pipe.fill, end, look, with_sha256=with_sha256
         )
     finally:
         reading.cancel()
         await asyncio.wait([reading])
-    return made
+    return result
 
 
 class _Pipe:
-    """The bytes of a download, as an upload reads them."""
+    """Connects a download, which writes blocks, to an upload, which reads them."""
 
     def __init__(self) -> None:
         self._block = memoryview(b"")
@@ -50,10 +53,10 @@ class _Pipe:
         self._error: BaseException | None = None
 
     async def feed(self, download: Download) -> None:
-        """Have a download write to this, to its end."""
+        """Run the download to completion, writing into this pipe."""
         try:
             await download.run(self)
-        except Exception as error:  # noqa: BLE001 - the reader raises it
+        except Exception as error:  # noqa: BLE001 - `fill` re-raises it
             self._error = error
         async with self._change:
             self._ended = True
@@ -76,8 +79,8 @@ class _Pipe:
                     raise self._error
                 if not self._block:
                     break
-                got = min(len(self._block), len(buffer) - filled)
-                buffer[filled : filled + got], self._block = self._block[:got], self._block[got:]
-                filled += got
+                count = min(len(self._block), len(buffer) - filled)
+                buffer[filled : filled + count], self._block = self._block[:count], self._block[count:]
+                filled += count
                 self._change.notify_all()
         return filled

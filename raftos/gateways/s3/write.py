@@ -1,8 +1,8 @@
 """S3 writes: put, copy and delete.
 
-A condition is judged before the body is read, and again when the object is made: that one counts, as the
-cluster agrees on it. So of all who put a key with `If-None-Match: *` exactly one succeeds. An ETag is
-compared after the body too: what was deleted and made anew meanwhile may have the same version number.
+Preconditions are checked before the body is read, and again, authoritatively, when the write commits. So of
+all concurrent puts with `If-None-Match: *`, exactly one succeeds. The ETag is also compared again after the
+body: an object that was deleted and re-created meanwhile can have the same version number.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from raftos.levels import S3_KEYS_SINCE
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
 
-MOST_DELETED = 1_000
-COPY_TRIES = 5
+MAX_DELETE_KEYS = 1_000
+COPY_ATTEMPTS = 5
 
 
 async def put(call: Call) -> Response:
@@ -44,13 +44,13 @@ async def put(call: Call) -> Response:
     expected = await expected_version(call)
     body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
     try:
-        await (_put_short if is_short(body.size_bytes) else _put_long)(call, body, expected)
+        await (_put_small if is_short(body.size_bytes) else _put_large)(call, body, expected)
     except Conflict as error:
         raise lost(error, with_condition=expected is not None) from None
     return Response(200, b"", headers=lines({"ETag": f'"{body.etag}"', **body.checksum}))
 
 
-async def _put_short(call: Call, body: Body, expected: int | None) -> None:
+async def _put_small(call: Call, body: Body, expected: int | None) -> None:
     uploads, described = call.files.uploads, call.described()
     assert body.size_bytes is not None
     async with uploads.reading(body.size_bytes, body.fill) as content:
@@ -62,7 +62,7 @@ async def _put_short(call: Call, body: Body, expected: int | None) -> None:
         await uploads.write_short(call.who, call.path, content, sha256, expected, headers)
 
 
-async def _put_long(call: Call, body: Body, expected: int | None) -> None:
+async def _put_large(call: Call, body: Body, expected: int | None) -> None:
     described = call.described()
 
     async def end(stored: Stored) -> files.Written:
@@ -78,14 +78,14 @@ async def _put_long(call: Call, body: Body, expected: int | None) -> None:
 
 
 def lost(error: Conflict, *, with_condition: bool) -> S3Error:
-    """The reason why an object was not made, after all was stored."""
+    """Convert a conflict at commit time to an S3 error: PreconditionFailed if the write was conditional."""
     if with_condition:
         return precondition(error.message)
     return s3_error(error)
 
 
 async def _make_folder(call: Call, size_bytes: int) -> None:
-    """A key that ends in `/`, as many programs put them to have empty folders."""
+    """Create a folder for a key that ends in `/`, which is how S3 clients represent empty folders."""
     if call.header("if-match") or call.header("if-none-match"):
         raise not_there("conditional writes are not supported for folders")
     if size_bytes:
@@ -96,20 +96,23 @@ async def _make_folder(call: Call, size_bytes: int) -> None:
 
 
 async def expected_version(call: Call) -> int | None:
-    """The version an object has to have for a change, by its conditions. Raises S3Error."""
-    wanted, unwanted = call.header("if-match"), call.header("if-none-match")
-    if wanted is None and unwanted is None:
+    """Convert the preconditions to an expected version: None for any, 0 for an object that must not exist.
+
+    Raises S3Error if a precondition fails.
+    """
+    if_match, if_none_match = call.header("if-match"), call.header("if-none-match")
+    if if_match is None and if_none_match is None:
         return None
     try:
         opened = await call.open()
     except S3Error as error:
-        if error.s3_code != "NoSuchKey" or wanted is not None:
+        if error.s3_code != "NoSuchKey" or if_match is not None:
             raise
         return 0
     etag = etag_of(opened.headers, opened.sha256)
-    if wanted is not None and not names(wanted, etag):
+    if if_match is not None and not names(if_match, etag):
         raise precondition(f"the object has the ETag {etag} now")
-    if unwanted is not None and names(unwanted, etag):
+    if if_none_match is not None and names(if_none_match, etag):
         raise precondition("the object exists already")
     return opened.version
 
@@ -118,7 +121,7 @@ async def expected_version(call: Call) -> int | None:
 
 
 async def source_of(call: Call) -> files.Opened:
-    """The object that is to be copied, if its conditions hold. Raises S3Error."""
+    """Open the source object of a copy, and check its preconditions. Raises S3Error."""
     text, _, version = (call.request.header(b"x-amz-copy-source") or "").partition("?versionId=")
     bucket, _, key = decoded(text).removeprefix("/").partition("/")
     if not bucket or not key:
@@ -146,7 +149,7 @@ async def copy(call: Call) -> Response:
         raise S3Error("InvalidRequest", f"the supported checksums are {', '.join(checksums.NAMES)}")
     replaces = (call.header("x-amz-metadata-directive") or "COPY").upper() == "REPLACE"
     expected = await expected_version(call)
-    for turn in range(COPY_TRIES):
+    for attempt in range(COPY_ATTEMPTS):
         source = await source_of(call)
         if source.path == call.path and not replaces and not algorithm:
             raise S3Error("InvalidRequest", "copying an object to itself requires new metadata")
@@ -155,9 +158,9 @@ async def copy(call: Call) -> Response:
         try:
             headers = await _copy(call, source, expected, headers, algorithm)
         except NotFound:
-            if turn + 1 == COPY_TRIES:
+            if attempt + 1 == COPY_ATTEMPTS:
                 raise
-            continue  # It was replaced meanwhile.
+            continue  # The source was replaced meanwhile.
         except Conflict as error:
             raise lost(error, with_condition=expected is not None) from None
         break
@@ -168,14 +171,14 @@ async def copy(call: Call) -> Response:
 
 
 def _is_derived(header: str) -> bool:
-    """Whether a stored header follows from the contents."""
+    """Whether a stored header is derived from the object's contents."""
     return header in {"etag", "parts"} or header.startswith(checksums.PREFIX)
 
 
 async def _copy(
     call: Call, source: files.Opened, expected: int | None, headers: dict[str, str], algorithm: str
 ) -> dict[str, str]:
-    """Returns the headers of the copy. No bytes move, unless it needs more replicas or a new checksum."""
+    """Copy an object and return its headers. Bytes move only for more replicas or a new checksum."""
     if call.key.endswith("/"):
         await _make_folder(call, source.size_bytes)
         return {"etag": EMPTY_MD5}
@@ -197,7 +200,7 @@ async def _rewrite(
     """Store the contents again, as one part. With `algorithm`, the checksum and the ETag are computed."""
     digests = {name: checksums.begin(name) for name in ("md5", algorithm)} if algorithm else {}
 
-    def look(content: memoryview) -> None:
+    def update_hashes(content: memoryview) -> None:
         for digest in digests.values():
             digest.update(content)
 
@@ -213,14 +216,14 @@ async def _rewrite(
         await call.do(command, files.Written)
         return kept
 
-    return await pour(call, source, 0, source.size_bytes, end, look)
+    return await pour(call, source, 0, source.size_bytes, end, update_hashes)
 
 
 # Deletions
 
 
 async def delete(call: Call) -> Response:
-    """DeleteObject: fine as well if there is none."""
+    """DeleteObject: succeeds even if the object does not exist."""
     call.refuse_what_is_not_there()
     if call.parameters.get("versionId", "null") != "null":
         raise S3Error("NoSuchVersion", "only the object version `null` is supported", 404)
@@ -246,7 +249,7 @@ async def _delete(call: Call, key: str, expected: int | None = None) -> None:
 
 
 async def _keep_bucket(call: Call) -> None:
-    """Make the bucket again if it went with its last object, as folders do that came with a file."""
+    """Re-create the bucket if it was an implicit folder, which is deleted with its last file."""
     folder = path_of(call.bucket, "")
     try:
         await call.ask(files.Stat(folder))
@@ -259,15 +262,15 @@ async def delete_many(call: Call) -> Response:
     """DeleteObjects."""
     call.allow("files.remove")
     try:
-        wanted = Document(call.request.body, "Delete")
+        request = Document(call.request.body, "Delete")
     except Malformed as error:
         raise S3Error("MalformedXML", f"invalid list of objects: {error}") from None
-    if not 0 < len(wanted.items) <= MOST_DELETED or not all(item.get("Key") for item in wanted.items):
-        raise S3Error("MalformedXML", f"name 1 to {MOST_DELETED} objects")
+    if not 0 < len(request.items) <= MAX_DELETE_KEYS or not all(item.get("Key") for item in request.items):
+        raise S3Error("MalformedXML", f"name 1 to {MAX_DELETE_KEYS} objects")
     await call.require_bucket()
-    outcomes = await asyncio.gather(*(_delete_item(call, item) for item in wanted.items))
+    outcomes = await asyncio.gather(*(_delete_item(call, item) for item in request.items))
     await _keep_bucket(call)
-    is_quiet = wanted.fields.get("Quiet", "").lower() == "true"
+    is_quiet = request.fields.get("Quiet", "").lower() == "true"
     return document("DeleteResult", [each for each in outcomes if each[0] == "Error" or not is_quiet])
 
 

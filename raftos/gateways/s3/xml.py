@@ -1,7 +1,7 @@
-"""XML as S3 writes it, and the three small documents that clients send.
+"""Renders S3's XML responses, and parses the small XML documents that clients send.
 
-Expat reads them, piece by piece into text fields. There is nothing to expand: a document with a type of its
-own, where entities are declared, is refused at its first sign.
+Expat parses them into text fields. Entity expansion is impossible, because a document is rejected as soon as
+a DOCTYPE appears.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from xml.sax.saxutils import escape
 
 XML = "application/xml"
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
-MOST_LEVELS = 8
+MAX_DEPTH = 8
 
 Content = str | int | bool | Sequence["Element"]
 Element = tuple[str, Content]
 
 _SPECIAL = re.compile('[&<>"\x00-\x08\x0b-\x1f\ufffe\uffff]')
-_UNKNOWN = {*map(chr, range(32)), "\ufffe", "\uffff"} - {*"\t\n\r"}
-"""These are no characters of XML, whatever stands for them."""
-_ESCAPED = {'"': "&quot;", "\r": "&#13;", **dict.fromkeys(_UNKNOWN, "\ufffd")}
+_INVALID_CHARS = {*map(chr, range(32)), "\ufffe", "\uffff"} - {*"\t\n\r"}
+"""Characters that XML cannot represent, even as character references."""
+_ESCAPED = {'"': "&quot;", "\r": "&#13;", **dict.fromkeys(_INVALID_CHARS, "\ufffd")}
 
 
 def render(root: str, children: Sequence[Element], *, is_error: bool = False) -> bytes:
-    """A whole document. Errors alone have no namespace."""
+    """Render a complete XML document. Only error documents have no namespace."""
     namespace = "" if is_error else f' xmlns="{NAMESPACE}"'
     body = "".join(map(_element, children))
     return f'<?xml version="1.0" encoding="UTF-8"?>\n<{root}{namespace}>{body}</{root}>'.encode()
@@ -34,7 +34,7 @@ def render(root: str, children: Sequence[Element], *, is_error: bool = False) ->
 def _element(element: Element) -> str:
     name, content = element
     if isinstance(content, str):
-        # To escape costs more than all else of an element, and hardly any needs it.
+        # Escaping is the most expensive step and is rarely needed, so test first.
         return f"<{name}>{escape(content, _ESCAPED) if _SPECIAL.search(content) else content}</{name}>"
     if isinstance(content, bool):
         return f"<{name}>{'true' if content else 'false'}</{name}>"
@@ -44,11 +44,14 @@ def _element(element: Element) -> str:
 
 
 class Malformed(ValueError):
-    """The bytes that came are no document of this kind."""
+    """The body is not a valid XML document of the expected type."""
 
 
 class Document:
-    """`fields` has the texts right beneath the root, `items` those within each element there."""
+    """A parsed XML request.
+
+    `fields` holds the text of the root's leaf children. `items` holds the fields of each nested child.
+    """
 
     def __init__(self, body: bytes, root: str) -> None:
         self.fields: dict[str, str] = {}
@@ -61,7 +64,7 @@ class Document:
         parser.StartElementHandler = self._begin
         parser.EndElementHandler = self._end
         parser.CharacterDataHandler = self._text.append
-        parser.StartDoctypeDeclHandler = self._refuse
+        parser.StartDoctypeDeclHandler = self._reject_doctype
         try:
             parser.Parse(body, True)
         except expat.ExpatError as error:
@@ -71,7 +74,7 @@ class Document:
         name = name.rpartition(":")[2]
         if not self._levels and name != self._root:
             raise Malformed(f"the document is a {name}, not a {self._root}")
-        if len(self._levels) >= MOST_LEVELS:
+        if len(self._levels) >= MAX_DEPTH:
             raise Malformed("the document is nested too deeply")
         self._levels.append(name)
         self._text.clear()
@@ -88,5 +91,5 @@ class Document:
             else:
                 self.fields[name] = text
 
-    def _refuse(self, *_: object) -> None:
+    def _reject_doctype(self, *_: object) -> None:
         raise Malformed("a document type is not allowed")

@@ -1,14 +1,15 @@
 """Relays agent heartbeats to the leader in batches, and long-polls for updates.
 
-Nothing of it is kept, and nothing enters the log here. The syncs of many agents go to the leader together: at
-once if one of them brings news, such as a task that ended, else after a moment. One message brings them, and
-one answer has an answer for each. While two messages are under way the next one gathers.
+The relay persists nothing and proposes nothing. Heartbeats (`Sync`) from many agents go to the leader in one
+message: immediately if one of them reports a change, such as a finished task, and otherwise after a short
+delay. The reply holds one response (`Told`) per heartbeat. While two messages are in flight, further
+heartbeats queue.
 
-**Waiting.** An agent may let its answer wait (`wait_ms`). The leader has given its lease by then; what
-happens meanwhile it tells the member where the agent waits (`hear_news`), and the agent has it a moment
-later. What is lost on that way the agent hears with its next sync, as the leader compares whole lists.
+**Long polling.** An agent may let its response be delayed (`wait_ms`). The leader has already granted the
+lease by then, and sends later updates to the member that holds the response (`receive_updates`), which
+releases it. A lost update is repeated after the next heartbeat, because the leader compares full lists.
 
-If the leader is gone, the next one is asked as soon as it is known, until the agent's time is over.
+If the leader is lost, heartbeats are retried at its successor until the agent's deadline.
 """
 
 from __future__ import annotations
@@ -29,32 +30,35 @@ from raftos.state.domains.tasks import task_of
 from raftos.state.limits import check_count, check_name, check_number
 
 ASK = b"agents"
-"""What a member's message to the leader begins with; a space and the syncs follow."""
+"""Prefix of the peer message that carries heartbeats to the leader; a space and the heartbeats follow."""
 NEWS = b"news"
-"""What the leader's message to a member begins with."""
+"""Prefix of the peer message in which the leader sends updates for long-polling agents."""
 GATHER_S = 0.05
-HOLDING_GATHER_S = 0.005
-"""The same for agents with tasks: until they are back at the desk, news cannot reach them."""
+BUSY_BATCH_DELAY_S = 0.005
+"""Batching delay for agents with tasks. It is shorter because updates cannot reach them meanwhile."""
 RETRY_S = 0.05
 ANSWER_S = 2.0
 MOST_UNDER_WAY = 2
-MOST_TOGETHER = 500
-"""Syncs in one message."""
+MAX_BATCH_HEARTBEATS = 500
+"""Maximum heartbeats in one message to the leader."""
 MAX_ID_BYTES = 256
 CALL_EXPIRY_S = 0.5
-"""A call that is still wanted after this long has been sent again."""
+"""A queued call expires after this long; a caller that still needs it will have resent it."""
 MAX_QUEUED_CALLS = 256
 MAX_QUEUED_BYTES = 8 << 20
 INTERACTIVE_S = 5.0
 """After a call, an agent's heartbeats skip batching for this long: more calls are likely."""
 
 Answer = Callable[[Sequence[Sync], str], Awaitable[list[Told]]]
-"""`answer(syncs, member_id)` is the leader's: one for each sync. Raises Unavailable if it does not lead."""
+"""The leader's heartbeat handler: (heartbeats, relaying member's id) -> one response each.
+
+Raises Unavailable if the member is not the leader.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_syncs = msgspec.msgpack.Decoder(list[Sync]).decode
-_decode_told = msgspec.msgpack.Decoder(list[Told]).decode
-_decode_news = msgspec.msgpack.Decoder(list[tuple[str, Told]]).decode
+_decode_responses = msgspec.msgpack.Decoder(list[Told]).decode
+_decode_updates = msgspec.msgpack.Decoder(list[tuple[str, Told]]).decode
 
 
 class CallQueue:
@@ -75,7 +79,7 @@ class CallQueue:
 
 
 class Waiting(msgspec.Struct, eq=False):
-    """A sync on its way: the leader's answer, and what has happened since."""
+    """A heartbeat in flight, with futures for the leader's response and for a later update."""
 
     sync: Sync
     answered: asyncio.Future[Told]
@@ -83,15 +87,15 @@ class Waiting(msgspec.Struct, eq=False):
     is_interactive: bool = False
 
     def gather_s(self) -> float:
-        """How long it may wait for others on the way to the leader."""
+        """Return how long this heartbeat may be delayed to batch it with others."""
         sync = self.sync
         if self.is_interactive or sync.ends or sync.starts or sync.about or not sync.wait_ms:
             return 0.0
-        return HOLDING_GATHER_S if sync.held else GATHER_S
+        return BUSY_BATCH_DELAY_S if sync.held else GATHER_S
 
 
 class AgentRelay:
-    """The desk of one member. It belongs to the event loop."""
+    """Relays the heartbeats of the agents connected to one member. Use it only on the event loop."""
 
     def __init__(self, member_id: str, consensus: Consensus, cluster_id: str = "") -> None:
         self._member_id = member_id
@@ -99,26 +103,27 @@ class AgentRelay:
         self._consensus = consensus
         self._answer: Answer | None = None
         self.machines: Callable[[], Machines] = Machines
-        """What this member knows of them; nothing unless it leads."""
+        """Returns the scheduler's view of the nodes; empty unless this member is the leader."""
         self.metrics: Callable[[], Iterable[Metric]] = tuple
         """The scheduler's metrics for nodes and tasks."""
         self._waiting: dict[str, Waiting] = {}
-        """The last sync of each agent here, by the agent's id."""
+        """Each connected agent's latest heartbeat, by agent id."""
         self._queues: dict[str, CallQueue] = {}
-        self._next: list[Waiting] = []
-        self._under_way: set[asyncio.Task[None]] = set()
-        self._soon: asyncio.TimerHandle | None = None
+        self._unsent: list[Waiting] = []
+        self._in_flight: set[asyncio.Task[None]] = set()
+        self._flush_timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
 
     def led_by(self, answer: Answer, machines: Callable[[], Machines]) -> None:
-        """Set what answers while this member leads, and what it knows of the machines."""
+        """Set the heartbeat handler and the source of node information, for use while this member leads."""
         self._answer = answer
         self.machines = machines
 
     async def sync(self, sync: Sync, who: Identity, deadline: float) -> Told:
-        """The answer to an agent. Raises InvalidInput, and NoQuorum where no leader answers in time.
+        """Relay an agent's heartbeat to the leader, and return the response.
 
-        Raises Denied for one that reports for another.
+        Raises InvalidInput, NoQuorum if no leader responds in time, and Denied if the token belongs to
+        another agent.
         """
         if who.role == "agent" and who.name != sync.agent:
             raise Denied(
@@ -128,82 +133,82 @@ class AgentRelay:
         check_sync(sync)
         loop = asyncio.get_running_loop()
         answer_at = loop.time() + sync.wait_ms / 1000  # Time spent waiting for a leader counts.
-        waiting = Waiting(sync, loop.create_future(), loop.create_future(), sync.agent in self._queues)
+        pending = Waiting(sync, loop.create_future(), loop.create_future(), sync.agent in self._queues)
         self._release(sync.agent, Told())
-        self._waiting[sync.agent] = waiting
-        self._next.append(waiting)
-        self._hand_over_within(waiting.gather_s())
+        self._waiting[sync.agent] = pending
+        self._unsent.append(pending)
+        self._flush_within(pending.gather_s())
         try:
             async with asyncio.timeout_at(loop.time() + deadline - time.monotonic()):
-                told = await waiting.answered
+                response = await pending.answered
         except TimeoutError:
             raise NoQuorum("no leader is responding; a majority of the members cannot be reached") from None
         finally:
-            if waiting.answered.cancelled() and self._waiting.get(sync.agent) is waiting:
+            if pending.answered.cancelled() and self._waiting.get(sync.agent) is pending:
                 del self._waiting[sync.agent]
         queue = self._queues.get(sync.agent)
-        if sync.wait_ms and not told.brings_news() and not (queue and queue.calls):
-            await asyncio.wait([waiting.news], timeout=max(0.0, answer_at - loop.time()))
-        if self._waiting.get(sync.agent) is waiting:
+        if sync.wait_ms and not response.brings_news() and not (queue and queue.calls):
+            await asyncio.wait([pending.news], timeout=max(0.0, answer_at - loop.time()))
+        if self._waiting.get(sync.agent) is pending:
             del self._waiting[sync.agent]
         if queue := self._queues.get(sync.agent):
-            told = msgspec.structs.replace(told, errands=queue.take(loop.time()))
-        told = msgspec.structs.replace(told, cluster_id=self._cluster_id)
-        return merged(told, waiting.news.result()) if waiting.news.done() else told
+            response = msgspec.structs.replace(response, errands=queue.take(loop.time()))
+        response = msgspec.structs.replace(response, cluster_id=self._cluster_id)
+        return merged(response, pending.news.result()) if pending.news.done() else response
 
-    def _release(self, agent_id: str, news: Told) -> None:
-        """Let the answer that waits go, if there is one, and bring this."""
-        waiting = self._waiting.get(agent_id)
-        if waiting is not None and not waiting.news.done():
-            waiting.news.set_result(news)
+    def _release(self, agent_id: str, update: Told) -> None:
+        """End the agent's long poll, if it has one, with this update."""
+        pending = self._waiting.get(agent_id)
+        if pending is not None and not pending.news.done():
+            pending.news.set_result(update)
 
-    # To the leader
+    # Sending to the leader
 
-    def _hand_over_within(self, gather_s: float) -> None:
-        if len(self._under_way) >= MOST_UNDER_WAY:
-            return  # The next one goes when one of them is back.
+    def _flush_within(self, delay_s: float) -> None:
+        if len(self._in_flight) >= MOST_UNDER_WAY:
+            return  # The next batch is sent when one of those in flight completes.
         loop = asyncio.get_running_loop()
-        due_s = loop.time() + gather_s
-        if self._soon is not None:
+        due_s = loop.time() + delay_s
+        if self._flush_timer is not None:
             if self._due_s <= due_s:
                 return
-            self._soon.cancel()
-        # Not at once even then: what arrives in the same turn of the loop goes together.
+            self._flush_timer.cancel()
+        # Schedule even a zero delay, so that heartbeats from the same loop iteration share a batch.
         self._due_s = due_s
-        self._soon = loop.call_later(gather_s, self._hand_over)
+        self._flush_timer = loop.call_later(delay_s, self._flush)
 
-    def _hand_over(self) -> None:
-        self._soon = None
-        batch, self._next = self._next[:MOST_TOGETHER], self._next[MOST_TOGETHER:]
-        batch = [waiting for waiting in batch if not waiting.answered.done()]
+    def _flush(self) -> None:
+        self._flush_timer = None
+        batch, self._unsent = self._unsent[:MAX_BATCH_HEARTBEATS], self._unsent[MAX_BATCH_HEARTBEATS:]
+        batch = [pending for pending in batch if not pending.answered.done()]
         if batch:
             task = asyncio.get_running_loop().create_task(self._ask(batch), name="agents")
-            self._under_way.add(task)
-            task.add_done_callback(self._is_back)
+            self._in_flight.add(task)
+            task.add_done_callback(self._on_batch_done)
 
-    def _is_back(self, task: asyncio.Task[None]) -> None:
-        self._under_way.discard(task)
-        if self._next:
-            self._hand_over_within(min(waiting.gather_s() for waiting in self._next))
+    def _on_batch_done(self, task: asyncio.Task[None]) -> None:
+        self._in_flight.discard(task)
+        if self._unsent:
+            self._flush_within(min(pending.gather_s() for pending in self._unsent))
 
     async def _ask(self, batch: list[Waiting]) -> None:
         try:
-            told = await self._ask_leader([waiting.sync for waiting in batch])
+            responses = await self._request_leader([pending.sync for pending in batch])
         except RaftosError:
-            # Nobody leads, or not for long enough: they are asked for again, while their agents have time.
+            # No leader, or it is not ready yet: requeue the heartbeats that have not timed out.
             await asyncio.sleep(RETRY_S)
-            self._next = [waiting for waiting in batch if not waiting.answered.done()] + self._next
+            self._unsent = [pending for pending in batch if not pending.answered.done()] + self._unsent
             return
-        for waiting, answer in zip(batch, told, strict=True):
-            if not waiting.answered.done():
-                waiting.answered.set_result(answer)
+        for pending, answer in zip(batch, responses, strict=True):
+            if not pending.answered.done():
+                pending.answered.set_result(answer)
 
-    async def _ask_leader(self, syncs: list[Sync]) -> list[Told]:
+    async def _request_leader(self, syncs: list[Sync]) -> list[Told]:
         leader_id = self._consensus.status().leader_id
         if leader_id is None:
             raise NoQuorum("no leader is known")
         if leader_id == self._member_id:
-            return await self._answered(syncs, self._member_id)
+            return await self._handle_as_leader(syncs, self._member_id)
         request = asyncio.create_task(
             self._consensus.ask(leader_id, b"%b %b" % (ASK, _encode(syncs)), ANSWER_S)
         )
@@ -212,40 +217,44 @@ class AgentRelay:
             while self._consensus.status().leader_id in {leader_id, None}:
                 await asyncio.wait([request], timeout=RETRY_S)
                 if request.done():
-                    return _decode_told(request.result())
+                    return _decode_responses(request.result())
         finally:
             request.cancel()
         raise NoQuorum("the leader has changed")
 
-    async def _answered(self, syncs: list[Sync], via: str) -> list[Told]:
+    async def _handle_as_leader(self, syncs: list[Sync], via: str) -> list[Told]:
         if self._answer is None:
             raise Unavailable("this member is not the leader yet")
         return await self._answer(syncs, via)
 
-    # From other members
+    # Messages from other members
 
     async def receive(self, peer_id: str, body: bytes) -> bytes:
-        """Answer the agents of another member. Raises Unavailable where this member does not lead."""
+        """Handle heartbeats relayed by another member. Raises Unavailable if this member is not the
+        leader.
+        """
         try:
             syncs = _decode_syncs(body)
         except UNDECODABLE as error:
             raise InvalidInput(f"this version cannot decode the agent heartbeats: {error}") from error
-        return _encode(await self._answered(syncs, peer_id))
+        return _encode(await self._handle_as_leader(syncs, peer_id))
 
     async def receive_updates(self, _peer_id: str, body: bytes) -> bytes:
-        """The leader has news for agents that wait here."""
+        """Deliver the leader's updates to the agents that are long-polling at this member."""
         try:
-            self.notify(_decode_news(body))
+            self.notify(_decode_updates(body))
         except UNDECODABLE as error:
             raise InvalidInput(f"this version cannot decode the agent updates: {error}") from error
         return b""
 
-    def notify(self, news: list[tuple[str, Told]]) -> None:
-        """Bring agents, by their ids, what happened; who does not wait here hears it with the next sync."""
-        for agent_id, told in news:
-            for call in told.errands:
+    def notify(self, updates: list[tuple[str, Told]]) -> None:
+        """Deliver updates, keyed by agent id. An agent not waiting here gets them after its next
+        heartbeat.
+        """
+        for agent_id, response in updates:
+            for call in response.errands:
                 self._enqueue(agent_id, call)
-            self._release(agent_id, told)
+            self._release(agent_id, response)
 
     def _enqueue(self, agent_id: str, call: Errand) -> None:
         loop, queue = asyncio.get_running_loop(), self._queues.setdefault(agent_id, CallQueue())
@@ -255,14 +264,14 @@ class AgentRelay:
         queue.removal = loop.call_later(INTERACTIVE_S, self._queues.pop, agent_id)
 
     def close(self) -> None:
-        if self._soon is not None:
-            self._soon.cancel()
-        for task in self._under_way:
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
+        for task in self._in_flight:
             task.cancel()
 
 
 def check_sync(sync: Sync) -> None:
-    """Raises InvalidInput for what no agent says."""
+    """Raise InvalidInput if a heartbeat is malformed or exceeds a limit."""
     check_name("agent", sync.agent, MAX_ID_BYTES)
     check_number("wait_ms", sync.wait_ms, 0, MAX_WAIT_MS)
     for what, items in (("attempts", sync.held), ("starts", sync.starts), ("ends", sync.ends)):
@@ -274,11 +283,11 @@ def check_sync(sync: Sync) -> None:
                 raise InvalidInput(f"{item.task!r} is not a task id, such as 812 or 812.17") from None
 
 
-def merged(told: Told, news: Told) -> Told:
-    """An answer, and what has happened since it was given."""
+def merged(response: Told, update: Told) -> Told:
+    """Merge a later update into a heartbeat response."""
     return msgspec.structs.replace(
-        told,
-        assigned=told.assigned + news.assigned,
-        granted=told.granted + news.granted,
-        stop=told.stop + news.stop,
+        response,
+        assigned=response.assigned + update.assigned,
+        granted=response.granted + update.granted,
+        stop=response.stop + update.stop,
     )

@@ -1,8 +1,8 @@
-"""Logging in and out, and who somebody is.
+"""Handlers for login, logout and the caller's identity.
 
-A login is a token of a user: made here, agreed on as any other, and sent once. Passwords are compared on a
-thread of their own, one at a time: each costs 64 MiB and a fifth of a second, which nobody shall multiply.
-Each address has one there at most, so whoever guesses from one holds up nobody elsewhere.
+A login is a user's token: it is generated here, committed like any other token, and returned once. Passwords
+are verified one at a time on a dedicated thread, because each check costs 64 MiB and 0.2 s. Each address may
+queue only one check there, so an attacker at one address cannot delay logins from others.
 """
 
 from __future__ import annotations
@@ -53,14 +53,14 @@ _STALE_CODE = "this code was already used or is over a minute old; request a new
 
 
 class AccessService:
-    """`pin` is what the cluster is known by, for the tokens made here."""
+    """Handles the access RPCs. `pin` is the fingerprint of the cluster's CA, which new tokens include."""
 
     def __init__(self, member: Member, pin: str) -> None:
         self._member = member
         self._pin = member.credentials.pin = pin
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="passwords")
-        self._lines: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """By address, where those wait who sent a password from there."""
+        self._address_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """One lock per client address, which serializes that address's password checks."""
         self.served = (
             LOGIN.by(self.log_in),
             CODE.by(self.code),
@@ -73,41 +73,46 @@ class AccessService:
         )
 
     async def log_in(self, wanted: LogIn, who: Identity, deadline: float) -> LoggedIn:
-        """A token for a user. Raises Unauthorized, Unavailable."""
+        """Verify a user's password, and return a new token. Raises Unauthorized, Unavailable."""
         token = await self.token_for(wanted, LOGIN_TTL_MS, who.address, deadline)
-        return await self._logged_in(token, deadline)
+        return await self._login_response(token, deadline)
 
     async def token_for(
-        self, wanted: LogIn, ttl_ms: int | None, address: str, deadline: float
+        self, request: LogIn, ttl_ms: int | None, address: str, deadline: float
     ) -> keys.Credential:
-        """A token for a name and a password, for so long or until it is revoked. Raises as `log_in`."""
-        known = self._member.read_now(lambda db: password_of(db, wanted.user))
+        """Verify a password, and create a token that lasts `ttl_ms` or, with None, until it is revoked.
+
+        Raises Unauthorized, Unavailable.
+        """
+        password_hash = self._member.read_now(lambda db: password_of(db, request.user))
         loop = asyncio.get_running_loop()
-        async with self._lines.setdefault(address, asyncio.Lock()):
-            is_right = await loop.run_in_executor(self._thread, passwords.is_right, wanted.password, known)
+        async with self._address_locks.setdefault(address, asyncio.Lock()):
+            is_right = await loop.run_in_executor(
+                self._thread, passwords.is_right, request.password, password_hash
+            )
         if not is_right:
             raise Unauthorized("invalid user name or password")
         token = keys.mint(self._pin)
-        login = CreateToken(token.id, keys.hashed(token), wanted.user, user=wanted.user, ttl_ms=ttl_ms)
+        login = CreateToken(token.id, keys.hashed(token), request.user, user=request.user, ttl_ms=ttl_ms)
         await self._member.submit_own(login, deadline)
         return token
 
-    async def _logged_in(self, token: keys.Credential, deadline: float) -> LoggedIn:
-        made = await self._member.identify(str(token), deadline)
-        assert made.role is not None
-        return LoggedIn(str(token), made.name, made.role, made.expires_ms)
+    async def _login_response(self, token: keys.Credential, deadline: float) -> LoggedIn:
+        identity = await self._member.identify(str(token), deadline)
+        assert identity.role is not None
+        return LoggedIn(str(token), identity.name, identity.role, identity.expires_ms)
 
     async def code(self, _: GetCode, who: Identity, _deadline: float) -> Code:
-        """A code for a browser. Raises Denied."""
+        """Create a single-use code that logs a browser in as the caller. Raises Denied."""
         _require_login(who)
         request_id = new_request_id(self._member.consensus.cluster_time_ms())
         return Code(self._member.credentials.code(who.token or keys.ADMINISTRATOR, request_id))
 
     async def enter(self, wanted: Enter, who: Identity, deadline: float) -> LoggedIn:
-        """A token for a code. Raises Unauthorized, Unavailable.
+        """Exchange a login code for a token. Raises Unauthorized, Unavailable.
 
-        The code has the id of the request that makes the token. So the cluster itself sees to it that there
-        is only one, whichever members are asked.
+        The code contains the request id of the command that creates the token, so request deduplication makes
+        it single-use across all members.
         """
         found = self._member.credentials.read_code(wanted.code)
         if found is None or created_ms(found[1]) < self._member.consensus.cluster_time_ms() - CODE_TTL_MS:
@@ -115,28 +120,28 @@ class AccessService:
         login, request_id = found
         token = keys.mint(self._pin)
         if login == keys.ADMINISTRATOR and self._member.machine.level < PRINCIPALS_SINCE:
-            made: Command = CreateToken(token.id, keys.hashed(token), login, "admin", ttl_ms=LOGIN_TTL_MS)
+            command: Command = CreateToken(token.id, keys.hashed(token), login, "admin", ttl_ms=LOGIN_TTL_MS)
         else:
-            made = DeriveToken(token.id, keys.hashed(token), login, LOGIN_TTL_MS)
-        [outcome] = await self._member.submit(MEMBER, [(request_id, made)], deadline)
+            command = DeriveToken(token.id, keys.hashed(token), login, LOGIN_TTL_MS)
+        [outcome] = await self._member.submit(MEMBER, [(request_id, command)], deadline)
         if isinstance(outcome, Conflict | Denied):
             raise Unauthorized(_STALE_CODE)
         if isinstance(outcome, RaftosError):
             raise outcome
-        given = await self._logged_in(token, deadline)
-        self._member.writes.done(msgspec.structs.replace(who, name=given.name), LOGIN.name, wanted, None)
-        return given
+        response = await self._login_response(token, deadline)
+        self._member.writes.done(msgspec.structs.replace(who, name=response.name), LOGIN.name, wanted, None)
+        return response
 
-    async def jwt(self, wanted: GetJwt, who: Identity, _deadline: float) -> Jwt:
-        """A JWT that lasts no longer than the login. Raises Denied, InvalidInput."""
+    async def jwt(self, request: GetJwt, who: Identity, _deadline: float) -> Jwt:
+        """Issue a JWT that expires no later than the caller's login. Raises Denied, InvalidInput."""
         from raftos.security.jwt import Claims
 
         _require_login(who)
-        if not 1_000 <= wanted.ttl_ms <= MAX_JWT_TTL_MS:
+        if not 1_000 <= request.ttl_ms <= MAX_JWT_TTL_MS:
             raise InvalidInput("the lifetime of a JWT must be between a second and a day")
         assert who.role is not None
         now_ms, ahead_ms = self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
-        until_ms = now_ms + wanted.ttl_ms
+        until_ms = now_ms + request.ttl_ms
         until_ms = min(until_ms, who.expires_ms or until_ms)
         claims = Claims(
             aud=self._member.config.cluster,
@@ -149,41 +154,41 @@ class AccessService:
         return Jwt(self._member.credentials.signer.sign(claims), claims.exp * 1000)
 
     async def s3_keys(self, _: GetS3Keys, who: Identity, _deadline: float) -> S3Keys:
-        """The keys of the login that asks, and never those of another. Raises Denied."""
+        """Return the S3 keys of the caller's own login. Raises Denied."""
         _require_login(who)
         access_key, secret_key = self._member.credentials.s3_keys(who.token or keys.ADMINISTRATOR)
         return S3Keys(access_key, secret_key, self._member.endpoint)
 
-    async def enroll(self, wanted: Enroll, who: Identity, deadline: float) -> Enrolled:
-        """A credential for one agent; a token for a number of machines counts this one.
+    async def enroll(self, request: Enroll, who: Identity, deadline: float) -> Enrolled:
+        """Issue a credential for one agent. This consumes one use of a limited join token.
 
-        That credential is for this machine, and used up by it: it lets no other one in. Raises Denied, and
-        Conflict where another machine would lose its id, and so its tasks, to this one.
+        The new credential is bound to this agent and cannot enroll another. Raises Denied, and Conflict if
+        the agent would take over the id, and thus the tasks, of a live node.
         """
-        if wanted.id in self._member.roster.all_records():
+        if request.id in self._member.roster.all_records():
             raise Denied("this id belongs to a member, which needs no credential to run tasks")
-        self._refuse_living(wanted)
+        self._reject_live_duplicate(request)
         if who.token:
-            await self._member.submit_own(Use(who.token, wanted.id), deadline)
+            await self._member.submit_own(Use(who.token, request.id), deadline)
         token = keys.mint(self._pin)
-        made = CreateToken(token.id, keys.hashed(token), wanted.id, "agent", uses=1)
-        await self._member.submit_own(made, deadline)
-        await self._member.submit_own(Use(token.id, wanted.id), deadline)
+        command = CreateToken(token.id, keys.hashed(token), request.id, "agent", uses=1)
+        await self._member.submit_own(command, deadline)
+        await self._member.submit_own(Use(token.id, request.id), deadline)
         return Enrolled(str(token), self._member.config.cluster)
 
-    def _refuse_living(self, wanted: Enroll) -> None:
-        name = self._member.read_now(lambda db: name_if_alive(db, wanted.id))
+    def _reject_live_duplicate(self, request: Enroll) -> None:
+        name = self._member.read_now(lambda db: name_if_alive(db, request.id))
         if name is None:
             return
-        own = self._member.credentials.identify(wanted.token)
-        if own is None or (own.role, own.name) != ("agent", wanted.id):
+        own = self._member.credentials.identify(request.token)
+        if own is None or (own.role, own.name) != ("agent", request.id):
             raise Conflict(
                 f"the node {name} has this id and is alive; try again once `raftos node ls` shows it as "
                 "down, or, if this directory was copied from that node, remove member.json here"
             )
 
     async def log_out(self, _: LogOut, who: Identity, deadline: float) -> LoggedOut:
-        """Revoke the token that was shown. Raises Denied, Unavailable."""
+        """Revoke the caller's token. Raises Denied, Unavailable."""
         _require_login(who)
         if who.token:
             await self._member.submit_own(RevokeToken(who.token), deadline)

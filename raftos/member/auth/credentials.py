@@ -1,9 +1,9 @@
-"""The identity behind a credential.
+"""Resolves credentials to identities.
 
-Some follow from the cluster's secret: the administrator's, and invitations to join. While that changes, they
-follow from either. All others are tokens, of which the domain `access` keeps the hashes. Whom a token stands
-for is remembered until anything about users and tokens changes, so that one that was revoked opens nothing
-from then on. A JWT is worth the login behind it, for as long as both last.
+The administrator's token and invitations to join are derived from the cluster secret; during a rotation, both
+secrets are accepted. All other credentials are tokens whose hashes the `access` domain stores. Identities are
+cached until any user or token changes, so a revocation takes effect immediately. A JWT has the rights of the
+login that issued it, until either expires.
 """
 
 from __future__ import annotations
@@ -31,10 +31,11 @@ Find = Callable[[str], Credential | None]
 
 
 class Credentials:
-    """`secrets` are the cluster's, the one in use first; `find` looks a token up by its id.
+    """Verifies credentials, and caches their identities.
 
-    With `accept_secret`, a secret in hex is an administrator's token, as in the first release. Set it only
-    without TLS, where every listener is on loopback.
+    `secrets` are the cluster secrets, the current one first; `find` looks up a token by its id. With
+    `accept_secret`, a secret in hex is an administrator's token, as in the first release. Set it only without
+    TLS, where every listener is on loopback.
     """
 
     def __init__(
@@ -49,40 +50,40 @@ class Credentials:
         """Compiles the current grants of a principal."""
         self._grants: dict[str, Grants] = {}
         self.cluster = ""
-        """The name that JWTs are for."""
+        """The cluster's name, which is the audience of its JWTs."""
         self.ahead_ms: Callable[[], int] = lambda: 0
         """How far wall clocks are ahead of cluster time."""
         self._administrators = [keys.administrator(secret).secret for secret in secrets]
-        self._known: dict[str, Identity] = {}
+        self._identities: dict[str, Identity] = {}
         self._signers: dict[str, tuple[Identity, tuple[str, ...]]] = {}
         self._changes = -1
         self._listeners: list[Callable[[], object]] = []
 
     def on_change(self, listener: Callable[[], object]) -> None:
-        """Call `listener()` when identities that were given out may not hold any more."""
+        """Register `listener` to be called when previously resolved identities may have become invalid."""
         self._listeners.append(listener)
 
     def note(self, changes: int) -> None:
-        """Forget everybody, if the number of changes to users and tokens is another one than before."""
+        """Clear the caches and notify the listeners if `changes`, the count of access changes, has moved."""
         if changes != self._changes:
             self._changes = changes
-            self._known.clear()
+            self._identities.clear()
             self._grants.clear()
             self._signers.clear()
             for listener in self._listeners:
                 listener()
 
     def identify(self, token: str) -> Identity | None:
-        """The identity behind a token; None if this member knows of none."""
-        known = self._known.get(token)
-        if known is None and (known := self._compared(token)) is not None:
-            if len(self._known) >= MAX_REMEMBERED:
-                self._known.clear()
-            self._known[token] = known
-        return known
+        """Return the identity of a token, or None if this member does not recognize it."""
+        cached = self._identities.get(token)
+        if cached is None and (cached := self._verify(token)) is not None:
+            if len(self._identities) >= MAX_REMEMBERED:
+                self._identities.clear()
+            self._identities[token] = cached
+        return cached
 
     def renewed(self, who: Identity) -> Identity | None:
-        """Somebody who was let in a while ago, as they are now; None if that login has ended."""
+        """Return an earlier identity with its current role and grants, or None if its login has ended."""
         if who.attempt is not None:
             current = self._task_identity(who.attempt[0])
             return current if current is not None and current.attempt == who.attempt else None
@@ -97,7 +98,8 @@ class Credentials:
         if grants is None:
             grants = self._grants[who.principal] = self.grants_of(who.principal)
         if grants is ADMIN_GRANTS and who.role != "admin":
-            grants = DEFAULT_GRANTS  # An admin's credential with a lower role does not get every secret.
+            # An admin's credential with a lower role must not get access to every secret.
+            grants = DEFAULT_GRANTS
         return msgspec.structs.replace(who, grants=grants)
 
     def task_token(self, task: int, fencing_token: int, principal: str) -> str:
@@ -110,7 +112,7 @@ class Credentials:
             return None
         return msgspec.structs.replace(self._identity(found.rights, ""), attempt=(task, found.fencing_token))
 
-    def _compared_to_task(self, credential: keys.Credential) -> Identity | None:
+    def _verify_task_credential(self, credential: keys.Credential) -> Identity | None:
         task = keys.task_in(credential)
         who = None if task is None else self._task_identity(task)
         if who is None or who.attempt is None:
@@ -119,72 +121,74 @@ class Credentials:
         return who if any(hmac.compare_digest(credential.secret, each.secret) for each in expected) else None
 
     def s3_keys(self, login: str) -> tuple[str, str]:
-        """The access key and the secret key of a login, by the id of its token."""
+        """Derive the S3 access key and secret key of a login, given the id of its token."""
         return keys.access_key(login), keys.s3_secret(self.secrets[0], login)
 
     def signing(self, access_key: str) -> tuple[Identity, tuple[str, ...]] | None:
-        """The identity behind an access key, and the secret keys with which it may sign; None if unknown."""
-        known = self._signers.get(access_key)
-        if known is None and (login := keys.login_of(access_key)) is not None:
+        """Return the identity of an S3 access key and its valid secret keys, or None if it is unknown."""
+        cached = self._signers.get(access_key)
+        if cached is None and (login := keys.login_of(access_key)) is not None:
             found = None if login == keys.ADMINISTRATOR else self.find(login)
             if found is None and login != keys.ADMINISTRATOR:
                 return None
             who = self._identity(found, login) if found else HOLDER
             if len(self._signers) >= MAX_REMEMBERED:
                 self._signers.clear()
-            known = who, tuple(keys.s3_secret(secret, login) for secret in self.secrets)
-            self._signers[access_key] = known
-        return known
+            cached = who, tuple(keys.s3_secret(secret, login) for secret in self.secrets)
+            self._signers[access_key] = cached
+        return cached
 
     @cached_property
     def signer(self) -> Signer:
-        """The keys for JWTs."""
+        """The JWT signer, created on first use."""
         from raftos.security.jwt import (
             Signer,
-        )  # Most members are asked for none, and start sooner without it.
+        )  # Imported lazily for a faster start: most members never handle a JWT.
 
         return Signer(self.secrets)
 
     def may_be_new(self, token: str) -> bool:
-        """Whether a token that is not known here may be so at another member."""
+        """Whether a token is well-formed, so that it may exist in entries that this member has not
+        applied.
+        """
         return keys.read(token) is not None or ("." in token and self.signer.read(token) is not None)
 
     def code(self, login: str, request_id: bytes) -> str:
-        """A code that lets a browser in once, as the login of this id."""
+        """Create a single-use code that logs a browser in as the token with the id `login`."""
         return keys.code(self.secrets[0], login, request_id)
 
     def read_code(self, text: str) -> tuple[str, bytes] | None:
-        """The login and the request id of a code; None if it is none of this cluster."""
+        """Return a login code's token id and request id, or None if this cluster did not issue it."""
         found = (keys.read_code(text, secret) for secret in self.secrets)
         return next((each for each in found if each is not None), None)
 
-    def _compared(self, token: str) -> Identity | None:
+    def _verify(self, token: str) -> Identity | None:
         credential = keys.read(token)
         if credential is None:
-            return self._signed(token) if "." in token else self._legacy(token)
+            return self._verify_jwt(token) if "." in token else self._verify_legacy(token)
         if credential.id == keys.ADMINISTRATOR:
-            right = any(hmac.compare_digest(credential.secret, known) for known in self._administrators)
-            return HOLDER if right else None
+            matches = any(hmac.compare_digest(credential.secret, known) for known in self._administrators)
+            return HOLDER if matches else None
         for secret in self.secrets:
             if (until_s := keys.invited_until_s(credential, secret)) is not None:
-                if self.find(credential.id) is not None:  # It was revoked.
+                if self.find(credential.id) is not None:  # A stored record marks the invitation as revoked.
                     return None
                 return Identity("invitation", "member", expires_ms=until_s * 1000 - self.ahead_ms())
         found = self.find(credential.id)
         if found is None or not hmac.compare_digest(found.hash, keys.hashed(credential)):
-            return self._compared_to_task(credential)
+            return self._verify_task_credential(credential)
         return self._identity(found, credential.id)
 
     def _identity(self, found: Credential, login: str) -> Identity:
         who = Identity(found.name, found.role, login, found.expires_ms, principal=found.principal)
         return self.with_grants(who)
 
-    def _legacy(self, token: str) -> Identity | None:
-        right = token.isascii() and any(hmac.compare_digest(token, known) for known in self._legacy_tokens)
-        return HOLDER if right else None
+    def _verify_legacy(self, token: str) -> Identity | None:
+        matches = token.isascii() and any(hmac.compare_digest(token, known) for known in self._legacy_tokens)
+        return HOLDER if matches else None
 
-    def _signed(self, token: str) -> Identity | None:
-        """The identity behind a JWT: that of the login, as it is now."""
+    def _verify_jwt(self, token: str) -> Identity | None:
+        """Verify a JWT, and return the current identity of the login that issued it; None if invalid."""
         claims = self.signer.read(token)
         if claims is None or claims.aud != self.cluster:
             return None

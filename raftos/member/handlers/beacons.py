@@ -1,28 +1,27 @@
-"""Beacons: what clients say of themselves for a moment, such as who is present and who is typing.
+"""Beacons: short-lived data announced by clients, such as who is present and who is typing.
 
-Soft state, never in the log: each member keeps what its own clients announced and tells its peers, so any
-member knows all of it a moment later, with a leader or without. A beacon has a topic, a name in it, a
-state, and a time to live of at most a minute. Whoever wants to stay visible announces again.
+Beacons are never in the log. Each member stores its own clients' beacons and sends them to its peers, so they
+reach every member shortly, with or without a leader. A beacon has a topic, a name within the topic, a state,
+and a TTL of at most a minute. A client stays visible by announcing again.
 
-**Who wins.** A name has one beacon, the last one announced: the one with the higher counter, then with the
-greater id of the member it came in by. A member counts on from the highest counter it has heard of, so that
-a client which moves to another member is believed. It starts from the wall clock, above its earlier life;
-if that clock was set back, its peers' answers lift it before the client announces again.
+**Conflicts.** The latest beacon of a name wins: the one with the higher counter, then the greater origin
+member id. The counter is a Lamport clock, so a client that moves to another member still overrides its old
+beacon. It starts from the wall clock, above the values used before a restart; if that clock was set back, the
+peers' acknowledgements raise it before the client announces again.
 
-**Time.** Ages travel as durations, because the clocks of two machines differ. A beacon is shown until its
-time to live is over, but kept for a whole minute: until then an older one of the name could still be alive
-somewhere, and would come back.
+**Time.** Ages are sent as durations, because the hosts' clocks differ. An expired beacon is retained until it
+is a minute old: otherwise an older beacon of that name, still alive on another member, could reappear.
 
-| age                  | `listed` | kept, and told to peers |
-|----------------------|----------|-------------------------|
-| below `ttl_ms`       | yes      | yes                     |
-| below `MAX_TTL_MS`   | no       | yes                     |
-| above                | no       | no                      |
+| age                  | `listed` | stored, and sent to peers |
+|----------------------|----------|---------------------------|
+| below `ttl_ms`       | yes      | yes                       |
+| below `MAX_TTL_MS`   | no       | yes                       |
+| above                | no       | no                        |
 
-**Spreading.** A member tells each peer what it has not confirmed yet: changes of `GATHER_S` go together in
-one message, and one message is on its way at a time. What could not be told is told at a later beat,
-everything to a peer that started anew. A peer passes nothing on, so what it says is only ever its own
-clients'. A peer that does not answer is waited for by nobody.
+**Replication.** A member sends each peer the beacons that it has not acknowledged, batched over
+`BATCH_DELAY_S`, with one message in flight per peer. Failed sends are retried at a later `beat`, and a
+restarted peer is sent everything. Members do not forward each other's beacons. An unresponsive peer delays no
+others.
 """
 
 from __future__ import annotations
@@ -43,19 +42,19 @@ from raftos.state.limits import check_name, check_number, check_text
 
 MAX_BEACONS = 10_000
 MAX_NAMES = 1_000
-"""Beacons of one topic: so many fit into one answer."""
+"""Maximum beacons per topic, so that a listing fits in one response."""
 MAX_TOLD = 200
-"""Beacons in one message, so that it does not hold up what consensus sends on the same link."""
+"""Maximum beacons per peer message, so that it does not delay consensus traffic on the same link."""
 GATHER_S = 0.05
 BEAT_S = 2.0
-TELL_TIMEOUT_S = 1.0
+SEND_TIMEOUT_S = 1.0
 
 ASK = b"beacons"
-"""What a peer's message begins with; a space and its body follow."""
+"""Prefix of the peer message that carries beacons; a space and the body follow."""
 
 
 class Beacon(msgspec.Struct, frozen=True, kw_only=True):
-    """What was announced, by which member's client, and when by this member's monotonic clock."""
+    """A stored beacon. `origin` is the announcing member; `announced_s` is on the local monotonic clock."""
 
     topic: str
     name: str
@@ -72,8 +71,8 @@ class Beacon(msgspec.Struct, frozen=True, kw_only=True):
         return (self.counter, self.origin) > (other.counter, other.origin)
 
 
-class _Told(msgspec.Struct, frozen=True, array_like=True):
-    """A beacon on its way to a peer."""
+class _WireBeacon(msgspec.Struct, frozen=True, array_like=True):
+    """A beacon as sent to a peer."""
 
     topic: str
     name: str
@@ -83,27 +82,27 @@ class _Told(msgspec.Struct, frozen=True, array_like=True):
     counter: int
 
 
-class _Confirmed(msgspec.Struct, frozen=True, array_like=True):
-    """A peer's answer: which of its lives it is in, and the highest counter it has heard of."""
+class _Ack(msgspec.Struct, frozen=True, array_like=True):
+    """A peer's acknowledgement: a random id of its current process, and the highest counter it has seen."""
 
     life: bytes
     counter: int
 
 
 class _Peer(msgspec.Struct):
-    """How far a peer has been told."""
+    """A peer's replication progress: its process id, and the last counter that it acknowledged."""
 
     life: bytes = b""
     counter: int = 0
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_told = msgspec.msgpack.Decoder(list[_Told]).decode
-_decode_confirmed = msgspec.msgpack.Decoder(_Confirmed).decode
+_decode_beacons = msgspec.msgpack.Decoder(list[_WireBeacon]).decode
+_decode_ack = msgspec.msgpack.Decoder(_Ack).decode
 
 
 class Beacons:
-    """All beacons one member knows. It belongs to the event loop; `now` is a monotonic clock in seconds."""
+    """Stores and replicates a member's beacons, on the event loop. `now` returns monotonic seconds."""
 
     def __init__(
         self, member_id: str, consensus: Consensus, *, now: Callable[[], float] = time.monotonic
@@ -111,23 +110,23 @@ class Beacons:
         self._member_id = member_id
         self._consensus = consensus
         self._now = now
-        self._life = os.urandom(8)
+        self._incarnation = os.urandom(8)
         self._counter = time.time_ns() // 1_000
         self._topics: dict[str, dict[str, Beacon]] = {}
         self._kept = 0
         self._own: dict[tuple[str, str], Beacon] = {}
-        """What this member's clients announced, the latest last."""
+        """Beacons announced by this member's clients, oldest first."""
         self._peers: dict[str, _Peer] = {}
-        self._telling: dict[str, asyncio.Task[None]] = {}
-        self._soon: asyncio.TimerHandle | None = None
+        self._in_flight: dict[str, asyncio.Task[None]] = {}
+        self._send_timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return self._kept
 
     def announce(self, topic: str, name: str, state: str, ttl_ms: int) -> None:
-        """Show a state under a name for `ttl_ms` milliseconds, instead of what the name had.
+        """Publish `state` under a name for `ttl_ms` milliseconds, replacing the name's previous beacon.
 
-        Raises InvalidInput, TooLarge, and LimitReached when no further name fits.
+        Raises InvalidInput, TooLarge, and LimitReached if there is no capacity for a new name.
         """
         check_name("topic", topic, MAX_TEXT_BYTES)
         check_name("name", name, MAX_TEXT_BYTES)
@@ -150,10 +149,10 @@ class Beacons:
                 announced_s=self._now(),
             )
         )
-        self._spread_soon()
+        self._schedule_send()
 
     def listed(self, topic: str) -> list[Shown]:
-        """The beacons of a topic that are alive, by name; `member` is an id.
+        """Return a topic's unexpired beacons, sorted by name; their `member` field is an id.
 
         Raises InvalidInput, TooLarge.
         """
@@ -166,7 +165,7 @@ class Beacons:
         ]
         return sorted(found, key=lambda beacon: beacon.name)
 
-    # What is kept.
+    # Storage.
 
     def _has_room(self, topic: str, name: str) -> bool:
         names = self._topics.get(topic, {})
@@ -188,7 +187,7 @@ class Beacons:
         if not names:
             del self._topics[topic]
 
-    def _forget_old(self) -> None:
+    def _delete_old(self) -> None:
         now_s = self._now()
         old = [
             beacon
@@ -199,102 +198,103 @@ class Beacons:
         for beacon in old:
             self._drop(beacon.topic, beacon.name)
 
-    # What peers say.
+    # Receiving from peers.
 
     async def receive(self, peer_id: str, body: bytes) -> bytes:
-        """Take in what a peer's clients announced; the answer confirms it. Raises InvalidInput."""
+        """Store the beacons that a peer sent, and return an acknowledgement. Raises InvalidInput."""
         try:
-            told = _decode_told(body)
+            received = _decode_beacons(body)
         except UNDECODABLE as error:
             raise InvalidInput(f"this version cannot read the peer's beacons: {error}") from error
         now_s = self._now()
-        for each in told:
+        for each in received:
             self._counter = max(self._counter, each.counter)
             if each.age_ms < MAX_TTL_MS:
-                self._take(_beacon_of(peer_id, each, now_s))
-        return _encode(_Confirmed(self._life, self._counter))
+                self._merge(_from_wire(peer_id, each, now_s))
+        return _encode(_Ack(self._incarnation, self._counter))
 
-    def _take(self, beacon: Beacon) -> None:
+    def _merge(self, beacon: Beacon) -> None:
         known = self._topics.get(beacon.topic, {}).get(beacon.name)
         if self._has_room(beacon.topic, beacon.name) and (known is None or beacon.beats(known)):
             self._put(beacon)
 
-    # What peers are told.
+    # Sending to peers.
 
     async def beat(self) -> None:
-        """Forget what is old, and see that every peer knows what it should; every `BEAT_S` seconds.
+        """Delete old beacons, and bring every peer up to date. Call this every `BEAT_S` seconds.
 
-        A peer that confirmed everything is told nothing, and asked all the same: it may have started anew.
+        A peer that has acknowledged everything still gets an empty message, to detect whether it has
+        restarted.
         """
-        self._forget_old()
+        self._delete_old()
         if self._own:
             for peer_id in self._peer_ids():
-                self._start_telling(peer_id)
-            await asyncio.gather(*self._telling.values())
+                self._start_sending(peer_id)
+            await asyncio.gather(*self._in_flight.values())
 
-    def _spread_soon(self) -> None:
-        if self._soon is None:
-            self._soon = asyncio.get_running_loop().call_later(GATHER_S, self._spread)
+    def _schedule_send(self) -> None:
+        if self._send_timer is None:
+            self._send_timer = asyncio.get_running_loop().call_later(GATHER_S, self._send_to_peers)
 
-    def _spread(self) -> None:
-        self._soon = None
+    def _send_to_peers(self) -> None:
+        self._send_timer = None
         for peer_id in self._peer_ids():
-            if self._news_for(peer_id):
-                self._start_telling(peer_id)
+            if self._unacked(peer_id):
+                self._start_sending(peer_id)
 
     def _peer_ids(self) -> list[str]:
         return [voter for voter in self._consensus.status().voters if voter != self._member_id]
 
-    def _start_telling(self, peer_id: str) -> None:
-        """Unless a message is on its way to this peer already."""
-        if peer_id not in self._telling:
-            task = self._telling[peer_id] = asyncio.create_task(self._tell(peer_id))
-            task.add_done_callback(lambda _: self._telling.pop(peer_id))
+    def _start_sending(self, peer_id: str) -> None:
+        """Start sending to a peer, unless a message to it is already in flight."""
+        if peer_id not in self._in_flight:
+            task = self._in_flight[peer_id] = asyncio.create_task(self._send(peer_id))
+            task.add_done_callback(lambda _: self._in_flight.pop(peer_id))
 
-    async def _tell(self, peer_id: str) -> None:
-        news = self._news_for(peer_id)
+    async def _send(self, peer_id: str) -> None:
+        unacked = self._unacked(peer_id)
         now_s = self._now()
-        body = _encode([_told_of(beacon, now_s) for beacon in news])
+        body = _encode([_to_wire(beacon, now_s) for beacon in unacked])
         try:
-            answer = await self._consensus.ask(peer_id, b"%b %b" % (ASK, body), TELL_TIMEOUT_S)
-            confirmed = _decode_confirmed(answer)
+            response = await self._consensus.ask(peer_id, b"%b %b" % (ASK, body), SEND_TIMEOUT_S)
+            ack = _decode_ack(response)
         except (RaftosError, TimeoutError, *UNDECODABLE):
-            return  # It is gone, or of another version: a later beat tries again.
-        peer = self._peers.setdefault(peer_id, _Peer(confirmed.life))
-        if peer.life != confirmed.life:
-            self._peers[peer_id] = _Peer(confirmed.life)
-        elif news:
-            peer.counter = news[-1].counter
-        self._counter = max(self._counter, confirmed.counter)
-        if self._news_for(peer_id):
-            self._spread_soon()
+            return  # The peer is offline or incompatible; a later beat retries.
+        peer = self._peers.setdefault(peer_id, _Peer(ack.life))
+        if peer.life != ack.life:
+            self._peers[peer_id] = _Peer(ack.life)
+        elif unacked:
+            peer.counter = unacked[-1].counter
+        self._counter = max(self._counter, ack.counter)
+        if self._unacked(peer_id):
+            self._schedule_send()
 
-    def _news_for(self, peer_id: str) -> list[Beacon]:
-        """What the peer has not confirmed, the earliest first, as much as goes into one message."""
-        told = self._peers.get(peer_id, _Peer()).counter
-        news = list(takewhile(lambda beacon: beacon.counter > told, reversed(self._own.values())))
-        return news[-MAX_TOLD:][::-1]
+    def _unacked(self, peer_id: str) -> list[Beacon]:
+        """Return the beacons that the peer has not acknowledged, oldest first, up to one message's worth."""
+        acked_counter = self._peers.get(peer_id, _Peer()).counter
+        unacked = list(takewhile(lambda beacon: beacon.counter > acked_counter, reversed(self._own.values())))
+        return unacked[-MAX_TOLD:][::-1]
 
     def close(self) -> None:
-        """Tell nobody anything any more."""
-        if self._soon is not None:
-            self._soon.cancel()
-        for task in self._telling.values():
+        """Stop sending beacons to peers."""
+        if self._send_timer is not None:
+            self._send_timer.cancel()
+        for task in self._in_flight.values():
             task.cancel()
 
 
-def _told_of(beacon: Beacon, now_s: float) -> _Told:
+def _to_wire(beacon: Beacon, now_s: float) -> _WireBeacon:
     age_ms = beacon.age_ms(now_s)
-    return _Told(beacon.topic, beacon.name, beacon.state, beacon.ttl_ms, age_ms, beacon.counter)
+    return _WireBeacon(beacon.topic, beacon.name, beacon.state, beacon.ttl_ms, age_ms, beacon.counter)
 
 
-def _beacon_of(origin: str, told: _Told, now_s: float) -> Beacon:
+def _from_wire(origin: str, received: _WireBeacon, now_s: float) -> Beacon:
     return Beacon(
-        topic=told.topic,
-        name=told.name,
-        state=told.state,
-        ttl_ms=told.ttl_ms,
+        topic=received.topic,
+        name=received.name,
+        state=received.state,
+        ttl_ms=received.ttl_ms,
         origin=origin,
-        counter=told.counter,
-        announced_s=now_s - told.age_ms / 1000,
+        counter=received.counter,
+        announced_s=now_s - received.age_ms / 1000,
     )

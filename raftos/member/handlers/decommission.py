@@ -1,7 +1,8 @@
 """Moves a member's chunks to other members before it is removed.
 
-Its store is marked as leaving, so that the planner gives its groups to others; they fetch what they lack,
-from it too as long as it answers. It may go once it holds no group any more and nobody lacks anything.
+The member's store is marked as leaving, so the planner reassigns its placement groups. The new replicas fetch
+their missing chunks, also from the leaving member while it responds. The member can be removed once it has no
+groups and no other member is missing chunks.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ LOOK_S = 0.5
 
 
 def left(member_id: str, groups: Sequence[files.GroupHolders], stores: Mapping[str, StoreReport]) -> str:
-    """Why a member may not go yet, as the end of a sentence; empty once it may."""
+    """Return the reason why the member cannot be removed yet, or an empty string if it can."""
     held = sum(member_id in group.holders for group in groups)
     if held:
         return f"{held} of its placement groups have no other replica yet"
-    # Who is busy with copying may not answer in time: that does not mean that it lacks nothing.
+    # A member busy with copying may not report in time, and its silence does not mean it has every chunk.
     unsure = sum(2 * len(stores.keys() & group.holders) <= len(group.holders) for group in groups)
     if unsure:
         return f"too few replicas of {unsure} placement groups have reported their missing chunks"
@@ -35,15 +36,18 @@ def left(member_id: str, groups: Sequence[files.GroupHolders], stores: Mapping[s
     others = [store for each, store in stores.items() if each != member_id]
     if any(store.revision < newest for store in others):
         return "other members have not checked for missing chunks yet"
-    lacking = sum(sum(store.lacking.values()) for store in others)
-    return f"{lacking} chunks are still to be copied" if lacking else ""
+    missing = sum(sum(store.lacking.values()) for store in others)
+    return f"{missing} chunks are still to be copied" if missing else ""
 
 
 async def empty(member: Member, member_id: str, name: str, deadline: float) -> None:
-    """Wait until nobody needs what a member keeps. Raises Moving at the deadline, Unavailable."""
+    """Mark a member's store as leaving, and wait until its chunks are replicated elsewhere.
+
+    Raises Moving at the deadline, or Unavailable.
+    """
     stores: files.Keepers = await _ask(member, files.Stores(), deadline)
     store = next((each for each in stores.items if each.member == member_id), None)
-    _, has_chunks = await member.read_at_once(any_chunk)  # Also of an upload that is no file yet.
+    _, has_chunks = await member.read_at_once(any_chunk)  # Includes chunks of unfinished uploads.
     if store is None or len(stores.items) == 1 or not has_chunks:
         return
     if not store.leaving:
@@ -52,19 +56,19 @@ async def empty(member: Member, member_id: str, name: str, deadline: float) -> N
     while True:
         groups: files.AllGroups = await _ask(member, files.Groups(), deadline)
         reports = {each: report.store for each, report in (await member.reports()).items() if report.store}
-        why = left(member_id, groups.items, reports)
-        if not why:
+        reason = left(member_id, groups.items, reports)
+        if not reason:
             return
         if deadline - time.monotonic() < 2 * LOOK_S:
             raise Moving(
-                f"{name} still has files: {why}. Copying continues, so retry later; --force abandons the "
+                f"{name} still has files: {reason}. Copying continues, so retry later; --force abandons the "
                 "files, and restarting the member cancels its removal"
             )
         await asyncio.sleep(LOOK_S)
 
 
 async def _ask(member: Member, query: Query, deadline: float) -> Any:
-    [answer] = await member.query(MEMBER, [query], "linearizable", deadline)
-    if isinstance(answer, RaftosError):
-        raise answer
-    return answer
+    [result] = await member.query(MEMBER, [query], "linearizable", deadline)
+    if isinstance(result, RaftosError):
+        raise result
+    return result

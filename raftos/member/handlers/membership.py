@@ -1,20 +1,20 @@
-"""Changing who belongs to the cluster, as a user asks one member for it.
+"""Handlers of the membership RPCs: list, join, promote and remove.
 
-What consensus agrees on (ids, addresses, who votes) and what the domain `members` keeps (names, endpoints)
-are brought together here. Each request may be made again after any failure, at any member, and then
-finishes what was begun:
+They keep the Raft configuration (ids, addresses, voters) consistent with the `members` domain (names,
+endpoints). Each request can be retried after any failure, at any member, and then completes the remaining
+steps:
 
-| asked   | steps, in this order                                                                         |
-|---------|----------------------------------------------------------------------------------------------|
-| join    | announce name and addresses -> add it to the configuration -> tell it where everybody is      |
-| promote | let it vote                                                                                  |
-| remove  | have its files elsewhere -> hand leadership over if it leads -> take it out of the           |
-|         | configuration -> forget its name                                                             |
+| request | steps, in order                                                                          |
+|---------|------------------------------------------------------------------------------------------|
+| join    | record the name and addresses -> add to the configuration -> return the member list      |
+| promote | make the learner a voter                                                                 |
+| remove  | move its files -> transfer leadership if it leads -> remove from the configuration ->    |
+|         | delete its record                                                                        |
 
-A removal that stops before its last step is finished by the leader's control loop
-(`control/membership.py`), so no name stays taken by a member that is gone.
+If a removal stops before its last step, the leader's control loop finishes it (`control/membership.py`), so a
+removed member's name is always released.
 
-One change at a time: where another one is under way (`Busy`), the next waits for it until its deadline.
+Only one change runs at a time. While another is in progress (`Busy`), a request waits until its deadline.
 """
 
 from __future__ import annotations
@@ -63,14 +63,14 @@ from raftos.state.domains import members
 from raftos.state.domains.access import Use
 
 RETRY_S = 0.05
-"""How long a change waits before it asks again whether another one has ended."""
+"""Delay before retrying a membership change that is blocked by another one."""
 
 REST_S = 0.5
-"""How long writes go on between two attempts to hand leadership over, as each makes them wait."""
+"""Pause between attempts to transfer leadership, which lets writes proceed: each attempt blocks them."""
 
 
 class MembershipService:
-    """All deadlines are `time.monotonic()` seconds."""
+    """Handles the membership RPCs. All deadlines are `time.monotonic()` seconds."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -82,7 +82,7 @@ class MembershipService:
         )
 
     async def show(self, _: ShowMembers, _who: Identity, deadline: float) -> Membership:
-        """The members of the cluster, as of now. Raises NoQuorum, NotReady."""
+        """Return the cluster's members, read linearizably. Raises NoQuorum, NotReady."""
         return await self._show(deadline)
 
     async def _show(self, deadline: float) -> Membership:
@@ -90,17 +90,17 @@ class MembershipService:
         return self._view()
 
     async def join(self, newcomer: Join, who: Identity, deadline: float) -> Joined:
-        """Let a member in, or tell one that is in already where the others are.
+        """Add a member, unless it has already joined, and return the member list and the cluster secrets.
 
-        A token that was made for a number of machines counts this one. Raises InvalidInput, LimitReached,
-        Denied (the token is used up), Conflict (its name is taken, or its id was removed), Unavailable.
+        Joining consumes one use of a limited token. Raises InvalidInput, LimitReached, Denied (the token is
+        used up), Conflict (the name is taken, or the id was removed), Unavailable.
         """
         standing = Standing.LEARNER if newcomer.role == "learner" else Standing.JOINING
         add = Add(newcomer.id, newcomer.peer_address, standing)
         check(add)
         if not self._member.config.tls:
             _require_loopback(newcomer)
-        await self._require_room(newcomer.id, deadline)
+        await self._require_capacity(newcomer.id, deadline)
         if who.token:
             await self._member.submit_own(Use(who.token, newcomer.id), deadline)
         await self._announce(newcomer, deadline)
@@ -109,42 +109,42 @@ class MembershipService:
         secret = "\n".join(each.hex() for each in self._member.credentials.secrets)
         return Joined(found.cluster, found.cluster_id, found.items, secret)
 
-    async def promote(self, wanted: Promote, _who: Identity, deadline: float) -> Changed:
-        """Let a learner vote. Raises NotFound, Conflict, Unavailable."""
-        found = await self._find(wanted.target, deadline)
+    async def promote(self, request: Promote, _who: Identity, deadline: float) -> Changed:
+        """Promote a learner to a voter. Raises NotFound, Conflict, Unavailable."""
+        found = await self._find(request.target, deadline)
         if found.role == "voter":
-            return _told(found, "voter", changed=False)
+            return _change_response(found, "voter", changed=False)
         if found.role == "none":
             raise Conflict(f"{found.name} does not belong to the cluster; it has to join first")
         await self._change(configuration.Promote(found.id), deadline)
-        return _told(found, "voter", changed=True)
+        return _change_response(found, "voter", changed=True)
 
     async def remove(self, wanted: Remove, _who: Identity, deadline: float) -> Changed:
-        """Send a member away for good, handing over leadership first if it leads.
+        """Remove a member permanently, transferring leadership first if it is the leader.
 
-        Raises NotFound, Conflict, Moving (others do not have all of its files yet), Unavailable.
+        Raises NotFound, Conflict, Moving (its files are not all replicated elsewhere yet), Unavailable.
         """
         found = await self._find(wanted.target, deadline)
         if found.role != "none":
             if not wanted.force:
-                await self._refuse_risk(found)
+                await self._check_fault_tolerance(found)
                 await empty(self._member, found.id, found.name, deadline)
-            await self._hand_over(found, deadline)
+            await self._transfer_leadership(found, deadline)
             await self._change(configuration.Remove(found.id), deadline)
         is_known = found.id in self._member.roster.all_records()
         if is_known:
             await self._forget(found.id, deadline)
-        return _told(found, "none", changed=found.role != "none" or is_known)
+        return _change_response(found, "none", changed=found.role != "none" or is_known)
 
-    # The steps.
+    # Steps of a membership change.
 
-    async def _require_room(self, newcomer_id: str, deadline: float) -> None:
-        """Raises LimitReached before a name is announced that nobody would come to have."""
+    async def _require_capacity(self, newcomer_id: str, deadline: float) -> None:
+        """Raise LimitReached if the cluster is full, before the newcomer's name is reserved in vain."""
         await self._member.consensus.read_barrier(deadline)
         status = self._member.consensus.status()
-        belong = (*status.voters, *status.learners)
-        if newcomer_id not in belong and len(belong) >= MAX_PEERS:
-            raise LimitReached(f"the cluster has {len(belong)} members already; remove one first")
+        member_ids = (*status.voters, *status.learners)
+        if newcomer_id not in member_ids and len(member_ids) >= MAX_PEERS:
+            raise LimitReached(f"the cluster has {len(member_ids)} members already; remove one first")
 
     async def _announce(self, newcomer: Join, deadline: float) -> None:
         announced = members.Announce(
@@ -166,7 +166,7 @@ class MembershipService:
         await self._member.submit_own(announced, deadline)
 
     async def _change(self, change: Change, deadline: float) -> None:
-        """Agree on a change, after those that are under way."""
+        """Commit a configuration change, waiting for any that is in progress."""
         while True:
             try:
                 await self._member.consensus.change(change, deadline)
@@ -179,7 +179,7 @@ class MembershipService:
             else:
                 return
 
-    async def _hand_over(self, found: Known, deadline: float) -> None:
+    async def _transfer_leadership(self, found: Known, deadline: float) -> None:
         consensus = self._member.consensus
         if consensus.status().voters == (found.id,):
             raise Conflict(
@@ -194,34 +194,36 @@ class MembershipService:
                 if deadline - time.monotonic() < rest_s:
                     raise
                 await asyncio.sleep(rest_s)
-            # It may be done, and this member not have heard yet who leads now.
+            # The transfer may have succeeded before this member learns of the new leader.
             await asyncio.sleep(RETRY_S)
 
     async def _forget(self, member_id: str, deadline: float) -> None:
         try:
             await self._member.submit_own(members.Forget(member_id), deadline)
         except Unavailable:
-            # It is removed all the same, perhaps this very member; the leader forgets the name in a moment.
+            # The removal, perhaps of this very member, has succeeded; the leader will delete the record.
             return
 
-    async def _refuse_risk(self, found: Known) -> None:
-        """Raises Conflict where a voter that answers would go, and those left could not spare another."""
+    async def _check_fault_tolerance(self, found: Known) -> None:
+        """Raise Conflict if removing a healthy voter, while others are down, would leave no fault
+        tolerance.
+        """
         voters = self._member.consensus.status().voters
-        answering = await self._member.reports()
-        silent = [voter for voter in voters if voter != found.id and voter not in answering]
+        responding = await self._member.reports()
+        unresponsive = [voter for voter in voters if voter != found.id and voter not in responding]
         left = len(voters) - 1
-        spare = left - len(silent) - (left // 2 + 1)
-        if found.id in voters and found.id in answering and silent and spare == 0:
-            names = " and ".join(sorted(map(self._member.roster.name_of, silent)))
+        spare = left - len(unresponsive) - (left // 2 + 1)
+        if found.id in voters and found.id in responding and unresponsive and spare == 0:
+            names = " and ".join(sorted(map(self._member.roster.name_of, unresponsive)))
             raise Conflict(
                 f"without {found.name} no other member could fail, as {names} cannot be reached; bring it "
                 "back or remove it first, or add --force"
             )
 
-    # What is known.
+    # Lookups.
 
     async def _find(self, target: str, deadline: float) -> Known:
-        """The member of a name or an id, also one that was removed. Raises NotFound, Unavailable."""
+        """Find a member by name or id, including removed members. Raises NotFound, Unavailable."""
         items = (await self._show(deadline)).items
         for known in (*(item for item in items if item.id == target), *items):
             if target in {known.id, known.name}:
@@ -229,9 +231,9 @@ class MembershipService:
         removed: members.RemovedMembers = await self._ask(members.ListRemoved(), deadline)
         for gone in removed.items:
             if target in {gone.id, gone.name}:
-                return _outsider(gone.id, gone.name)
+                return _non_member(gone.id, gone.name)
         if target in self._member.consensus.status().removed:
-            return _outsider(target, target)
+            return _non_member(target, target)
         raise NotFound(f"no member is called {target!r}; `raftos node ls` lists them")
 
     def _view(self) -> Membership:
@@ -254,11 +256,11 @@ class MembershipService:
         )
 
     async def _ask(self, query: Query, deadline: float) -> Any:
-        """The answer as of now. Raises what it is refused with, Unavailable."""
-        [answer] = await self._member.query(MEMBER, [query], "linearizable", deadline)
-        if isinstance(answer, RaftosError):
-            raise answer
-        return answer
+        """Run a linearizable query. Raises the query's error, or Unavailable."""
+        [result] = await self._member.query(MEMBER, [query], "linearizable", deadline)
+        if isinstance(result, RaftosError):
+            raise result
+        return result
 
 
 def _role_of(member_id: str, status: Status) -> Role:
@@ -267,20 +269,20 @@ def _role_of(member_id: str, status: Status) -> Role:
     return "learner" if member_id in status.learners else "none"
 
 
-def _outsider(member_id: str, name: str) -> Known:
+def _non_member(member_id: str, name: str) -> Known:
     return Known(id=member_id, name=name or member_id, role="none", state=None, peer_address="", endpoint="")
 
 
-def _told(found: Known, role: Role, *, changed: bool) -> Changed:
+def _change_response(found: Known, role: Role, *, changed: bool) -> Changed:
     return Changed(found.id, found.name, role, changed)
 
 
 def _require_loopback(newcomer: Join) -> None:
     try:
-        inside = is_loopback(newcomer.peer_address)
+        is_local = is_loopback(newcomer.peer_address)
     except StartupError as error:
         raise InvalidInput(f"peer_address: {error.message}") from None
-    if not inside:
+    if not is_local:
         raise InvalidInput(
             f"peer_address {newcomer.peer_address!r} is not a loopback address, and this cluster has no TLS; "
             "use 127.0.0.1, or set `tls` for all members"

@@ -1,29 +1,29 @@
-"""What an operator has to do something about: a pure function of what is known, and one memory.
+"""Computes alarms: conditions that need an operator's attention.
 
-| alarm       | raised while                                                                          |
-|-------------|---------------------------------------------------------------------------------------|
-| `NOSPACE`   | the state holds as much as its quota allows                                           |
-| `SPACE_LOW` | it holds 90 % of that                                                                 |
-| `CORRUPT`   | a member's state is not to be trusted; or members differ and no majority says who errs |
-| `DISK_FULL` | a member's disk has only its reserve left, or cannot be written because it is full    |
-| `DISK_LOW`  | a member's disk is close to its reserve                                               |
-| `TROUBLE`   | a member says of itself that something else is wrong                                  |
-| `LAGGING`   | a member has been `lagging_entries` behind for `lagging_after_ms`                     |
-| `CLOCK_SKEW`| a member's wall clock differs from the leader's by more than `clock_skew_ms`, for sure |
-| `DOWN`      | the cluster agreed that a member is down, and it is still silent                      |
-| `NO_STARTS` | three tasks in a row could not be started on a machine; it gets none for a minute     |
-| `SUSPENDED` | a service's owner may no longer run tasks, or a restore has paused scheduling         |
-| `NO_SPARE`  | voters are out of reach, and one more failure would leave no majority                 |
-| `NO_QUORUM` | there is no majority to be reached from here                                          |
-| `DAMAGED`   | chunks of files were found damaged on a member's disk and are not replaced yet        |
-| `FEW_COPIES`| a member has lacked chunks that it is to hold for `FEW_COPIES_AFTER_MS`               |
-| `STORE_FULL`| a member has no room for more files                                                   |
-| `COLD_TIER` | a member's cold disk is offline, full or failing                                      |
-| `SECRET_KEY`| the store key of the secrets is not wrapped under each cluster secret of a member     |
+| alarm        | raised while                                                                         |
+|--------------|--------------------------------------------------------------------------------------|
+| `NOSPACE`    | the state has reached its size quota                                                 |
+| `SPACE_LOW`  | the state has reached 90 % of its size quota                                         |
+| `CORRUPT`    | a member's state is corrupt, or states differ and none has a majority                |
+| `DISK_FULL`  | a member's disk has only its reserve left, or cannot be written because it is full   |
+| `DISK_LOW`   | a member's disk is close to its reserve                                              |
+| `TROUBLE`    | a member reports any other problem                                                   |
+| `LAGGING`    | a member has been `lagging_entries` behind for `lagging_after_ms`                    |
+| `CLOCK_SKEW` | a member's wall clock is certainly more than `clock_skew_ms` from the leader's       |
+| `DOWN`       | a member is recorded as down, and is still unresponsive                              |
+| `NO_STARTS`  | three tasks in a row failed to start on a node, which then gets none for a minute    |
+| `SUSPENDED`  | a service's owner may no longer run tasks, or a restore has paused scheduling        |
+| `NO_SPARE`   | some voters are unreachable, and one more failure would lose the quorum              |
+| `NO_QUORUM`  | this member cannot reach a quorum                                                    |
+| `DAMAGED`    | a member has damaged chunks that are not repaired yet                                |
+| `FEW_COPIES` | a member has been missing assigned chunks for `FEW_COPIES_AFTER_MS`                  |
+| `STORE_FULL` | a member has no space for more files                                                 |
+| `COLD_TIER`  | a member's cold disk is offline, full or failing                                     |
+| `SECRET_KEY` | the store key of the secrets is not wrapped under each cluster secret of a member    |
 
-Nothing is agreed through the log here, raised or taken back: an alarm is true while its reason is. Whoever
-is asked gathers reports and computes them anew. Only LAGGING needs to remember; the leader does (`Heard`),
-and its report tells the others.
+Alarms are not stored in the log: each is active exactly while its cause holds. The member that serves a
+status request collects reports and computes the alarms with a pure function. Only LAGGING needs history,
+which the leader keeps (`LagTracker`) and shares in its report.
 """
 
 from __future__ import annotations
@@ -62,19 +62,19 @@ NAMES = (
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW,
 )  # fmt: skip
 FEW_COPIES_AFTER_MS = 10_000
-"""A copy that comes later than the others is fetched within a moment, and worth no alarm."""
+"""How long chunks must be missing to raise FEW_COPIES. A late replica normally catches up sooner."""
 
 LEADERLESS = Alarm(
     NO_QUORUM, "this member cannot reach a leader: writes are unavailable; start the other members"
 )
-"""The same as one member knows it that asks nobody."""
+"""The NO_QUORUM alarm as a member raises it from its own status, without polling its peers."""
 LOW_PERCENT = 90
 FULL_DISK = ("No space left", "disk is full")
-"""How a full disk is called by the system, and by SQLite."""
+"""Fragments of the error messages with which the OS and SQLite report a full disk."""
 
 
 class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
-    """All that alarms are made of. Members are named by their ids."""
+    """Everything that alarms are computed from. Members are identified by id."""
 
     config: Config
     tallies: Mapping[str, int]
@@ -82,42 +82,42 @@ class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
     names: Mapping[str, str] = {}
     voters: Collection[str] = ()
     readings: Mapping[str, Reading] = {}
-    """Of those that answered."""
+    """The reports of the members that responded, by id."""
     clock: str = ""
-    """By whose clock the others are judged: the leader's, where it answered."""
+    """The id of the member whose clock is the reference for skew: the leader, if it responded."""
     down: Collection[str] = ()
-    """Those that the cluster agreed are down."""
+    """The ids of the members that the replicated state records as down."""
     lagging: Mapping[str, int] = {}
     failing: Mapping[str, str] = {}
-    """Machines on which nothing starts, by name, each with the reason."""
+    """Nodes on which tasks fail to start: name -> reason."""
     judgement: Judgement = Judgement({}, {})
 
     def name(self, member_id: str) -> str:
         return self.names.get(member_id, member_id)
 
     def reports(self) -> Iterator[tuple[str, Report]]:
-        """With the names, by name."""
+        """Return (member name, report) pairs, sorted by name."""
         found = [(self.name(member_id), reading.report) for member_id, reading in self.readings.items()]
         return iter(sorted(found, key=lambda pair: pair[0]))
 
 
-def raised(picture: AlarmInputs) -> list[Alarm]:
-    """Every alarm there is reason for, the gravest kinds first."""
-    return [alarm for rule in RULES for alarm in rule(picture)]
+def raised(inputs: AlarmInputs) -> list[Alarm]:
+    """Return all active alarms, the most severe kinds first."""
+    return [alarm for rule in RULES for alarm in rule(inputs)]
 
 
-def _corrupt(picture: AlarmInputs) -> Iterable[Alarm]:
-    for name, report in picture.reports():
+def _corrupt(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in inputs.reports():
         if report.lost is not None:
             yield Alarm(CORRUPT, report.lost, name)
-    for member_id, verdict in picture.judgement.wrong.items():
-        name = picture.name(member_id)
+    for member_id, verdict in inputs.judgement.wrong.items():
+        name = inputs.name(member_id)
         yield Alarm(
             CORRUPT, f"the state of {name} differs from the majority's at entry {verdict.index}", name
         )
-    suspects = picture.judgement.suspects
+    suspects = inputs.judgement.suspects
     if suspects:
-        names = " and ".join(sorted(map(picture.name, suspects)))
+        names = " and ".join(sorted(map(inputs.name, suspects)))
         yield Alarm(
             CORRUPT,
             f"{names} have different states at entry {min(suspects.values())}, and no state has a majority: "
@@ -125,13 +125,13 @@ def _corrupt(picture: AlarmInputs) -> Iterable[Alarm]:
         )
 
 
-def _own_trouble(picture: AlarmInputs) -> Iterable[Alarm]:
-    for name, report in picture.reports():
+def _own_trouble(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in inputs.reports():
         if report.trouble and report.lost is None:
             full = any(words in report.trouble for words in FULL_DISK)
             needs_help = full and "free some space" not in report.trouble
-            help_is = "; free some space there, and it resumes automatically" if needs_help else ""
-            yield Alarm(DISK_FULL if full else TROUBLE, f"{report.trouble}{help_is}", name)
+            advice = "; free some space there, and it resumes automatically" if needs_help else ""
+            yield Alarm(DISK_FULL if full else TROUBLE, f"{report.trouble}{advice}", name)
         if report.scan_problem and report.lost is None:
             yield Alarm(TROUBLE, f"its state could not be checked: {report.scan_problem}", name)
         if report.restore_problem:
@@ -140,8 +140,8 @@ def _own_trouble(picture: AlarmInputs) -> Iterable[Alarm]:
             )
 
 
-def _disks(picture: AlarmInputs) -> Iterable[Alarm]:
-    for name, report in picture.reports():
+def _disks(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in inputs.reports():
         disk, store = report.disk, report.store
         if disk is None or any(words in (report.trouble or "") for words in FULL_DISK):
             continue
@@ -158,43 +158,43 @@ def _disks(picture: AlarmInputs) -> Iterable[Alarm]:
             )
 
 
-def _space(picture: AlarmInputs) -> Iterable[Alarm]:
-    kept, limit = picture.tallies[STATE_BYTES], picture.limits[STATE_BYTES]
-    holds = f"the state holds {kept} bytes of the {limit} that the quota `{STATE_BYTES}` allows"
-    help_is = "delete something, or raise the quota (`raftos quota ls`)"
-    if kept >= limit:
-        yield Alarm(NO_SPACE, f"{holds}: only reads and deletes are served; {help_is}")
-    elif kept * 100 >= limit * LOW_PERCENT:
-        yield Alarm(SPACE_LOW, f"{holds}: soon only reads and deletes will be served; {help_is}")
+def _space(inputs: AlarmInputs) -> Iterable[Alarm]:
+    used_bytes, limit = inputs.tallies[STATE_BYTES], inputs.limits[STATE_BYTES]
+    holds = f"the state holds {used_bytes} bytes of the {limit} that the quota `{STATE_BYTES}` allows"
+    advice = "delete something, or raise the quota (`raftos quota ls`)"
+    if used_bytes >= limit:
+        yield Alarm(NO_SPACE, f"{holds}: only reads and deletes are served; {advice}")
+    elif used_bytes * 100 >= limit * LOW_PERCENT:
+        yield Alarm(SPACE_LOW, f"{holds}: soon only reads and deletes will be served; {advice}")
 
 
-def _quorum(picture: AlarmInputs) -> Iterable[Alarm]:
-    voters = len(picture.voters)
-    reached = sum(voter in picture.readings for voter in picture.voters)
+def _quorum(inputs: AlarmInputs) -> Iterable[Alarm]:
+    voters = len(inputs.voters)
+    reached = sum(voter in inputs.readings for voter in inputs.voters)
     majority = voters // 2 + 1
     if reached < majority:
-        sentence = (
+        message = (
             f"{reached} of {voters} voters can be reached, and a quorum needs {majority}: writes are "
             "unavailable"
         )
-        yield Alarm(NO_QUORUM, f"{sentence}; start the others")
+        yield Alarm(NO_QUORUM, f"{message}; start the others")
     elif reached == majority < voters:
-        sentence = f"{reached} of {voters} voters can be reached: one more failure stops all writes"
-        yield Alarm(NO_SPARE, f"{sentence}; start the others, or replace them")
+        message = f"{reached} of {voters} voters can be reached: one more failure stops all writes"
+        yield Alarm(NO_SPARE, f"{message}; start the others, or replace them")
 
 
-def _down(picture: AlarmInputs) -> Iterable[Alarm]:
-    for name in sorted(picture.name(each) for each in picture.down if each not in picture.readings):
+def _down(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name in sorted(inputs.name(each) for each in inputs.down if each not in inputs.readings):
         yield Alarm(DOWN, "the member is not responding; start it, or remove it from the cluster", name)
 
 
-def _starts(picture: AlarmInputs) -> Iterable[Alarm]:
-    for name, reason in sorted(picture.failing.items()):
-        sentence = "tasks fail to start on this node, so it is assigned none for a minute"
-        yield Alarm(NO_STARTS, f"{sentence}: {reason}" if reason else sentence, name)
-    for _, report in picture.reports():
+def _starts(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name, reason in sorted(inputs.failing.items()):
+        message = "tasks fail to start on this node, so it is assigned none for a minute"
+        yield Alarm(NO_STARTS, f"{message}: {reason}" if reason else message, name)
+    for _, report in inputs.reports():
         yield from report.machines.alarms
-    if picture.limits.get(SCHEDULING) == 0:
+    if inputs.limits.get(SCHEDULING) == 0:
         yield Alarm(
             SUSPENDED,
             "a restore has paused all tasks, triggers and services; finish it, or run "
@@ -202,32 +202,32 @@ def _starts(picture: AlarmInputs) -> Iterable[Alarm]:
         )
 
 
-def _lagging(picture: AlarmInputs) -> Iterable[Alarm]:
-    after_s = picture.config.lagging_after_ms / 1000
-    for member_id, behind in sorted(picture.lagging.items()):
-        sentence = f"the member is {behind} entries behind, and has been for at least {after_s:g} s"
-        yield Alarm(LAGGING, f"{sentence}; check its disk and load", picture.name(member_id))
+def _lagging(inputs: AlarmInputs) -> Iterable[Alarm]:
+    after_s = inputs.config.lagging_after_ms / 1000
+    for member_id, behind in sorted(inputs.lagging.items()):
+        message = f"the member is {behind} entries behind, and has been for at least {after_s:g} s"
+        yield Alarm(LAGGING, f"{message}; check its disk and load", inputs.name(member_id))
 
 
-def _clocks(picture: AlarmInputs) -> Iterable[Alarm]:
-    reference = picture.readings.get(picture.clock)
+def _clocks(inputs: AlarmInputs) -> Iterable[Alarm]:
+    reference = inputs.readings.get(inputs.clock)
     if reference is None:
         return
-    for member_id, reading in sorted(picture.readings.items()):
-        apart = reading.ahead_ms - reference.ahead_ms
-        sure = abs(apart) - reading.doubt_ms - reference.doubt_ms
-        if member_id != picture.clock and sure > picture.config.clock_skew_ms:
-            direction = "ahead of" if apart > 0 else "behind"
+    for member_id, reading in sorted(inputs.readings.items()):
+        skew_ms = reading.ahead_ms - reference.ahead_ms
+        min_skew_ms = abs(skew_ms) - reading.doubt_ms - reference.doubt_ms
+        if member_id != inputs.clock and min_skew_ms > inputs.config.clock_skew_ms:
+            direction = "ahead of" if skew_ms > 0 else "behind"
             yield Alarm(
                 CLOCK_SKEW,
-                f"its clock is about {abs(apart)} ms {direction} that of {picture.name(picture.clock)}; "
+                f"its clock is about {abs(skew_ms)} ms {direction} that of {inputs.name(inputs.clock)}; "
                 "synchronize the clocks of the machines",
-                picture.name(member_id),
+                inputs.name(member_id),
             )
 
 
-def _files(picture: AlarmInputs) -> Iterable[Alarm]:
-    stores = [(name, report.store) for name, report in picture.reports() if report.store]
+def _files(inputs: AlarmInputs) -> Iterable[Alarm]:
+    stores = [(name, report.store) for name, report in inputs.reports() if report.store]
     for name, store in stores:
         if store.damaged:
             yield Alarm(
@@ -248,26 +248,26 @@ def _files(picture: AlarmInputs) -> Iterable[Alarm]:
         if store.capacity_bytes and store.free_bytes < CHUNK_BYTES:
             yield Alarm(
                 STORE_FULL,
-                f"it has no space for more files; free some space, or add a member. {_old(picture)} bytes "
-                "are used by deleted files and old versions (`raftos fs purge`)",
+                f"it has no space for more files; free some space, or add a member. {_old_bytes(inputs)} "
+                "bytes are used by deleted files and old versions (`raftos fs purge`)",
                 name,
             )
 
 
-def _cold_tier(picture: AlarmInputs) -> Iterable[Alarm]:
-    for name, report in picture.reports():
+def _cold_tier(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in inputs.reports():
         if report.store and report.store.tiers and report.store.tiers.problem:
             yield Alarm(COLD_TIER, report.store.tiers.problem, name)
 
 
-def _secret_key(picture: AlarmInputs) -> Iterable[Alarm]:
-    for name, report in picture.reports():
+def _secret_key(inputs: AlarmInputs) -> Iterable[Alarm]:
+    for name, report in inputs.reports():
         if report.secret_key:
             yield Alarm(SECRET_KEY, report.secret_key, name)
 
 
-def _old(picture: AlarmInputs) -> int:
-    return picture.tallies.get(OLD_BYTES, 0)
+def _old_bytes(inputs: AlarmInputs) -> int:
+    return inputs.tallies.get(OLD_BYTES, 0)
 
 
 RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
@@ -287,19 +287,19 @@ RULES: tuple[Callable[[AlarmInputs], Iterable[Alarm]], ...] = (
 
 
 class Heard:
-    """What a leader heard last, and since when members have been behind. `now_s` only goes forward."""
+    """The leader's latest reports, and how long each member has lagged. `now_s` must be monotonic."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
         self._behind_since_s: dict[str, float] = {}
         self.readings: Mapping[str, Reading] = {}
         self.lagging: dict[str, int] = {}
-        """Who has been behind for long, and by how much."""
+        """Members that have lagged for at least `lagging_after_ms`: id -> entries behind."""
 
     def note(self, readings: Mapping[str, Reading], now_s: float, belong: Collection[str]) -> None:
-        """One round of reports. Who did not answer keeps the time since which it has been behind.
+        """Record one round of reports. A member that did not respond keeps its lag timer.
 
-        Who does not `belong` to the cluster any more is forgotten.
+        Members that are not in `belong`, the current membership, are dropped.
         """
         self.readings = readings
         for gone in self._behind_since_s.keys() - set(belong):
@@ -320,7 +320,7 @@ class Heard:
             self.lagging[member_id] = behind
 
     def forget(self) -> None:
-        """A new leader begins without an opinion."""
+        """Reset the tracker, so that a new term as leader starts without old observations."""
         self._behind_since_s.clear()
         self.lagging.clear()
         self.readings = {}

@@ -1,12 +1,12 @@
 """The last 15 minutes of load for every node, including those that are down.
 
-    leader   every 2 s   asks everybody for the status         -> one row more
-    others   every 2 s   ask the leader for what they lack     -> its rows
+    leader   every 2 s   polls all members for their status     -> appends one row
+    others   every 2 s   request newer rows from the leader     -> append them
 
-So every member has the same, one that starts is told all of it, and a new leader goes on where the one before
-ended. While nobody leads each asks everybody itself. Nothing of it is agreed on or written down.
+All members therefore have the same history: a restarted member receives all of it, and a new leader continues
+it. Without a leader, each member polls the others itself. The history is neither in the log nor on disk.
 
-Rows are ordered by cluster time. It stands still without a leader, and then this member's own clock counts.
+Rows are ordered by cluster time. That stops without a leader, so the member's own clock is used then.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ ASK_TIMEOUT_S = 1.0
 ABSENT, SILENT, FOLLOWS, LEADS, WORKS = -1, 0, 1, 2, 3
 _ROLES = {"leader": LEADS, "follower": FOLLOWS, "learner": FOLLOWS, "none": FOLLOWS, "agent": WORKS}
 _LOADS = ("cpu_percent", "memory_percent", "received_bytes_per_s", "sent_bytes_per_s", "daemon_percent")
-_NOT_THERE = (ABSENT, *(0 for _ in _LOADS))
+_ABSENT_SAMPLE = (ABSENT, *(0 for _ in _LOADS))
 
 Sample = tuple[int, ...]
-"""The role, and each of the loads."""
+"""One node's sample: its role, followed by the values named in `_LOADS`."""
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True):
-    """One moment, with all nodes by name."""
+    """The samples of all nodes at one time, by node name."""
 
     at_ms: int
     commit_index: int
@@ -50,30 +50,30 @@ _decode = msgspec.msgpack.Decoder(list[Row]).decode
 
 
 class LoadHistory:
-    """The knowledge of one member. `status()` asks everybody."""
+    """One member's copy of the load history. `status()` polls all members."""
 
     def __init__(self, member_id: str, consensus: Consensus, status: Callable[[], Awaitable[Status]]) -> None:
         self._member_id = member_id
         self._consensus = consensus
         self._status = status
         self._rows: deque[Row] = deque(maxlen=MAX_ROWS)
-        self._noted_s = time.monotonic()
-        """When the newest row was added."""
+        self._last_added_s = time.monotonic()
+        """The monotonic time at which the newest row was added."""
 
     async def note(self) -> None:
-        """Get the next row; called every `STEP_MS`."""
+        """Fetch new rows from the leader, or else sample the cluster. Called every `STEP_MS`."""
         leader_id = self._consensus.status().leader_id
-        if leader_id in {None, self._member_id} or not await self._follow(str(leader_id)):
+        if leader_id in {None, self._member_id} or not await self._fetch_from_leader(str(leader_id)):
             self._add([_row(await self._status(), self._now_ms())])
 
     async def receive(self, _peer_id: str, body: bytes) -> bytes:
-        """Tell another member what is later than what it has. Raises InvalidInput."""
+        """Return the rows after the time in a peer's request. Raises InvalidInput."""
         if not body.isdigit():
             raise InvalidInput("this version cannot decode the history request")
         return _encode(self._since(int(body)))
 
     async def show(self, wanted: ShowHistory, _who: Identity, _deadline: float) -> History:
-        """Answer a page that draws it; of many nodes and a long time it gets every second row, or fewer."""
+        """Return the history for the dashboard's charts, downsampled to about `MAX_SAMPLES` samples."""
         rows = self._since(wanted.since_ms)
         names = sorted({name for row in rows for name in row.nodes})
         step = -(-len(rows) * len(names) // MAX_SAMPLES) or 1
@@ -82,15 +82,15 @@ class LoadHistory:
             step_ms=STEP_MS * step,
             times=[row.at_ms for row in rows],
             commit_index=[row.commit_index for row in rows],
-            nodes={name: _lane([row.nodes.get(name, _NOT_THERE) for row in rows]) for name in names},
+            nodes={name: _lane([row.nodes.get(name, _ABSENT_SAMPLE) for row in rows]) for name in names},
         )
 
-    async def _follow(self, leader_id: str) -> bool:
-        """Take over what the leader knows; False if it does not answer."""
+    async def _fetch_from_leader(self, leader_id: str) -> bool:
+        """Fetch new rows from the leader. Return False if it does not respond."""
         last_ms = self._rows[-1].at_ms if self._rows else 0
         try:
-            told = await self._consensus.ask(leader_id, b"%b %d" % (ASK, last_ms), ASK_TIMEOUT_S)
-            self._add(_decode(told))
+            response = await self._consensus.ask(leader_id, b"%b %d" % (ASK, last_ms), ASK_TIMEOUT_S)
+            self._add(_decode(response))
         except (RaftosError, TimeoutError, *UNDECODABLE):
             return False
         return True
@@ -98,13 +98,13 @@ class LoadHistory:
     def _add(self, rows: list[Row]) -> None:
         if rows:
             self._rows.extend(rows)
-            self._noted_s = time.monotonic()
+            self._last_added_s = time.monotonic()
 
     def _now_ms(self) -> int:
         if not self._rows:
             return self._consensus.cluster_time_ms()
-        gone_ms = int((time.monotonic() - self._noted_s) * 1000)
-        return max(self._consensus.cluster_time_ms(), self._rows[-1].at_ms + max(1, gone_ms))
+        elapsed_ms = int((time.monotonic() - self._last_added_s) * 1000)
+        return max(self._consensus.cluster_time_ms(), self._rows[-1].at_ms + max(1, elapsed_ms))
 
     def _since(self, at_ms: int) -> list[Row]:
         rows = list(self._rows)
@@ -116,14 +116,14 @@ def _row(status: Status, at_ms: int) -> Row:
 
 
 def _sample(node: Node) -> Sample:
-    """Whole numbers, and of large ones the first two digits: that is all one sees."""
+    """Sample a node's role and load, as integers with two significant digits, which suffices for charts."""
     if node.state != "alive":
-        return (ABSENT if node.state == "removed" else SILENT, *_NOT_THERE[1:])
+        return (ABSENT if node.state == "removed" else SILENT, *_ABSENT_SAMPLE[1:])
     load: Any = node.load or {}
-    return (_ROLES[node.role], *(_short(load.get(name, 0)) for name in _LOADS))
+    return (_ROLES[node.role], *(_round_two_digits(load.get(name, 0)) for name in _LOADS))
 
 
-def _short(value: float) -> int:
+def _round_two_digits(value: float) -> int:
     whole = round(value)
     return whole if whole < 100 else int(float(f"{whole:.1e}"))
 

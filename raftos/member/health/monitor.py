@@ -1,11 +1,11 @@
 """Collects the members' reports into the cluster status and alarms.
 
-Soft: everybody is asked at once, and whoever does not answer in time is listed as `unreachable` (`down` once
-the cluster has agreed that it is), never left out. Any member can be asked. What takes time to notice only
-the leader knows, because it asks all the time (`hear`); its report tells it to whoever asks later.
+Any member can serve the status. It polls all members concurrently, and lists one that does not respond in
+time as `unreachable`, or as `down` once the replicated state says so. Conditions that develop over time are
+tracked only by the leader, which polls continuously (`receive`) and shares them in its report.
 
-The leader also compares states (`reports.judge`) and tells a member whose state is wrong. That member looks
-for itself before it believes it: the verdict names an index and the right hash there.
+The leader also compares state hashes (`reports.judge`), and sends a verdict to a member whose state has
+diverged. The verdict names an index and the majority's hash there, so the member can verify it.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ TELL_VERDICT = b"verdict"
 _log = structlog.get_logger(__name__)
 
 Records = Mapping[str, Any]
-"""What the cluster has agreed about its members, by id."""
+"""The members' records in the replicated state, by id."""
 
 
 def wall_ms() -> int:
@@ -53,7 +53,11 @@ def wall_ms() -> int:
 
 
 class ClusterMonitor:
-    """Made by the member, which gives its own `report`, the `records` of its state, and heeds a verdict."""
+    """Polls the members, and builds the cluster status and alarms.
+
+    `report` returns this member's report, `records` returns the member records, and `heed` handles a verdict
+    that this member's state has diverged.
+    """
 
     def __init__(
         self,
@@ -70,44 +74,47 @@ class ClusterMonitor:
         self._machine = machine
         self._report = report
         self._records = records
-        self._heed = heed
-        self._judged = Judgement({}, {})
+        self._on_verdict = heed
+        self._last_judgement = Judgement({}, {})
         self.heard = Heard(config)
 
-    # Asking.
+    # Polling.
 
     def everyone(self) -> tuple[str, ...]:
-        """The ids of all who vote or learn."""
+        """Return the ids of all voters and learners."""
         status = self._consensus.status()
         return (*status.voters, *status.learners)
 
     async def readings(self) -> dict[str, Reading]:
-        """What everybody says who answers within 300 ms, this member's own report among it."""
+        """Poll all members, and return the reports that arrive within 300 ms, including this member's."""
         own = self._config.member_id
         others = [each for each in self.everyone() if each != own]
-        answers = await asyncio.gather(*map(self._ask, others))
-        found = {each: reading for each, reading in zip(others, answers, strict=True) if reading}
+        responses = await asyncio.gather(*map(self._ask, others))
+        found = {each: reading for each, reading in zip(others, responses, strict=True) if reading}
         return {own: Reading(self._report()), **found}
 
     async def _ask(self, member_id: str) -> Reading | None:
-        asked_ms, asked_s = wall_ms(), time.monotonic()
+        sent_ms, sent_s = wall_ms(), time.monotonic()
         try:
             report = decode_report(await self._consensus.ask(member_id, ASK_REPORT, ASK_TIMEOUT_S))
         except (Unavailable, TimeoutError, *UNDECODABLE):
-            return None  # Whatever the reason, it did not answer: the caller lists it so.
-        half_ms = int((time.monotonic() - asked_s) * 500) + 1
-        return Reading(report, report.wall_ms - asked_ms - half_ms, half_ms)
+            return None  # Whatever the cause, the caller lists the member as unreachable.
+        half_ms = int((time.monotonic() - sent_s) * 500) + 1
+        return Reading(report, report.wall_ms - sent_ms - half_ms, half_ms)
 
     def stores(self) -> dict[str, StoreReport]:
-        """On the leader: what those that answered last say of the chunks they keep."""
+        """On the leader, return the chunk store reports from the last poll, by member id."""
         own = self._config.member_id
         found = {each: reading.report.store for each, reading in self.heard.readings.items()}
         return {each: store for each, store in {**found, own: self._report().store}.items() if store}
 
-    # What users are shown.
+    # Status and alarms.
 
     async def status(self, agents: Callable[[], Iterable[Agent]]) -> Status:
-        """The whole cluster, asking everybody; takes at most about 300 ms. `agents` are those on record."""
+        """Poll all members and return the cluster status, in about 300 ms at most.
+
+        `agents` returns the agents recorded in the state.
+        """
         readings = await self.readings()
         reports = {member_id: reading.report for member_id, reading in readings.items()}
         newest = max(reports.values(), key=lambda report: (report.term, report.leader_id is not None))
@@ -120,9 +127,9 @@ class ClusterMonitor:
         loads = leader.machines.loads if leader else {}
         forecasts = leader.machines.forecasts if leader else {}
         known = {node.id for node in nodes}
-        # One that listens and is no member was removed from the cluster.
+        # An agent that has an endpoint but is not a member belongs to a removed member; omit it.
         others = [
-            _machine_view(agent, loads.get(agent.id))
+            _agent_view(agent, loads.get(agent.id))
             for agent in agents()
             if agent.id not in known and not agent.endpoint
         ]
@@ -136,7 +143,7 @@ class ClusterMonitor:
                 for node in sorted(nodes, key=lambda node: node.name) + others
             ],
             alarms=raised(
-                self._picture(
+                self._alarm_inputs(
                     records,
                     readings,
                     voters=self._consensus.status().voters,
@@ -149,14 +156,14 @@ class ClusterMonitor:
         )
 
     def alarms(self) -> list[Alarm]:
-        """What is known without asking: all of the cluster on a leader, else what concerns this member."""
+        """Return alarms without polling: the whole cluster's on the leader, and otherwise this member's."""
         status = self._consensus.status()
         own = self._config.member_id
         if status.role == Role.LEADER and self.heard.readings:
             report = self._report()
             readings = {**self.heard.readings, own: Reading(report)}
             return raised(
-                self._picture(
+                self._alarm_inputs(
                     self._records(),
                     readings,
                     voters=status.voters,
@@ -166,9 +173,9 @@ class ClusterMonitor:
                 )
             )
         lost = [] if status.has_quorum else [LEADERLESS]
-        return [*lost, *raised(self._picture({}, {own: Reading(self._report())}))]
+        return [*lost, *raised(self._alarm_inputs({}, {own: Reading(self._report())}))]
 
-    def _picture(
+    def _alarm_inputs(
         self,
         records: Records,
         readings: Mapping[str, Reading],
@@ -179,7 +186,7 @@ class ClusterMonitor:
         failing: Mapping[str, str] = MappingProxyType({}),
     ) -> AlarmInputs:
         reports = {member_id: reading.report for member_id, reading in readings.items()}
-        belong = set(self.everyone())
+        member_ids = set(self.everyone())
         return AlarmInputs(
             config=self._config,
             tallies=self._machine.tallies,
@@ -188,8 +195,8 @@ class ClusterMonitor:
             voters=voters or (self._config.member_id,),
             readings=readings,
             clock=clock,
-            down=[each for each, record in records.items() if record.state == "down" and each in belong],
-            lagging={each: behind for each, behind in lagging.items() if each in belong},
+            down=[each for each, record in records.items() if record.state == "down" and each in member_ids],
+            lagging={each: behind for each, behind in lagging.items() if each in member_ids},
             failing=failing,
             judgement=judge(reports, voters),
         )
@@ -226,38 +233,42 @@ class ClusterMonitor:
             tiers=report.store.tiers if report.store else None,
         )
 
-    # What the leader does with it.
+    # The leader's periodic check.
 
     async def receive(self) -> dict[str, Report]:
-        """One round on the leader: ask everybody, remember it, and tell a member that its state is wrong."""
+        """Run the leader's poll: collect reports, track lag, and notify members whose state has diverged."""
         readings = await self.readings()
         self.heard.note(readings, time.monotonic(), self.everyone())
         reports = {member_id: reading.report for member_id, reading in readings.items()}
-        judged = judge(reports, self._consensus.status().voters)
-        if judged != self._judged and (judged.wrong or judged.suspects):
+        judgement = judge(reports, self._consensus.status().voters)
+        if judgement != self._last_judgement and (judgement.wrong or judgement.suspects):
             _log.critical(
                 "members have applied the same log to different states",
-                wrong={member_id: verdict.index for member_id, verdict in judged.wrong.items()},
-                suspects=judged.suspects,
+                wrong={member_id: verdict.index for member_id, verdict in judgement.wrong.items()},
+                suspects=judgement.suspects,
             )
-        self._judged = judged
-        for member_id, verdict in judged.wrong.items():
+        self._last_judgement = judgement
+        for member_id, verdict in judgement.wrong.items():
             await self._notify(member_id, verdict)
         return reports
 
     async def _notify(self, member_id: str, verdict: Verdict) -> None:
         if member_id == self._config.member_id:
-            self._heed(verdict)
+            self._on_verdict(verdict)
             return
         try:
             body = TELL_VERDICT + b" " + encode_verdict(verdict)
             await self._consensus.ask(member_id, body, ASK_TIMEOUT_S)
         except RaftosError as error:
-            _log.warning("the verdict did not arrive; the next round", member=member_id, reason=error.message)
+            _log.warning(
+                "cannot notify a member of its diverged state; will retry",
+                member=member_id,
+                reason=error.message,
+            )
 
 
-def _machine_view(agent: Agent, load: Mapping[str, int | float] | None) -> Node:
-    """A machine that is no member."""
+def _agent_view(agent: Agent, load: Mapping[str, int | float] | None) -> Node:
+    """Build the status entry of an agent that is not a member."""
     return Node(
         id=agent.id,
         name=agent.name,
@@ -284,7 +295,7 @@ def _role_of(
 def _state_of(
     member_id: str, status: base.Status, record: Any
 ) -> Literal["joining", "down", "unreachable", "removed"]:
-    """The state of a member that does not answer."""
+    """Return the state to show for a member that did not respond."""
     if member_id in status.removed:
         return "removed"
     return record.state if record and record.state != "alive" else "unreachable"

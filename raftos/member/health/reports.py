@@ -1,17 +1,17 @@
-"""What members say of themselves and of each other.
+"""Members' health reports, and the comparison of their state hashes.
 
-A **report** is what one member tells a peer that asks; a field that a later version adds has a default. What
-`/v1/status` shows is made of reports.
+A **report** is a member's response to a peer's poll, and `/v1/status` is built from reports. Fields added in
+later versions must have defaults.
 
-`judge` compares states. Every report carries **stamps**, (log index, state hash) at indexes that all members
-note alike, so that two members under load are compared at an index that both have passed. Its **digests**
-of the stored rows are compared in the same way:
+`judge` compares states. Every report carries **stamps**: (log index, state hash) pairs at indexes that all
+members record, so that members under load can be compared at a common index. The **digests** of the stored
+rows are compared in the same way:
 
-| at one index                                     | verdict                                              |
-|--------------------------------------------------|------------------------------------------------------|
-| all hashes are equal                             | -                                                    |
-| a majority of the voters has one, somebody not   | who has another is **wrong**: its state is corrupt   |
-| no majority has the same                         | all of them are **suspect**: nobody knows who is right |
+| at one index                               | verdict                                               |
+|--------------------------------------------|-------------------------------------------------------|
+| all hashes are equal                       | none                                                  |
+| a majority of the voters share a hash      | members with another hash are **wrong**, i.e. corrupt |
+| hashes differ, and none has a majority     | all are **suspect**: the correct state is unknown     |
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ from raftos.state.space import DiskSpace
 
 
 class Machines(msgspec.Struct, frozen=True):
-    """What the leader knows of machines that run tasks, and is in no log."""
+    """The leader's in-memory information about the nodes that run tasks."""
 
     loads: dict[str, dict[str, int | float]] = {}
-    """Of those that are no members, by the agent's id: named as in the load of a member."""
+    """The load of agents that are not members, by agent id, with the same keys as a member's load."""
     failing: dict[str, str] = {}
-    """Those on which nothing starts, by name, each with the reason."""
+    """Nodes on which tasks fail to start: name -> reason."""
     alarms: tuple[Alarm, ...] = ()
-    """Those of the scheduler."""
+    """Alarms raised by the scheduler."""
     forecasts: dict[str, LoadForecast] = {}
-    """By the node's name."""
+    """Load forecasts, by node name."""
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """What a member says of itself when a peer asks."""
+    """A member's report on its own health, sent to peers that poll it."""
 
     role: Role
     leader_id: str | None
@@ -54,24 +54,24 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     trouble: str | None
     state_hash: StateHash
     level: int
-    """The feature level of its version."""
+    """The highest feature level that the member's version supports."""
     lost: str | None
-    """Why its state is not to be trusted, if so."""
+    """Why the member's state is considered corrupt, or None."""
     wall_ms: int
-    """Its wall clock."""
+    """The member's wall clock when it built the report."""
     stamps: list[tuple[int, bytes]]
     lagging: dict[str, int]
-    """On the leader: who has been far behind for long, and by how many entries."""
+    """On the leader, the members that have lagged for a long time: id -> entries behind."""
     store: StoreReport | None = None
-    """The chunks it keeps, if it keeps any."""
+    """The state of the member's chunk store, if it has one."""
     machines: Machines = Machines()
-    """On the leader."""
+    """Information about the nodes that run tasks; empty except on the leader."""
     secret_key: str | None = None
     """What is wrong with the store key of the secrets, if anything."""
     digests: list[tuple[int, bytes]] = []
     """Log indexes, each with the digest of the rows there (`content_check.py`)."""
     scan_problem: str | None = None
-    """Why the last scan could not be completed."""
+    """Why the last integrity scan of the state could not be completed."""
     disk: DiskSpace | None = None
     restore_problem: str | None = None
     """Why `start --restore-from` has not restored the file contents yet."""
@@ -82,17 +82,17 @@ decode_report = msgspec.msgpack.Decoder(Report).decode
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """A report, and what the way it took says of the clock of its sender."""
+    """A received report, with an estimate of its sender's clock offset."""
 
     report: Report
     ahead_ms: int = 0
-    """How far the sender's wall clock is ahead of the reader's, if both ways took equally long."""
+    """How far the sender's wall clock is ahead of the receiver's, assuming symmetric latency."""
     doubt_ms: int = 0
-    """By how much that may be wrong: half of the round trip."""
+    """The error bound of `ahead_ms`: half the round-trip time."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """A member's state is wrong: at `index` a majority has the hash `right`, and it has another."""
+    """Evidence that a member's state has diverged: at `index`, the majority's hash is `right`."""
 
     index: int
     right: bytes
@@ -105,15 +105,17 @@ decode_verdict = msgspec.msgpack.Decoder(Verdict).decode
 
 
 class Judgement(msgspec.Struct, frozen=True):
-    """By member id; empty as long as all is well."""
+    """The result of comparing states, keyed by member id. Both maps are empty if all states agree."""
 
     wrong: dict[str, Verdict]
     suspects: dict[str, int]
-    """With the first index at which they differ."""
+    """Members that disagree without a majority: id -> the first index at which they differ."""
 
 
 def judge(reports: Mapping[str, Report], voters: Collection[str]) -> Judgement:
-    """Compare all members at every index that two of them report; those already found out are left aside."""
+    """Compare the members' hashes at every index that two of them report. Skip members known to be
+    corrupt.
+    """
     trusted = {member_id: report for member_id, report in reports.items() if report.lost is None}
     by_hash = _compare({each: _stamps(report) for each, report in trusted.items()}, voters, is_digest=False)
     by_rows = _compare(
@@ -131,7 +133,7 @@ def _compare(
         if right is not None:
             for member_id in _others(sides, right):
                 wrong.setdefault(member_id, Verdict(index, right, is_digest))
-    rest = {member_id: noted for member_id, noted in stamps.items() if member_id not in wrong}
+    rest = {member_id: hashes for member_id, hashes in stamps.items() if member_id not in wrong}
     suspects: dict[str, int] = {}
     for index, sides in _differences(rest):
         for member_id in _others(sides, None):
@@ -145,10 +147,10 @@ def _stamps(report: Report) -> dict[int, bytes]:
 
 
 def _differences(stamps: Mapping[str, Mapping[int, bytes]]) -> Iterator[tuple[int, dict[bytes, list[str]]]]:
-    """Each index at which not all are of one opinion, with the sides; the earliest first."""
+    """Yield, in order, each index at which hashes differ, with the member ids grouped by hash."""
     sides: defaultdict[int, defaultdict[bytes, list[str]]] = defaultdict(lambda: defaultdict(list))
-    for member_id, noted in stamps.items():
-        for index, state_hash in noted.items():
+    for member_id, hashes in stamps.items():
+        for index, state_hash in hashes.items():
             sides[index][state_hash].append(member_id)
     for index in sorted(sides):
         if len(sides[index]) > 1:

@@ -1,8 +1,8 @@
 """Batches the calls made in one iteration of the event loop.
 
-Sixty-four clients with one write each cost consensus one proposal this way, and sixty-four readers one read
-barrier. Calls whose deadlines are far apart are answered apart, so that nobody waits less because an
-impatient one came along. Every caller has its own results, or its own exception.
+Sixty-four clients with one write each then cost one proposal, and sixty-four readers one read barrier. Calls
+with distant deadlines go in separate batches, so that a short deadline does not cut the others short. Each
+caller gets its own results, or its own exception.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 from raftos.errors import Fault, RaftosError
 
 DEADLINE_SLICE_S = 0.02
-"""Calls whose deadlines are this close are answered together, before the earliest of them."""
+"""Calls whose deadlines fall in the same window of this length share a batch, with the earliest deadline."""
 
 
 @dataclass(slots=True)
@@ -27,26 +27,26 @@ class _Call:
 
 
 class CallBatcher:
-    """Calls that arrive within one turn of the event loop, answered together.
+    """Combines the calls made in one iteration of the event loop into batches.
 
-    `answer(items, deadline)` gives one result for each item, or raises for all of them.
+    `answer(items, deadline)` returns one result per item, or raises to fail them all.
     """
 
     def __init__(self, answer: Callable[[list[Any], float], Awaitable[list[Any]]]) -> None:
-        self._answer = answer
+        self._run_batch = answer
         self._waiting: list[_Call] = []
         self._serving: set[asyncio.Task[None]] = set()
 
     def call(self, items: Sequence[Any], deadline: float) -> asyncio.Future[list[Any]]:
         loop = asyncio.get_running_loop()
         if not self._waiting:
-            # Not at once: what arrives in the same turn of the loop goes together.
-            loop.call_soon(self._hand_over)
+            # Defer the flush, so that calls from the same loop iteration share a batch.
+            loop.call_soon(self._flush)
         future: asyncio.Future[list[Any]] = loop.create_future()
         self._waiting.append(_Call(items, deadline, future))
         return future
 
-    def _hand_over(self) -> None:
+    def _flush(self) -> None:
         calls, self._waiting = self._waiting, []
         groups: defaultdict[int, list[_Call]] = defaultdict(list)
         for call in calls:
@@ -59,22 +59,22 @@ class CallBatcher:
     async def _serve(self, calls: list[_Call]) -> None:
         items = [item for call in calls for item in call.items]
         try:
-            results = await self._answer(items, min(call.deadline for call in calls))
+            results = await self._run_batch(items, min(call.deadline for call in calls))
         except BaseException as error:
-            # Whatever it is, nobody may wait for ever; what is not ours is raised here as well, into the log.
+            # Always fail the callers, or they would hang. Re-raise unexpected errors so that they are logged.
             _fail(calls, error)
             if not isinstance(error, RaftosError):
                 raise
             return
-        at = 0
+        offset = 0
         for call in calls:
             if not call.future.done():
-                call.future.set_result(results[at : at + len(call.items)])
-            at += len(call.items)
+                call.future.set_result(results[offset : offset + len(call.items)])
+            offset += len(call.items)
 
 
 def _fail(calls: list[_Call], error: BaseException) -> None:
-    """One exception object for each caller: a shared one would collect every caller's traceback."""
+    """Fail each call with its own exception object: a shared one would accumulate every traceback."""
     for call in calls:
         if call.future.done():
             continue

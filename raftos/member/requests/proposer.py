@@ -1,18 +1,18 @@
 """Assigns request ids to commands and proposes them in batches.
 
-**One proposal for many.** A lone write leaves at once; while it is under way others gather, and those of one
-turn of the event loop become one proposal.
+**Batching.** A lone write is proposed immediately. While it is in flight, the writes of each event loop
+iteration are combined into one proposal.
 
-**Request ids.** A command that came without an id gets one here, made of this member's idea of cluster time.
-That may have stood still: a member that starts has the time of the last entry it applied. If the cluster
-had nothing to agree on for ten minutes, its ids are too old until the entry with the first of them sets its
-clock. Such a command is sent once more under a new id:
+**Request ids.** A command without an id gets one here, based on this member's cluster time. That time may be
+stale, because a restarted member has the time of its last applied entry. If the log was idle for ten minutes,
+the member's ids are too old until the first entry that contains one updates its clock. Such a command is
+retried once under a new id:
 
-| an id that was refused as `expired` | then                                                             |
-|-------------------------------------|------------------------------------------------------------------|
-| came from the client                | the client hears of it: it alone knows whether it sent it before |
-| was too old when it was sent        | it was never taken: the command goes under a new one             |
-| was not too old when it was sent    | it may have been taken, and forgotten since: nothing is repeated |
+| an id rejected as `expired`      | result                                                              |
+|----------------------------------|---------------------------------------------------------------------|
+| came from the client             | the error is returned: only the client knows if it sent it before   |
+| was already too old when sent    | it was never applied, so the command is retried under a new id      |
+| was not too old when sent        | it may have been applied and then compacted, so it is not retried   |
 """
 
 from __future__ import annotations
@@ -39,60 +39,60 @@ from raftos.state.command import (
 from raftos.state.dedup import REFUSED_AFTER_MS
 
 Write = tuple[bytes | None, Command]
-"""A command with its 16-byte request id, or None to have one made."""
+"""A 16-byte request id, or None to generate one, and its command."""
 Outcome = bytes | RaftosError
-"""An encoded `Ok`, or the reason why there is none."""
+"""The result of a command: its encoded `Ok`, or an error."""
 Settle = Callable[[Command, Sequence[Write], float], Awaitable[None]]
-"""Given a commit, its batch and a deadline, waits until its chunks are stored. Raises RaftosError."""
+"""Waits until a file commit's chunks are stored, given its batch and a deadline. Raises RaftosError."""
 
 
 class Proposer:
-    """All deadlines are `time.monotonic()` seconds."""
+    """Proposes commands to consensus. All deadlines are `time.monotonic()` seconds."""
 
     def __init__(self, consensus: Consensus) -> None:
         self._consensus = consensus
         self._batcher = CallBatcher(consensus.propose)
-        self._alone = False
+        self._lone_write_in_flight = False
         self._ids = RequestIds()
 
     async def propose(self, writes: Sequence[Write], deadline: float) -> list[Outcome]:
-        """Agree on commands; one outcome for each, in order."""
+        """Commit commands, and return one outcome for each, in order."""
         asked_at = time.monotonic()
         now_ms = self._consensus.cluster_time_ms()
-        requests = [(given or self._ids.mint(now_ms), command) for given, command in writes]
+        requests = [(client_id or self._ids.mint(now_ms), command) for client_id, command in writes]
         outcomes = await self._propose(requests, deadline)
         if any(isinstance(outcome, RaftosError) for outcome in outcomes):
-            made = [place for place, (given, _) in enumerate(writes) if given is None]
-            again = await self._outdated(requests, outcomes, made, asked_at, deadline)
+            made = [index for index, (client_id, _) in enumerate(writes) if client_id is None]
+            to_retry = await self._stale_id_indexes(requests, outcomes, made, asked_at, deadline)
             now_ms = self._consensus.cluster_time_ms()
-            for place in again:
-                requests[place] = (self._ids.mint(now_ms), requests[place][1])
-            if again:
-                renewed = await self._propose([requests[place] for place in again], deadline)
-                for place, outcome in zip(again, renewed, strict=True):
-                    outcomes[place] = outcome
-            for place in made:
-                outcomes[place] = _with_id(outcomes[place], requests[place][0])
+            for index in to_retry:
+                requests[index] = (self._ids.mint(now_ms), requests[index][1])
+            if to_retry:
+                retried = await self._propose([requests[index] for index in to_retry], deadline)
+                for index, outcome in zip(to_retry, retried, strict=True):
+                    outcomes[index] = outcome
+            for index in made:
+                outcomes[index] = _with_id(outcomes[index], requests[index][0])
         return outcomes
 
     async def _propose(self, requests: Sequence[tuple[bytes, Command]], deadline: float) -> list[Outcome]:
         encoded = [encode_request(*request) for request in requests]
         try:
-            results = await self._proposed(encoded, deadline)
+            results = await self._propose_encoded(encoded, deadline)
         except RaftosError as error:
             return [error] * len(requests)
         return [result if is_ok(result) else refusal_of(result) for result in results]
 
-    async def _proposed(self, encoded: list[bytes], deadline: float) -> list[bytes]:
-        if self._alone:
+    async def _propose_encoded(self, encoded: list[bytes], deadline: float) -> list[bytes]:
+        if self._lone_write_in_flight:
             return await self._batcher.call(encoded, deadline)
-        self._alone = True
+        self._lone_write_in_flight = True
         try:
             return await self._consensus.propose(encoded, deadline)
         finally:
-            self._alone = False
+            self._lone_write_in_flight = False
 
-    async def _outdated(
+    async def _stale_id_indexes(
         self,
         requests: Sequence[tuple[bytes, Command]],
         outcomes: Sequence[Outcome],
@@ -100,21 +100,22 @@ class Proposer:
         asked_at: float,
         deadline: float,
     ) -> list[int]:
-        """The places of those `made` here that were refused because this member's clock had stood still."""
-        refused = [place for place in made if isinstance(outcomes[place], Expired)]
-        if not all(self._was_too_old(requests[place][0], asked_at) for place in refused):
+        """Return the indexes in `made` whose generated ids expired because the local clock was stale."""
+        expired = [index for index in made if isinstance(outcomes[index], Expired)]
+        if not all(self._was_too_old(requests[index][0], asked_at) for index in expired):
             with suppress(Unavailable):
-                await self._consensus.read_barrier(deadline)  # The answer may be here before the entry.
-        return [place for place in refused if self._was_too_old(requests[place][0], asked_at)]
+                # The response can arrive before the entry that updates the clock is applied here.
+                await self._consensus.read_barrier(deadline)
+        return [index for index in expired if self._was_too_old(requests[index][0], asked_at)]
 
     def _was_too_old(self, request_id: bytes, asked_at: float) -> bool:
-        """Whether an id would have been refused at `asked_at` already, by the clock as it is now."""
+        """Whether the id had already expired at `asked_at`, judging by the current cluster time."""
         then_ms = self._consensus.cluster_time_ms() - int((time.monotonic() - asked_at) * 1000)
         return created_ms(request_id) < then_ms - REFUSED_AFTER_MS
 
 
 def _with_id(outcome: Outcome, request_id: bytes) -> Outcome:
-    """An outcome that stays unknown names the id made here, for whoever sends the command again."""
+    """Add the generated request id to an OutcomeUnknown error, so that the client can retry with it."""
     if isinstance(outcome, OutcomeUnknown):
         name = format_request_id(request_id)
         return OutcomeUnknown(f"{outcome.message} (request_id {name})", leader=outcome.leader)
@@ -122,27 +123,27 @@ def _with_id(outcome: Outcome, request_id: bytes) -> Outcome:
 
 
 def refusal_of(result: bytes) -> RaftosError:
-    """The error that an encoded result other than `Ok` stands for."""
+    """Convert an encoded result other than `Ok` to an error."""
     match decode_result(result):
         case Rejected(code=code, message=message):
             return error_for(code, message)
         case Failed(message=message):
             return Fault(message)
         case ok:
-            return Fault(f"{ok!r} is not a refusal")
+            return Fault(f"{ok!r} is not an error result")
 
 
 async def unsettled(
     settle: Settle, uploads: Mapping[int, Command], batch: Sequence[Write], deadline: float
 ) -> dict[int, RaftosError]:
-    """The uploads of which too few copies are to be had, and why."""
+    """Wait until the uploads' chunks are replicated, and return the errors of those that fail, by index."""
 
-    async def tried(commit: Command) -> RaftosError | None:
+    async def try_settle(commit: Command) -> RaftosError | None:
         try:
             await settle(commit, batch, deadline)
         except RaftosError as error:
             return error
         return None
 
-    found = await asyncio.gather(*map(tried, uploads.values()))
-    return {place: error for place, error in zip(uploads, found, strict=True) if error}
+    errors = await asyncio.gather(*map(try_settle, uploads.values()))
+    return {index: error for index, error in zip(uploads, errors, strict=True) if error}
