@@ -1,4 +1,4 @@
-"""A cable in front of a member: it can be cut, slowed down and led elsewhere, and nobody is told."""
+"""A TCP proxy in front of a member, which a test can silently partition, throttle or redirect."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ READ_BYTES = 16384
 
 
 class Cable:
-    """Passes connections on to a member. While it is cut, what was sent waits and may arrive much later."""
+    """Proxies connections to a member. While it is cut, data is held back and delivered after `heal`."""
 
     def __init__(self) -> None:
         self.leads_to = ""
         self.bytes_per_s = 0
-        """0: as fast as it goes."""
+        """The bandwidth limit; 0 means unlimited."""
         self.address = ""
         self.carried = bytearray()
-        self._whole = asyncio.Event()
-        self._whole.set()
+        self._connected = asyncio.Event()
+        self._connected.set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._writers: set[asyncio.StreamWriter] = set()
-        """Of both ends: a task that is cancelled before it begins closes nothing."""
+        """The writers of both ends, tracked here because a task cancelled before it starts closes nothing."""
 
     def cut(self) -> None:
-        self._whole.clear()
+        self._connected.clear()
 
     def heal(self) -> None:
-        self._whole.set()
+        self._connected.set()
 
     async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writers.add(writer)
         try:
-            await self._whole.wait()
+            await self._connected.wait()
             host, port = self.leads_to.split(":")
             far_reader, far_writer = await asyncio.open_connection(host, int(port), limit=READ_BYTES)
         except (OSError, ValueError):
@@ -52,12 +52,12 @@ class Cable:
             while data := await reader.read(READ_BYTES):
                 if self.bytes_per_s:
                     await asyncio.sleep(len(data) / self.bytes_per_s)
-                await self._whole.wait()
+                await self._connected.wait()
                 self.carried += data
                 writer.write(data)
                 await writer.drain()
         except ConnectionError:
-            pass  # An aborted connection is an end like any other; it is passed on below.
+            pass  # A reset is a normal end; `finally` passes it on to the other side.
         finally:
             writer.transport.abort()
             self._writers.discard(writer)
@@ -67,7 +67,7 @@ class Cable:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await asyncio.sleep(0)  # What was accepted a moment ago is known now.
+        await asyncio.sleep(0)  # Let connections that were just accepted register their writers.
         for writer in self._writers:
             writer.transport.abort()
         await asyncio.sleep(0)
@@ -75,7 +75,7 @@ class Cable:
 
 @asynccontextmanager
 async def cables(count: int) -> AsyncIterator[list[Cable]]:
-    """Cables that listen on free ports; where each leads is set later."""
+    """Start `count` proxies on free ports. The test sets each one's `leads_to` afterwards."""
     made = [Cable() for _ in range(count)]
     servers = []
     for cable in made:

@@ -1,4 +1,4 @@
-"""Daemons run on uvloop; what holds there has to hold on asyncio's own event loop, too."""
+"""Runs the transport tests on uvloop, which the daemon uses, and nightly also on asyncio's event loop."""
 
 from __future__ import annotations
 
@@ -18,6 +18,6 @@ from tests.unit.consensus.peers import Run
     ]
 )
 def run(request: pytest.FixtureRequest) -> Iterator[Run]:
-    """Runs a scenario, within 20 s."""
+    """A function that runs a coroutine with a timeout of 20 s."""
     with asyncio.Runner(loop_factory=request.param) as runner:
         yield lambda scenario: runner.run(asyncio.wait_for(scenario, 20))

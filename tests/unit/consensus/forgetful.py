@@ -1,8 +1,8 @@
-"""A disk for tests that forgets, when the power is cut, what was not synced.
+"""An in-memory `Storage` that loses unsynced data in a simulated power cut.
 
-Of each file it keeps what was synced and a random prefix of what was done since, the last write cut at
-any byte; of the folder, the names that were synced and any of the changes since, in no order. It can be
-full, fail to sync or to remove, and lose its power in the middle of any operation.
+Each file retains its synced contents and a random prefix of later changes, with the last write torn at any
+byte. The directory retains its synced names and a random subset of later changes. A test can also make the
+disk full, fail syncs or deletions, and cut the power during any operation.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ Change = Callable[[bytearray], None]
 
 
 class PowerCut(Exception):
-    """The machine stopped in the middle of an operation."""
+    """The simulated power failed during a storage operation."""
 
 
 @dataclass
 class Write:
-    """Bytes put at an offset; a gap before it reads as zeros."""
+    """A write of `data` at `offset`. A gap before it reads as zeros."""
 
     offset: int
     data: bytes
@@ -36,7 +36,7 @@ class Write:
 
 @dataclass
 class Resize:
-    """The file cut, or grown with zeros."""
+    """A truncation of the file to `size`, or an extension with zeros."""
 
     size: int
 
@@ -50,7 +50,7 @@ class Resize:
 
 @dataclass
 class File:
-    """What reads see, what is durable, and the changes between the two."""
+    """A simulated file: its visible contents, its durable contents, and the unsynced changes."""
 
     content: bytearray = field(default_factory=bytearray)
     durable: bytes = b""
@@ -79,13 +79,13 @@ class ForgetfulStorage:
         self.sync_errno = 0
         self.remove_errno = 0
         self.cut_after: int | None = None
-        """The power is cut by the operation after so many more."""
+        """How many more operations succeed before one raises PowerCut; None for no power cut."""
         self.reads: list[tuple[str, int, int]] = []
         self._folders = [dict(self.files)]
-        """The durable folder, then each change of names since."""
+        """The durable directory listing, followed by the listing after each unsynced change."""
 
     def power_cut(self, choice: random.Random) -> ForgetfulStorage:
-        """The disk as it is found afterwards."""
+        """Return a new storage with a random state that a power cut could leave behind."""
         names = sorted({name for folder in self._folders for name in folder})
         found = {name: choice.choice(self._folders).get(name) for name in names}
         return ForgetfulStorage({name: file.after_power_cut(choice) for name, file in found.items() if file})
@@ -105,7 +105,7 @@ class ForgetfulStorage:
         return bytes(self._file(name).content[offset : offset + size])
 
     def create(self, name: str) -> None:
-        self._refuse_without_power()
+        self._require_power()
         self.files[name] = File()
         self._folders.append(dict(self.files))
         self._step()
@@ -144,23 +144,23 @@ class ForgetfulStorage:
         self._step()
 
     def sync_directory(self) -> None:
-        self._refuse_without_power()
+        self._require_power()
         self._step()
         if self.sync_errno:
             raise OSError(self.sync_errno, "sync failed")
         self._folders = [dict(self.files)]
 
     def close(self) -> None:
-        """Nothing is held open."""
+        """Do nothing: this storage has no open files."""
 
     def _file(self, name: str) -> File:
-        self._refuse_without_power()
+        self._require_power()
         if name not in self.files:
             raise FileNotFoundError(errno.ENOENT, "No such file", name)
         return self.files[name]
 
-    def _refuse_without_power(self) -> None:
-        # Whatever somebody tries to clean up after the cut, the disk stays as it was.
+    def _require_power(self) -> None:
+        # After the power cut, cleanup code must not be able to change the disk.
         if self.cut_after is not None and self.cut_after < 0:
             raise PowerCut
 

@@ -7,7 +7,7 @@ from tests.unit.consensus.forgetful import ForgetfulStorage
 
 IDENTITY = Identity("cluster-1", "member-1")
 TWO_ENTRIES_BYTES = 250
-"""Of segments that are full with two entries of 50 bytes."""
+"""A segment size that two entries of 50 bytes fill."""
 
 
 def open_journal(storage: Storage, segment_bytes: int = 1 << 20, cache_bytes: int = 1 << 20) -> Journal:
@@ -15,7 +15,7 @@ def open_journal(storage: Storage, segment_bytes: int = 1 << 20, cache_bytes: in
 
 
 def flush(journal: Journal) -> Write:
-    """Make durable what is buffered, and say what was written."""
+    """Write and sync the buffered records, and return the `Write`."""
     write = journal.take()
     assert write is not None
     journal.writer.write(write)
@@ -31,7 +31,7 @@ def fill(journal: Journal, count: int, payload: bytes = b"x" * 50, term: int = 1
 
 
 def remove(journal: Journal) -> list[str]:
-    """Do the removals that are due, and say which they were."""
+    """Delete the compacted segments, and return their names."""
     names = journal.take_removals()
     journal.writer.remove(names)
     return names

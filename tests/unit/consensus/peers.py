@@ -1,4 +1,4 @@
-"""Members on real sockets and strangers that talk to them: what the tests of the transport share."""
+"""Helpers for the transport tests: members on real sockets, and raw clients that connect to them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftos.security.tls import Links
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
 SECRET = b"0123456789abcdef" * 2
-# Short enough for quick tests; silence and handshakes are long enough for a busy machine.
+# Short intervals for fast tests, but idle and handshake timeouts that tolerate a busy host.
 QUICK = Settings(
     handshake_s=2.0,
     ping_after_s=0.05,
@@ -27,13 +27,13 @@ QUICK = Settings(
     redial_longest_s=0.02,
     reverse_after_s=0.05,
 )
-# For a test in which only the lower id shall dial.
+# For tests in which only the lower id may dial.
 PATIENT = msgspec.structs.replace(QUICK, reverse_after_s=60.0)
 NOWHERE = "127.0.0.1:1"
 
 
 class Recorder:
-    """A listener that remembers every call and lets a test wait for what it expects."""
+    """A transport listener that records every callback, and lets a test wait for a condition."""
 
     def __init__(self) -> None:
         self.links: list[tuple[str, str, int]] = []
@@ -63,7 +63,7 @@ class Recorder:
         self._changed.set()
 
     def moved(self, peer: str, address: str) -> None:
-        assert self.links[-1:] != [("linked", peer, self.generation)], "it is told before the link is"
+        assert self.links[-1:] != [("linked", peer, self.generation)], "moved must be called before linked"
         self.moves.append((peer, address))
 
     async def until(self, expected: Callable[[], bool], within_s: float = 10) -> None:
@@ -73,12 +73,12 @@ class Recorder:
                 await self._changed.wait()
 
     async def until_told(self, count: int, within_s: float = 10) -> None:
-        """Wait for `linked` and `unlinked` to have been told this often, together."""
+        """Wait until `linked` and `unlinked` have been called `count` times in total."""
         await self.until(lambda: len(self.links) >= count, within_s)
 
 
 class Member(Recorder):
-    """A transport with its recorder."""
+    """A transport that records its own listener callbacks."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class Member(Recorder):
 
 @asynccontextmanager
 async def started(*members: Member) -> AsyncIterator[None]:
-    """Members that are stopped at the end, whatever happens."""
+    """Start the members' transports, and stop them on exit."""
     try:
         for member in members:
             await member.transport.start()
@@ -134,7 +134,7 @@ async def started(*members: Member) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def linked_pair(settings: Settings = QUICK) -> AsyncIterator[tuple[Member, Member]]:
-    """Members a and b; a dials b, and both were told of their link."""
+    """Yield members a and b once a has dialled b and both have reported the link."""
     b = Member("b", {"a": NOWHERE}, settings=settings)
     async with started(b):
         a = Member("a", {"b": b.transport.address}, settings=settings)
@@ -145,7 +145,7 @@ async def linked_pair(settings: Settings = QUICK) -> AsyncIterator[tuple[Member,
 
 
 class Stranger:
-    """A raw connection to a member, for saying what no member would."""
+    """A raw connection to a member, for sending data that a real member would not."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -160,7 +160,7 @@ class Stranger:
         return await self.reader.readexactly(size_bytes) if size_bytes else await self.hear()
 
     async def authenticate(self, member_id: str = "a", secret: bytes = SECRET) -> int:
-        """Shake hands as a member would; returns the generation."""
+        """Complete the handshake as a member would, and return the link generation."""
         last = {"b": 0}
         identity = Identity(member_id, "cluster", (secret,))
         handshake = Dialling(identity, "b", first_offer(0, 1), last.get)

@@ -1,4 +1,4 @@
-"""Read barriers: an index is given only to those who asked, and only once it proves something."""
+"""Read index: a linearizable read completes only after a quorum has confirmed the leader."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def no_confirmations(frame: Frame) -> bool:
     return not isinstance(frame.message, Confirmed)
 
 
-def test_a_read_on_any_member_waits_until_it_has_applied_what_was_acknowledged_before() -> None:
+def test_read_waits_until_earlier_writes_are_applied_locally() -> None:
     wire = Wire()
     wire.elect("a")
     wire.members["b"].apply_stuck = True
@@ -36,8 +36,8 @@ def test_a_read_on_any_member_waits_until_it_has_applied_what_was_acknowledged_b
     assert wire.ended[reads["b"]] == index
 
 
-def test_all_reads_that_wait_share_one_round_and_later_ones_the_next() -> None:
-    """An answer that was under way before a read began proves nothing about it."""
+def test_pending_reads_share_a_round_and_later_reads_use_the_next() -> None:
+    """A confirmation that was in flight before a read started proves nothing about that read."""
     wire = Wire()
     wire.elect("a")
     first = [wire.read("a") for _ in range(5)]
@@ -52,7 +52,7 @@ def test_all_reads_that_wait_share_one_round_and_later_ones_the_next() -> None:
     assert set(wire.ended) == {*first, *second}
 
 
-def test_a_member_asks_the_leader_one_question_at_a_time_for_all_its_reads() -> None:
+def test_follower_has_one_read_index_request_in_flight() -> None:
     wire = Wire()
     wire.elect("a")
     reads = [wire.read("b") for _ in range(10)]
@@ -63,8 +63,8 @@ def test_a_member_asks_the_leader_one_question_at_a_time_for_all_its_reads() -> 
     assert len([frame for frame in wire.delivered if isinstance(frame.message, BarrierAsked)]) == 2
 
 
-def test_a_new_leader_answers_only_after_an_entry_of_its_own_term_has_committed() -> None:
-    """Before that it does not know how far its predecessor had committed."""
+def test_new_leader_serves_reads_only_after_committing_in_its_term() -> None:
+    """Until then, the new leader does not know its predecessor's commit index."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("c")
@@ -101,7 +101,7 @@ def test_a_deposed_leader_does_not_answer_by_confirmations_of_another_term() -> 
     assert wire.ended[read] >= max(wire[name].core.commit_index for name in "bc")
 
 
-def test_a_leader_that_reaches_nobody_says_so_at_the_deadline() -> None:
+def test_read_on_isolated_leader_fails_with_no_quorum() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -110,7 +110,7 @@ def test_a_leader_that_reaches_nobody_says_so_at_the_deadline() -> None:
     assert isinstance(wire.ended[read], NoQuorum)
 
 
-def test_a_confirmation_waits_until_the_term_it_speaks_of_is_durable() -> None:
+def test_confirmation_waits_until_the_term_is_durable() -> None:
     wire = Wire()
     for name in "bc":
         wire.members[name].disk_stuck = True
@@ -124,7 +124,7 @@ def test_a_confirmation_waits_until_the_term_it_speaks_of_is_durable() -> None:
     assert wire.waiting(Confirmed)
 
 
-def test_a_confirmation_of_another_term_is_not_given() -> None:
+def test_follower_does_not_confirm_another_term() -> None:
     wire = Wire()
     wire.elect("a")
     core = wire["b"].core
@@ -134,7 +134,7 @@ def test_a_confirmation_of_another_term_is_not_given() -> None:
     assert not wire.waiting(Confirmed)
 
 
-def test_reads_that_were_asked_of_a_lost_leader_are_asked_of_the_next() -> None:
+def test_read_is_retried_at_the_new_leader_after_a_crash() -> None:
     wire = Wire()
     wire.elect("a")
     read = wire.read("b")
@@ -144,7 +144,7 @@ def test_reads_that_were_asked_of_a_lost_leader_are_asked_of_the_next() -> None:
     assert wire.ended[read] == wire["b"].core.commit_index
 
 
-def test_a_cluster_of_one_reads_by_its_own_durable_term() -> None:
+def test_single_member_confirms_its_own_reads() -> None:
     wire = Wire(1)
     wire.until(lambda: bool(wire.leaders()))
     read = wire.read("a")
@@ -152,8 +152,8 @@ def test_a_cluster_of_one_reads_by_its_own_durable_term() -> None:
     assert wire.ended[read] == wire["a"].core.commit_index
 
 
-def test_the_index_for_a_read_of_its_last_life_is_not_taken_for_a_later_read_of_a_member() -> None:
-    """A restarted member numbers its questions anew; the leader still works on number 1 of its last life."""
+def test_read_index_requested_before_a_restart_is_not_reused() -> None:
+    """A restarted member reuses request id 1 while the leader is still serving the old request."""
     wire = Wire()
     wire.elect("a")
     wire.read("b")
@@ -169,8 +169,8 @@ def test_the_index_for_a_read_of_its_last_life_is_not_taken_for_a_later_read_of_
     assert wire.ended[read] >= wire["a"].core.commit_index
 
 
-def test_a_question_that_the_leader_could_not_confirm_in_time_does_not_end_all_reads_of_a_member() -> None:
-    """The followers' disks take 0.7 s a write: enough to keep the leader, not to confirm it within 1 s."""
+def test_slow_confirmation_does_not_block_later_follower_reads() -> None:
+    """Follower syncs take 0.7 s: fast enough to keep the leader, too slow to confirm it within 1 s."""
     wire = Wire()
     wire.elect("a")
     wire.members["b"].disk_stuck = wire.members["c"].disk_stuck = True
@@ -195,8 +195,8 @@ def test_a_question_that_the_leader_could_not_confirm_in_time_does_not_end_all_r
     assert wire.ended[read] == wire["b"].core.commit_index
 
 
-def test_a_round_ends_when_those_who_have_confirmed_are_a_majority_of_fewer_voters() -> None:
-    """Nobody else has to say anything, and the reads that came later begin theirs at once."""
+def test_round_completes_when_a_removal_shrinks_the_quorum() -> None:
+    """No further message is needed, and the later read starts its own round immediately."""
     wire = Wire(2)
     wire.elect("a")
     first, second = wire.read("a"), wire.read("a")
@@ -205,8 +205,8 @@ def test_a_round_ends_when_those_who_have_confirmed_are_a_majority_of_fewer_vote
     assert {first, second} <= wire.ended.keys()
 
 
-def test_a_confirmation_that_comes_late_does_not_count_for_the_next_round() -> None:
-    """It says that this member led when the round before began; by now another may lead."""
+def test_late_confirmation_does_not_count_for_the_next_round() -> None:
+    """The confirmation only shows who led when the previous round started."""
     wire = Wire()
     wire.elect("a")
     first = wire.read("a")
@@ -219,7 +219,7 @@ def test_a_confirmation_that_comes_late_does_not_count_for_the_next_round() -> N
     assert second not in wire.ended
 
 
-def test_a_round_whose_confirmations_are_lost_is_repeated() -> None:
+def test_round_is_retried_when_its_messages_are_lost() -> None:
     wire = Wire()
     wire.elect("a")
     read = wire.read("a")
@@ -228,8 +228,8 @@ def test_a_round_whose_confirmations_are_lost_is_repeated() -> None:
     assert wire.ended[read] == wire["a"].core.commit_index
 
 
-def test_an_answer_to_a_question_that_was_given_up_is_not_taken_for_one_to_the_next() -> None:
-    """What has been written since the leader looked would be missing."""
+def test_response_to_an_abandoned_read_index_request_is_ignored() -> None:
+    """The old read index could miss writes committed since."""
     wire = Wire()
     wire.elect("a")
     read = wire.read("b")
@@ -245,7 +245,7 @@ def test_an_answer_to_a_question_that_was_given_up_is_not_taken_for_one_to_the_n
     assert read in wire.ended
 
 
-def test_a_question_that_one_who_leads_no_more_hands_back_is_asked_of_who_does() -> None:
+def test_read_rejected_by_a_former_leader_is_retried() -> None:
     wire = Wire()
     wire.elect("a")
     read = wire.read("b")
@@ -260,8 +260,8 @@ def test_a_question_that_one_who_leads_no_more_hands_back_is_asked_of_who_does()
     assert wire.ended[read] == wire["b"].core.commit_index
 
 
-def test_reads_that_were_asked_of_a_silent_leader_are_asked_of_the_next() -> None:
-    """Its link is still there."""
+def test_read_is_retried_when_the_leader_is_unresponsive() -> None:
+    """The link to the old leader stays up."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -270,7 +270,7 @@ def test_reads_that_were_asked_of_a_silent_leader_are_asked_of_the_next() -> Non
     assert wire.ended[read] == wire["b"].core.commit_index
 
 
-def test_a_read_ends_with_the_entry_that_it_waits_for_and_not_with_the_one_before() -> None:
+def test_read_completes_exactly_when_its_index_is_applied() -> None:
     wire = Wire()
     wire.elect("a")
     a = wire["a"]
@@ -281,7 +281,7 @@ def test_a_read_ends_with_the_entry_that_it_waits_for_and_not_with_the_one_befor
         assert ("read" in wire.ended) == ended
 
 
-def test_a_read_that_ended_late_holds_up_none_of_those_that_waited_with_it() -> None:
+def test_expired_read_does_not_delay_other_reads() -> None:
     wire = Wire()
     wire.elect("a")
     a, applied = wire["a"], wire["a"].barriers.applied_index
@@ -293,7 +293,7 @@ def test_a_read_that_ended_late_holds_up_none_of_those_that_waited_with_it() -> 
     assert [wire.ended.get(ahead) for ahead in (2, 3, 9)] == [applied + 2, applied + 3, None]
 
 
-def test_who_asks_for_confirmation_in_an_earlier_term_is_told_the_present_one() -> None:
+def test_confirm_from_an_older_term_gets_stale_term() -> None:
     wire = Wire()
     wire.elect("a")
     b = wire["b"]

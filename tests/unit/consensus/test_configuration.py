@@ -1,4 +1,4 @@
-"""Who belongs to the cluster: each change is of one member, and asked twice it is made once."""
+"""Configuration changes affect one member each and are idempotent."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ def three() -> Configuration:
 JOIN = Add("d", "127.0.0.1:4004", Standing.JOINING)
 
 
-def test_a_new_member_is_sent_the_log_and_does_not_vote() -> None:
+def test_added_member_starts_as_a_learner() -> None:
     after = changed(three(), JOIN)
     assert after.voters == ("a", "b", "c")
     assert after.learners == ("d",)
 
 
-def test_a_promoted_learner_votes_under_the_address_it_came_with() -> None:
+def test_promoted_learner_votes_and_keeps_its_address() -> None:
     after = changed(changed(three(), JOIN), Promote("d"))
     assert after.voters == ("a", "b", "c", "d")
     assert after.peer("d") == Peer("d", "127.0.0.1:4004")
 
 
-def test_who_was_removed_is_remembered_and_not_let_in_again() -> None:
+def test_removed_id_is_retained_and_cannot_rejoin() -> None:
     after = changed(three(), Remove("b"))
     assert after.voters == ("a", "c")
     assert after.removed == ("b",)
@@ -52,7 +52,7 @@ def test_who_was_removed_is_remembered_and_not_let_in_again() -> None:
 
 
 @pytest.mark.parametrize("change", [JOIN, Promote("d"), Remove("c")])
-def test_a_change_asked_for_again_changes_nothing(change: Change) -> None:
+def test_changes_are_idempotent(change: Change) -> None:
     once = changed(changed(three(), JOIN), change)
     assert changed(once, change) == once
 
@@ -71,19 +71,19 @@ def test_a_change_asked_for_again_changes_nothing(change: Change) -> None:
         (Remove("x"), NotFound),
     ],
 )
-def test_what_cannot_be_is_refused(change: Change, refusal: type[RaftosError]) -> None:
+def test_invalid_change_is_rejected(change: Change, refusal: type[RaftosError]) -> None:
     with pytest.raises(refusal):
         changed(three(), change)
 
 
-def test_the_last_voter_stays() -> None:
-    """A learner could not carry on alone."""
+def test_last_voter_cannot_be_removed() -> None:
+    """A learner cannot run the cluster alone."""
     alone = changed(Configuration((Peer("a", "127.0.0.1:1"),)), JOIN)
     with pytest.raises(Conflict, match="last voter"):
         changed(alone, Remove("a"))
 
 
-def test_there_are_at_most_so_many_members_and_memories() -> None:
+def test_member_count_and_removed_ids_are_bounded() -> None:
     full = Configuration(tuple(Peer(f"m{at:03}", "h:1") for at in range(MAX_PEERS)))
     with pytest.raises(LimitReached):
         changed(full, Add("z", "h:1", Standing.LEARNER))
@@ -101,8 +101,8 @@ changes = st.one_of(
 
 
 @given(st.lists(changes, max_size=12))
-def test_neighbouring_majorities_always_share_a_member(asked: list[Change]) -> None:
-    """The voters of two neighbouring configurations differ by one at most; all survive encoding."""
+def test_quorums_of_consecutive_configurations_overlap(asked: list[Change]) -> None:
+    """Consecutive configurations differ by at most one voter, and each survives encoding."""
     present = three()
     for change in asked:
         try:
@@ -119,7 +119,7 @@ def test_neighbouring_majorities_always_share_a_member(asked: list[Change]) -> N
 
 
 @pytest.mark.parametrize("change", [JOIN, Promote("d")])
-def test_who_was_removed_is_remembered_whoever_comes_after_it(change: Change) -> None:
-    """Else it could come back under its id, and would not be told that it is gone."""
+def test_removed_ids_survive_later_changes(change: Change) -> None:
+    """Otherwise a removed member could rejoin under its id, and would not be notified of its removal."""
     after = changed(changed(three(), Remove("b")), JOIN)
     assert changed(after, change).removed == ("b",)

@@ -1,4 +1,4 @@
-"""Where a journal write happens: in place, or on the disk thread."""
+"""The choice between running a journal write inline and on the disk thread."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ Done = Callable[[], None]
 
 
 class Owner:
-    """The side that gives writes and takes calls back, as an event loop would."""
+    """Submits writes to a `Disk` and runs its callbacks, as an event loop would."""
 
     def __init__(self) -> None:
         self.calls: queue.SimpleQueue[Done] = queue.SimpleQueue()
         self.now_s = 0.0
-        """Time passes where a write takes some, and nowhere else."""
+        """The fake clock, which only advances during a slow write."""
         self.disk = Disk(lambda call, *values: self.calls.put(lambda: call(*values)), lambda: self.now_s)
         self.ended: list[tuple[str, Exception | None]] = []
 
     def write(self, size_bytes: int = 100, slow_s: float = 0.0, failure: Exception | None = None) -> None:
-        """One write; notes the name of the thread that did it."""
+        """Submit one write, and record in `ended` the name of the thread that ran it."""
         where: list[str] = []
 
         def work() -> None:
@@ -38,7 +38,7 @@ class Owner:
         self.disk.run(work, size_bytes, lambda ended: self.ended.append((where[0], ended)))
 
     def wait(self) -> None:
-        """Take one call back from the thread."""
+        """Wait for one callback from the disk thread, and run it."""
         self.calls.get(timeout=10)()
 
 
@@ -52,22 +52,22 @@ def owner() -> Iterator[Owner]:
 HERE, THERE = threading.current_thread().name, "raftos-disk"
 
 
-def test_a_small_write_to_a_quick_disk_is_done_in_place(owner: Owner) -> None:
-    """Its end is told before `run` returns."""
+def test_small_write_to_a_fast_disk_runs_inline(owner: Owner) -> None:
+    """The callback runs before `run` returns."""
     owner.write(SMALL_BYTES)
     assert owner.ended == [(HERE, None)]
 
 
-def test_a_large_write_goes_to_the_thread(owner: Owner) -> None:
-    """So that the loop goes on during a long sync; the end is told through `call_soon`."""
+def test_large_write_runs_on_the_thread(owner: Owner) -> None:
+    """The event loop stays free during the sync, and the callback arrives through `call_soon`."""
     owner.write(SMALL_BYTES + 1)
     assert owner.ended == []
     owner.wait()
     assert owner.ended == [(THERE, None)]
 
 
-def test_one_long_sync_sends_the_following_writes_to_the_thread(owner: Owner) -> None:
-    """Until the disk has been quick there for a while; then small writes are done in place again."""
+def test_one_stalled_sync_moves_later_writes_to_the_thread(owner: Owner) -> None:
+    """Small writes return to the event loop once the disk has been fast for a while."""
     owner.write(slow_s=LONG_S)
     owner.write()
     owner.wait()
@@ -81,15 +81,15 @@ def test_one_long_sync_sends_the_following_writes_to_the_thread(owner: Owner) ->
     pytest.fail("the disk was quick 100 times and is still not trusted")
 
 
-def test_a_sync_that_waited_for_its_turn_now_and_then_changes_nothing(owner: Owner) -> None:
-    """One in ten took long enough to be an outlier: on a busy machine that is not the disk."""
+def test_occasional_outliers_keep_writes_inline(owner: Owner) -> None:
+    """On a busy host, one slow sync in ten is caused by CPU contention rather than by the disk."""
     for number in range(100):
         owner.write(slow_s=2 * OUTLIER_S if number % 10 == 0 else 0.0)
     assert owner.ended == [(HERE, None)] * 100
 
 
-def test_a_disk_that_is_always_slow_is_left_to_the_thread(owner: Owner) -> None:
-    """Although no sync of it is long."""
+def test_consistently_slow_disk_moves_writes_to_the_thread(owner: Owner) -> None:
+    """No single sync is slow enough to count as a stall."""
     for _ in range(20):
         before = len(owner.ended)
         owner.write(slow_s=OUTLIER_S)
@@ -99,8 +99,7 @@ def test_a_disk_that_is_always_slow_is_left_to_the_thread(owner: Owner) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [100, SMALL_BYTES + 1])
-def test_a_full_disk_is_told_to_the_owner(owner: Owner, size_bytes: int) -> None:
-    """Wherever the write was tried."""
+def test_full_disk_is_reported_inline_and_from_the_thread(owner: Owner, size_bytes: int) -> None:
     full = DiskFull("no space")
     owner.write(size_bytes, failure=full)
     if not owner.ended:
@@ -108,8 +107,7 @@ def test_a_full_disk_is_told_to_the_owner(owner: Owner, size_bytes: int) -> None
     assert owner.ended[0][1] is full
 
 
-def test_stopping_finishes_what_was_given(owner: Owner) -> None:
-    """A stop in the middle of a job waits for it, and for what was given after it."""
+def test_stop_finishes_running_and_queued_jobs(owner: Owner) -> None:
     owner.disk.run_apart(lambda: time.sleep(0.05), lambda _: None)
     owner.write(SMALL_BYTES + 1)
     owner.disk.stop()
@@ -121,8 +119,8 @@ def test_stopping_finishes_what_was_given(owner: Owner) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [100, SMALL_BYTES + 1])
-def test_whatever_a_write_fails_with_is_told_and_the_next_one_is_done(owner: Owner, size_bytes: int) -> None:
-    """A bug must not end the thread in silence: its owner would wait for ever."""
+def test_unexpected_error_is_reported_and_the_next_write_runs(owner: Owner, size_bytes: int) -> None:
+    """A bug must not kill the thread silently, or the caller would wait forever."""
     bug = KeyError("bug")
     owner.write(size_bytes, failure=bug)
     owner.write(SMALL_BYTES + 1)

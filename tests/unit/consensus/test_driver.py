@@ -1,4 +1,4 @@
-"""The driver of a cluster of one: real files, a real machine, an event loop that others need too."""
+"""The consensus driver of one member, with real files, a real state machine and a shared event loop."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ APPLY_S = 0.02
 
 
 class SlowMachine(Machine):
-    """Applies at the speed of a poor disk."""
+    """A state machine that takes APPLY_S per batch, as on a slow disk."""
 
     def apply(self, entries: Sequence[tuple[int, bytes]]) -> list[list[bytes]]:
         time.sleep(APPLY_S)
@@ -48,7 +48,7 @@ class SlowMachine(Machine):
 
 
 class CountingDriver(Driver):
-    """Counts how often it looks."""
+    """A driver that counts its ticks in `looks`."""
 
     looks = 0
 
@@ -58,11 +58,11 @@ class CountingDriver(Driver):
 
 
 Notes = asyncio.Queue[str]
-"""What happened, in order."""
+"""A queue of descriptions of applied entries and acknowledgements, in order."""
 
 
 class NotingMachine(Machine):
-    """Notes what it applies, in `notes`."""
+    """A state machine that records each applied index in `notes`."""
 
     notes: Notes
 
@@ -73,7 +73,7 @@ class NotingMachine(Machine):
 
 
 class NotingDriver(Driver):
-    """Notes the acknowledgements that it sends, in `notes`; there is nobody to send them to."""
+    """A driver that records its acknowledgements in `notes` instead of sending them."""
 
     notes: Notes
 
@@ -100,7 +100,7 @@ def config(folder: Path, *, others: Sequence[str] = (), heartbeat_ms: int = 20) 
 
 
 def opened(folder: Path, kind: type[Machine] = Machine) -> Opened:
-    """The durable parts of m1, with a machine of some kind."""
+    """Open the journal, snapshots and state of member m1, with `kind` as the state machine class."""
     journal = Journal.open(FileStorage(folder / "journal"), Identity("test", "m1"))
     snapshots = SnapshotStore(FileStorage(folder / "snapshots"), "test")
     return open_member(journal, snapshots, folder / "state", lambda state: kind(state, cluster_id="test"))
@@ -108,7 +108,7 @@ def opened(folder: Path, kind: type[Machine] = Machine) -> Opened:
 
 @asynccontextmanager
 async def leading(folder: Path, kind: type[Driver] = Driver) -> AsyncIterator[tuple[Driver, Machine]]:
-    """A started member that leads."""
+    """Start a single-member cluster, and yield its driver and state machine once it leads."""
     parts = opened(folder)
     machine = parts.machine
     driver = kind(config(folder), (bytes(32),), parts)
@@ -125,7 +125,7 @@ async def leading(folder: Path, kind: type[Driver] = Driver) -> AsyncIterator[tu
 
 @asynccontextmanager
 async def following(folder: Path) -> AsyncIterator[tuple[Callable[[Append], None], Notes]]:
-    """A started member that hears from a leader what the test gives it, and nothing else for seconds."""
+    """Start a follower with long timeouts. Yields a function that delivers an append, and the notes."""
     notes: Notes = asyncio.Queue()
     parts = opened(folder, NotingMachine)
     machine = cast("NotingMachine", parts.machine)
@@ -153,7 +153,7 @@ def puts(driver: Driver, count: int, value: bytes = b"v") -> list[bytes]:
 
 
 async def longest_pause_s(until: Callable[[], bool]) -> float:
-    """How long the event loop was busy with something else at a stretch."""
+    """Measure the longest stall of the event loop until `until()` is true."""
     longest = 0.0
     while not until():
         began = time.monotonic()
@@ -169,7 +169,7 @@ def run(scenario: Awaitable[None]) -> None:
     asyncio.run(bounded())
 
 
-def test_a_list_longer_than_one_entry_comes_back_whole_and_in_order(tmp_path: Path) -> None:
+def test_proposal_larger_than_one_entry_returns_all_results_in_order(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with leading(tmp_path) as (driver, _):
             results = await driver.propose(puts(driver, MAX_BATCH_REQUESTS + 10), time.monotonic() + 10)
@@ -187,16 +187,16 @@ def test_a_list_longer_than_one_entry_comes_back_whole_and_in_order(tmp_path: Pa
         ([OutcomeUnknown("late"), NoQuorum("late")], OutcomeUnknown),
     ],
 )
-def test_no_quorum_is_said_of_a_long_list_only_if_it_is_true_of_all_of_it(
+def test_split_proposal_raises_no_quorum_only_if_every_part_did(
     outcomes: list[list[bytes] | BaseException], error: type[Exception]
 ) -> None:
-    """NoQuorum promises that nothing was applied."""
+    """NoQuorum guarantees that nothing was applied."""
     with pytest.raises(error):
         joined(outcomes)
 
 
-def test_a_member_with_much_to_apply_stays_on_speaking_terms(tmp_path: Path) -> None:
-    """Its state is lost and it applies the whole log again, but never for long at a stretch."""
+def test_applying_a_large_backlog_does_not_block_the_event_loop(tmp_path: Path) -> None:
+    """The member has lost its state and applies the whole log again."""
 
     async def scenario() -> None:
         async with leading(tmp_path) as (driver, _):
@@ -215,8 +215,8 @@ def test_a_member_with_much_to_apply_stays_on_speaking_terms(tmp_path: Path) -> 
     run(scenario())
 
 
-def test_a_calm_member_looks_twice_in_a_heartbeat_however_its_links_come_and_go(tmp_path: Path) -> None:
-    """A leader that looked less often would send its heartbeats too late for short election timeouts."""
+def test_flapping_links_do_not_delay_ticks(tmp_path: Path) -> None:
+    """With fewer ticks, a leader's heartbeats would be too late for short election timeouts."""
 
     async def scenario() -> None:
         async with leading(tmp_path, CountingDriver) as (driver, _):
@@ -231,10 +231,10 @@ def test_a_calm_member_looks_twice_in_a_heartbeat_however_its_links_come_and_go(
 
 
 @pytest.mark.parametrize("failure", [RuntimeError("half way"), msgspec.ValidationError("half way")])
-def test_a_failure_while_working_off_a_message_stops_the_member(
+def test_error_while_handling_a_message_stops_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: Exception
 ) -> None:
-    """Half of a message may have been worked off; closing the link would not undo that."""
+    """The message may be half processed, which closing the link would not undo."""
 
     async def scenario() -> None:
         async with leading(tmp_path) as (driver, _):
@@ -246,8 +246,8 @@ def test_a_failure_while_working_off_a_message_stops_the_member(
     run(scenario())
 
 
-def test_a_follower_acknowledges_what_is_durable_before_it_applies_what_is_committed(tmp_path: Path) -> None:
-    """The leader waits for the one; nobody waits for the other."""
+def test_follower_acknowledges_before_it_applies(tmp_path: Path) -> None:
+    """The leader waits for the acknowledgement, whereas no client waits for the apply."""
 
     async def scenario() -> None:
         async with following(tmp_path) as (hear, notes):
@@ -260,10 +260,10 @@ def test_a_follower_acknowledges_what_is_durable_before_it_applies_what_is_commi
     run(scenario())
 
 
-def test_what_became_durable_on_the_thread_is_acknowledged_without_another_event(
+def test_write_synced_on_the_thread_is_acknowledged_immediately(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Sixty-four writers at once once waited for the next look, 25 ms later, each time."""
+    """Otherwise concurrent writers would wait for the next tick on every write."""
     monkeypatch.setattr(disk, "SMALL_BYTES", 0)
 
     async def scenario() -> None:
@@ -279,7 +279,7 @@ def test_what_became_durable_on_the_thread_is_acknowledged_without_another_event
 
 
 class FullOnce(FileStorage):
-    """The first removal finds no space, as it may on a file system that copies on write."""
+    """Storage whose first deletion fails with ENOSPC, as it can on a copy-on-write file system."""
 
     refused = ""
 
@@ -291,8 +291,8 @@ class FullOnce(FileStorage):
 
 
 @pytest.mark.parametrize("wait_s", [0.1, 0.6], ids=["it stops first", "there is space again"])
-def test_a_segment_that_waits_for_space_is_not_overtaken(tmp_path: Path, wait_s: float) -> None:
-    """Whenever the member stops, what is left of its journal has no gap."""
+def test_segments_are_deleted_in_order_despite_a_full_disk(tmp_path: Path, wait_s: float) -> None:
+    """The remaining segments must have no gap, whenever the member stops."""
     identity = Identity("test", "m1")
 
     async def scenario() -> None:
@@ -306,7 +306,7 @@ def test_a_segment_that_waits_for_space_is_not_overtaken(tmp_path: Path, wait_s:
         for _ in range(20):
             await driver.propose(puts(driver, 5, b"v" * 200), driver.now() + 5)
         segments = len(list((tmp_path / "journal").iterdir()))
-        for index in (8, 16):  # Two snapshots, one soon after the other.
+        for index in (8, 16):  # Two compactions in quick succession.
             parts.machine.sync()
             journal.trim(index)
             driver.remove_segments(journal.take_removals())
@@ -328,17 +328,17 @@ def _fails(*_: object) -> None:
 
 
 @pytest.mark.parametrize("before_the_start", [True, False])
-def test_a_member_that_is_not_trusted_reads_nothing_and_says_why(
+def test_member_with_corrupt_state_rejects_reads_and_does_not_campaign(
     tmp_path: Path, before_the_start: bool
 ) -> None:
-    """Also if it was known before; a disk that recovers does not make it good again."""
+    """The condition may be set before the start, and a recovering disk does not clear it."""
 
     async def scenario() -> None:
         parts = opened(tmp_path)
         driver = Driver(config(tmp_path), (bytes(32),), parts)
         if before_the_start:
             driver.distrust("its state is wrong")
-        with patch.object(driver, "_tick"):  # After a slow start, the first tick would elect it.
+        with patch.object(driver, "_tick"):  # After a slow start, the first tick would elect this member.
             await driver.start()
         if not before_the_start:
             driver.distrust("its state is wrong")
@@ -356,10 +356,10 @@ def test_a_member_that_is_not_trusted_reads_nothing_and_says_why(
     asyncio.run(scenario())
 
 
-def test_a_member_whose_removal_was_undone_is_dialled_as_before(
+def test_peer_is_still_dialled_after_its_removal_is_truncated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A leader follows a removal that it has appended; the next one may have the log without it."""
+    """A leader acts on a removal once it is appended, but the next leader may truncate that entry."""
     monkeypatch.setattr("raftos.consensus.addresses.FAREWELL_S", 0.1)
 
     async def scenario() -> None:
@@ -384,11 +384,11 @@ UNDIALABLE = (
     Peer("x" * 65, "127.0.0.1:9", Standing.JOINING),
     Peer("z", "127.0.0.1:9", Standing.LEARNER),
 )
-"""Two that an earlier version let in, although nobody can dial them, and one like any other."""
+"""Two peers with an invalid address or id, which an earlier version accepted, and a valid one."""
 
 
-def test_a_log_that_names_members_nobody_can_dial_keeps_no_member_from_starting(tmp_path: Path) -> None:
-    """They are passed over, as is an address that a member registered; who comes after them is dialled."""
+def test_invalid_peers_in_the_log_do_not_prevent_startup(tmp_path: Path) -> None:
+    """Invalid peers and invalid registered addresses are skipped, and the other peers are dialled."""
 
     async def scenario() -> None:
         parts = opened(tmp_path)
@@ -399,7 +399,7 @@ def test_a_log_that_names_members_nobody_can_dial_keeps_no_member_from_starting(
         await driver.start()
         assert driver._transport._peers == {"z": "127.0.0.1:9"}
         async with asyncio.timeout(5):
-            while driver.status().role != Role.LEADER:  # noqa: ASYNC110 - nobody tells
+            while driver.status().role != Role.LEADER:  # noqa: ASYNC110 - polling is simplest here
                 await asyncio.sleep(0.01)
         assert driver._transport._peers == {"z": "127.0.0.1:9"}
         await driver.stop()
@@ -408,7 +408,7 @@ def test_a_log_that_names_members_nobody_can_dial_keeps_no_member_from_starting(
     run(scenario())
 
 
-def test_members_that_nobody_can_dial_do_not_keep_others_from_being_dialled(tmp_path: Path) -> None:
+def test_invalid_peers_do_not_prevent_dialling_the_others(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with leading(tmp_path) as (driver, _):
             driver._replica.core.configuration = Configuration((Peer("m1", ""), *UNDIALABLE))
@@ -420,10 +420,10 @@ def test_members_that_nobody_can_dial_do_not_keep_others_from_being_dialled(tmp_
     run(scenario())
 
 
-def test_a_configuration_that_cannot_be_followed_stops_the_member(
+def test_failure_to_apply_a_configuration_stops_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would go on without links to some of the others, and nobody would know."""
+    """Otherwise the member would silently run without links to some of its peers."""
 
     async def scenario() -> None:
         async with leading(tmp_path) as (driver, _):
@@ -437,7 +437,7 @@ def test_a_configuration_that_cannot_be_followed_stops_the_member(
 
 
 BAD_TEXT = b"\x92\xa1\xff\xa1x"
-"""What an error in an answer looks like, but that its code is no UTF-8."""
+"""The body of an error response whose code is not valid UTF-8."""
 
 
 @pytest.mark.parametrize(
@@ -445,7 +445,7 @@ BAD_TEXT = b"\x92\xa1\xff\xa1x"
     [b"\xc1", NESTED, messages.encode(Answered(1, error=True, body=BAD_TEXT))],
     ids=["none", "nested", "answer"],
 )
-def test_what_is_no_message_closes_the_link_and_stops_nobody(
+def test_malformed_frame_closes_the_link_without_stopping_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, frame: bytes
 ) -> None:
     async def scenario() -> None:
@@ -462,7 +462,7 @@ def test_what_is_no_message_closes_the_link_and_stops_nobody(
 
 
 def stored(snapshots: SnapshotStore, folder: Path, configuration: Configuration) -> Stored:
-    """A snapshot of another member's state at entry 2, when these were the members."""
+    """Write a snapshot of another member's state at entry 2, with the given configuration."""
     machine = Machine(folder, cluster_id="test")
     request = encode_request(new_request_id(1_000), Put(key="key", value=b"v"))
     machine.apply([(1, b""), (2, encode_entry(1_000, [request]))])
@@ -486,7 +486,7 @@ def stored(snapshots: SnapshotStore, folder: Path, configuration: Configuration)
 
 
 def test_members_that_a_snapshot_brings_are_logged_and_shown(tmp_path: Path) -> None:
-    """Finding 12: they take the place of those that were configured, and whoever looks can see it."""
+    """PySyncObj finding 12: the snapshot's members replace the configured ones, visibly."""
 
     async def scenario() -> None:
         parts = opened(tmp_path)
@@ -508,7 +508,7 @@ def test_members_that_a_snapshot_brings_are_logged_and_shown(tmp_path: Path) -> 
 
 
 async def _configurations(logs: Sequence[MutableMapping[str, Any]], count: int) -> list[tuple[str, ...]]:
-    """The voters that were logged, as soon as it was so many times."""
+    """Wait until `count` configurations have been logged, and return their voters."""
     async with asyncio.timeout(5):
         while True:
             voters = [entry["voters"] for entry in logs if entry["event"] == "configuration"]

@@ -1,4 +1,4 @@
-"""When a member campaigns, and when it lets others."""
+"""Elections: when a member campaigns, and when it grants pre-votes and votes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def terms(wire: Wire) -> list[int]:
 
 
 def ask(wire: Wire, voter: str, question: PreVote, asker: str = "c") -> bool:
-    """What `voter` says to a pre-vote."""
+    """Send a pre-vote to `voter`, and return whether it was granted."""
     wire[voter].received(wire.now, asker, wire[voter].core.links[asker], question)
     wire.step(voter)
     answers = [frame for frame in wire.waiting(PreVoteAnswer) if frame.sender == voter]
@@ -34,7 +34,7 @@ def ask(wire: Wire, voter: str, question: PreVote, asker: str = "c") -> bool:
     return answer.granted
 
 
-def test_a_quiet_cluster_elects_one_leader_and_keeps_it() -> None:
+def test_idle_cluster_elects_one_stable_leader() -> None:
     wire = Wire()
     wire.until(lambda: bool(wire.leaders()))
     wire.pass_time(0.5)
@@ -44,7 +44,7 @@ def test_a_quiet_cluster_elects_one_leader_and_keeps_it() -> None:
     assert terms(wire) == term
 
 
-def test_a_cluster_of_one_elects_itself_and_commits_only_what_is_durable() -> None:
+def test_single_member_elects_itself_and_commits_only_durable_entries() -> None:
     wire = Wire(1)
     wire.members["a"].disk_stuck = True
     wire.pass_time(2)
@@ -57,15 +57,15 @@ def test_a_cluster_of_one_elects_itself_and_commits_only_what_is_durable() -> No
     assert token in wire.ended
 
 
-def test_a_closed_link_to_the_leader_starts_an_election_at_once() -> None:
-    """A killed daemon closes its links; waiting for the timeout would only cost time."""
+def test_closed_link_to_the_leader_starts_an_election_immediately() -> None:
+    """A killed daemon's links close, so there is no need to wait for the election timeout."""
     wire = Wire()
     wire.elect("a")
     wire.crash("a")
     assert wire.until(lambda: bool(wire.leaders())) <= 0.2
 
 
-def test_a_silent_leader_is_replaced_within_two_and_a_half_election_timeouts() -> None:
+def test_unresponsive_leader_is_replaced_within_two_and_a_half_timeouts() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -93,7 +93,7 @@ def test_a_member_that_was_away_for_long_neither_raised_its_term_nor_deposes_any
     assert terms(wire) == before
 
 
-def test_without_pre_vote_the_same_member_deposes_the_leader() -> None:
+def test_without_pre_vote_a_partitioned_member_deposes_the_leader() -> None:
     wire = Wire(rules=Rules(pre_vote=False))
     wire.elect("a")
     before = max(terms(wire))
@@ -104,7 +104,7 @@ def test_without_pre_vote_the_same_member_deposes_the_leader() -> None:
     assert max(terms(wire)) > before + 3
 
 
-def test_a_pre_vote_is_refused_while_a_leader_is_heard_unless_the_leader_sent_the_asker() -> None:
+def test_pre_vote_is_rejected_while_the_leader_is_alive_except_for_a_transfer() -> None:
     wire = Wire()
     wire.elect("a")
     journal, term = wire.members["b"].journal, wire["b"].core.term
@@ -126,7 +126,7 @@ def test_a_pre_vote_is_refused_while_a_leader_is_heard_unless_the_leader_sent_th
         (1, 9, -1, False),
     ],
 )
-def test_a_pre_vote_needs_a_higher_term_and_a_log_that_is_as_far(
+def test_pre_vote_needs_a_higher_term_and_an_up_to_date_log(
     terms_ahead: int, index_ahead: int, log_term_ahead: int, granted: bool
 ) -> None:
     wire = Wire()
@@ -144,7 +144,7 @@ def test_a_pre_vote_needs_a_higher_term_and_a_log_that_is_as_far(
     assert wire["b"].core.term == term
 
 
-def test_of_two_members_that_ask_at_once_the_lower_id_gives_way() -> None:
+def test_lower_id_withdraws_from_simultaneous_pre_votes() -> None:
     wire = Wire()
     wire.elect("a")
     wire.crash("a")
@@ -156,8 +156,8 @@ def test_of_two_members_that_ask_at_once_the_lower_id_gives_way() -> None:
     assert wire.leaders() == ["c"]
 
 
-def test_a_vote_request_waits_until_the_candidates_own_vote_is_durable() -> None:
-    """Restarted before that, it might vote for another in the same term."""
+def test_vote_request_waits_until_the_candidates_vote_is_durable() -> None:
+    """If the candidate restarted before the sync, it could vote for another member in the same term."""
     wire = Wire()
     wire.elect("a")
     wire.crash("a")
@@ -205,7 +205,7 @@ def test_a_member_votes_once_in_a_term_even_across_a_restart() -> None:
 
 
 def test_votes_are_counted_once_for_each_voter() -> None:
-    """PySyncObj counts messages: one voter heard twice would be a majority of five."""
+    """PySyncObj counts messages, so a duplicated vote would make a quorum of five."""
     wire = Wire(5)
     wire["a"].elections.lost_leader()
     wire.tick("a", after_s=0.025)
@@ -232,7 +232,7 @@ def test_votes_of_an_earlier_term_do_not_count() -> None:
     assert not wire.leaders()
 
 
-def test_the_order_to_campaign_is_taken_only_from_the_leader_of_this_term() -> None:
+def test_timeout_now_is_accepted_only_from_the_current_leader() -> None:
     wire = Wire()
     wire.elect("a")
     term = wire["b"].core.term
@@ -245,8 +245,8 @@ def test_the_order_to_campaign_is_taken_only_from_the_leader_of_this_term() -> N
     assert wire.waiting(PreVote)
 
 
-def test_a_leader_that_meets_a_higher_term_gives_way_to_a_leader_of_a_term_above() -> None:
-    """A member that campaigned alone before it was cut off would otherwise never follow again."""
+def test_follower_with_a_higher_term_forces_a_new_election() -> None:
+    """Otherwise a member that raised its term in a failed campaign would never follow again."""
     wire = Wire()
     wire.elect("a")
     wire["c"].core.engine.campaign(wire.now)
@@ -259,7 +259,7 @@ def test_a_leader_that_meets_a_higher_term_gives_way_to_a_leader_of_a_term_above
     assert terms(wire)[0] > ahead - 1
 
 
-def test_five_members_elect_with_two_of_them_gone() -> None:
+def test_five_members_elect_a_leader_with_two_down() -> None:
     wire = Wire(5)
     wire.elect("e")
     wire.crash("e")
@@ -270,7 +270,7 @@ def test_five_members_elect_with_two_of_them_gone() -> None:
     assert token in wire.ended
 
 
-def test_a_member_that_hears_no_majority_does_not_even_ask() -> None:
+def test_member_without_links_to_a_quorum_sends_no_pre_vote() -> None:
     wire = Wire(5)
     for name in "cde":
         wire.crash(name)
@@ -280,8 +280,8 @@ def test_a_member_that_hears_no_majority_does_not_even_ask() -> None:
 
 
 @pytest.mark.parametrize("luck", range(1, 12))
-def test_a_member_whose_disk_hangs_does_not_campaign_and_deposes_nobody_when_it_is_back(luck: int) -> None:
-    """The votes it asked for would go out with the first sync, long after another was elected."""
+def test_member_with_a_stalled_disk_does_not_disrupt_the_new_leader(luck: int) -> None:
+    """Its vote requests would be sent after the sync, long after another member was elected."""
     wire = Wire()
     wire.elect("a")
     for name in wire.names:
@@ -297,7 +297,7 @@ def test_a_member_whose_disk_hangs_does_not_campaign_and_deposes_nobody_when_it_
     assert terms(wire) == [term] * 3
 
 
-def test_a_member_in_trouble_follows_and_does_not_campaign() -> None:
+def test_unhealthy_member_does_not_campaign() -> None:
     wire = Wire()
     wire.elect("a")
     wire["b"].troubled(wire.now, "disk full")
@@ -312,8 +312,8 @@ def _campaigns(frame: Frame, name: str) -> bool:
     return frame.sender == name and isinstance(frame.message, PreVote | VoteRequest | Append)
 
 
-def test_votes_of_those_whom_an_installed_snapshot_has_removed_elect_nobody() -> None:
-    """With two of them a candidate would lead five members by one vote besides its own."""
+def test_votes_of_members_removed_by_a_snapshot_do_not_count() -> None:
+    """Otherwise the candidate would lead five members with only one valid vote besides its own."""
     wire = Wire(7)
     g = wire["g"]
     g.elections._campaign()
@@ -325,8 +325,8 @@ def test_votes_of_those_whom_an_installed_snapshot_has_removed_elect_nobody() ->
     assert not g.core.is_leader
 
 
-def asked_by_c() -> tuple[Wire, Frame]:
-    """C and b take their leader for gone, c asks, and the answer with b's consent is on its way."""
+def pre_vote_in_flight() -> tuple[Wire, Frame]:
+    """Return a cluster in which b and c have lost their leader, and b's undelivered pre-vote for c."""
     wire = Wire()
     wire.elect("a")
     for name in "bc":
@@ -337,25 +337,25 @@ def asked_by_c() -> tuple[Wire, Frame]:
     return wire, answer
 
 
-def test_consent_that_arrives_after_a_leader_was_heard_does_not_count() -> None:
-    """That leader lives, and the campaign would depose it."""
-    wire, consent = asked_by_c()
+def test_pre_vote_granted_before_a_heartbeat_does_not_count() -> None:
+    """The leader is alive, and a campaign would depose it."""
+    wire, consent = pre_vote_in_flight()
     wire.tick("a", after_s=wire.timings.heartbeat_s)
     wire.deliver(lambda frame: isinstance(frame.message, Append))
     wire.give(consent)
     assert not wire["c"].core.engine.is_candidate
 
 
-def test_consent_to_a_term_that_has_come_meanwhile_does_not_count_for_the_next() -> None:
-    wire, consent = asked_by_c()
+def test_pre_vote_for_an_outdated_term_does_not_count() -> None:
+    wire, consent = pre_vote_in_flight()
     c = wire["c"]
     c.received(wire.now, "a", c.core.links["a"], StaleTerm(c.core.term + 1))
     wire.give(consent)
     assert not c.core.engine.is_candidate
 
 
-def test_who_is_not_answered_asks_again_at_intervals() -> None:
-    """Only answers to the latest question count: asked at every tick, slow ones would never do."""
+def test_unanswered_pre_vote_is_retried_with_backoff() -> None:
+    """Only responses to the latest round count, so retrying on every tick would starve slow voters."""
     wire = Wire()
     wire.elect("a")
     wire.crash("a")
@@ -365,7 +365,7 @@ def test_who_is_not_answered_asks_again_at_intervals() -> None:
     assert 1 <= len(questions) < 10
 
 
-def test_a_late_vote_of_an_earlier_term_does_not_take_the_place_of_the_voters_present_one() -> None:
+def test_late_vote_of_an_earlier_term_does_not_mask_the_current_vote() -> None:
     wire = Wire(5)
     a = wire["a"]
     for _ in range(2):
@@ -376,7 +376,7 @@ def test_a_late_vote_of_an_earlier_term_does_not_take_the_place_of_the_voters_pr
     assert a.core.is_leader
 
 
-def test_a_member_in_trouble_does_not_follow_the_order_to_campaign() -> None:
+def test_unhealthy_member_ignores_timeout_now() -> None:
     wire = Wire()
     wire.elect("a")
     b = wire["b"]
@@ -386,8 +386,8 @@ def test_a_member_in_trouble_does_not_follow_the_order_to_campaign() -> None:
     assert not wire.waiting(PreVote)
 
 
-def test_consent_to_a_transfer_that_was_given_up_deposes_nobody() -> None:
-    """Its caller was told that the leader is unchanged."""
+def test_late_pre_vote_of_an_aborted_transfer_does_not_depose_the_leader() -> None:
+    """The transfer's caller was told that the leader is unchanged."""
     wire = Wire()
     wire.elect("a")
     term = wire["a"].core.term

@@ -1,4 +1,4 @@
-"""PySyncObj behind its door: the seams exist, and what comes through them is what we mean."""
+"""The PySyncObj adapter: the internals that it patches exist, and the patches have the intended effect."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def engine_of(wire: Wire, name: str) -> Any:
 
 @pytest.mark.parametrize("name", PRIVATE_NAMES)
 def test_every_private_name_we_use_exists_in_pysyncobj(name: str) -> None:
-    """The version is pinned; this is what tells a new one apart."""
+    """PySyncObj's version is pinned; this test detects an incompatible upgrade."""
     plain = pysyncobj.SyncObj.__init__.__code__
     is_method = hasattr(pysyncobj.SyncObj, name)
     assert is_method or name in plain.co_names
@@ -33,8 +33,8 @@ def test_every_name_we_replace_exists_in_pysyncobjs_module(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["Serializer", "pickle", "monotonicTime", "random", "PIPE_NOTIFIER_ENABLED"])
-def test_every_seam_is_ours_in_effect(name: str) -> None:
-    """It is looked up where it is used, so that replacing it in the module is enough."""
+def test_patched_module_globals_are_replaced(name: str) -> None:
+    """PySyncObj looks these names up on each use, so replacing the module global is enough."""
     original = {
         "Serializer": pysyncobj.serializer.Serializer,
         "pickle": pysyncobj.pickle,
@@ -46,7 +46,7 @@ def test_every_seam_is_ours_in_effect(name: str) -> None:
 
 
 def test_what_pysyncobj_calls_pickle_takes_no_pickle_apart() -> None:
-    """The bytes are those of a pickle that calls os.system("exit 1")."""
+    """The payload is a pickle that would call os.system("exit 1")."""
     ours = pysyncobj.syncobj.pickle
     assert ours is not pysyncobj.pickle
     poison = b"cos\nsystem\n(S'exit 1'\ntR."
@@ -55,13 +55,12 @@ def test_what_pysyncobj_calls_pickle_takes_no_pickle_apart() -> None:
 
 
 def test_there_is_one_replicated_method_and_it_does_nothing() -> None:
-    """Methods are numbered by sorted position: a second one would give the log another meaning."""
+    """PySyncObj numbers methods in sorted order, so a second one would change the meaning of the log."""
     wire = Wire(1)
     assert engine_of(wire, "a")._methodToID == {"hand_over_v0": 0}
 
 
-def test_an_engine_never_campaigns_by_itself() -> None:
-    """Its election deadline never comes, whatever it is told and however long it waits."""
+def test_engine_never_campaigns_on_its_own_timer() -> None:
     wire = Wire()
     wire.elect("a")
     term = wire["b"].core.term
@@ -73,7 +72,7 @@ def test_an_engine_never_campaigns_by_itself() -> None:
         assert engine.term == term
 
 
-def test_an_engine_campaigns_when_it_is_told_to() -> None:
+def test_campaign_starts_an_election() -> None:
     wire = Wire()
     engine = engine_of(wire, "b")
     engine.campaign(wire.now)
@@ -91,7 +90,7 @@ def test_an_observed_term_is_adopted_without_a_vote() -> None:
 
 
 def test_a_calm_cluster_under_load_sends_no_entry_twice() -> None:
-    """Acknowledgements of earlier entries arrive while later ones are under way (finding 1)."""
+    """PySyncObj finding 1: earlier entries are acknowledged while later ones are in flight."""
     wire = Wire()
     wire.elect("a")
     wire.delivered.clear()
@@ -114,7 +113,7 @@ def test_a_calm_cluster_under_load_sends_no_entry_twice() -> None:
     assert len(sent) == len(set(sent))
 
 
-def test_an_engine_starts_where_its_machine_is_and_not_at_the_beginning_of_the_log() -> None:
+def test_restarted_engine_starts_at_the_applied_index() -> None:
     wire = Wire()
     wire.elect("a")
     for number in range(5):
@@ -127,7 +126,7 @@ def test_an_engine_starts_where_its_machine_is_and_not_at_the_beginning_of_the_l
 
 
 def test_entries_of_the_greatest_size_are_agreed_and_replaced() -> None:
-    """A follower has to see the entry that conflicts behind one of the greatest size."""
+    """The follower must still detect a conflict that follows an entry of the maximum size."""
     size = MAX_PROPOSAL_BYTES - 5
     wire = Wire()
     wire.elect("a")
@@ -148,11 +147,11 @@ def test_entries_of_the_greatest_size_are_agreed_and_replaced() -> None:
     for name in "bc":
         wire.link("a", name)
     wire.pass_time(1)
-    wanted = [request(digit * size) for digit in "132"]
-    assert [member.requests for member in wire.members.values()] == [wanted] * 3
+    expected = [request(digit * size) for digit in "132"]
+    assert [member.requests for member in wire.members.values()] == [expected] * 3
 
 
-def test_what_would_not_fit_into_one_entry_is_refused_before_it_reaches_the_log() -> None:
+def test_oversized_proposal_is_rejected_before_it_is_appended() -> None:
     wire = Wire()
     wire.elect("a")
     before = wire.members["a"].journal.last_index
@@ -162,8 +161,8 @@ def test_what_would_not_fit_into_one_entry_is_refused_before_it_reaches_the_log(
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
-def test_a_new_leader_is_heard_at_every_heartbeat_however_many_follow_it(size: int) -> None:
-    """Its disk hangs, so that no commit makes it send; only heartbeats keep the others from voting."""
+def test_new_leader_sends_every_heartbeat_to_all_followers(size: int) -> None:
+    """The leader's disk is stalled, so no commit triggers a send and only heartbeats prevent elections."""
     wire = Wire(size)
     wire["a"].elections.lost_leader()
     wire.tick("a", after_s=0.025)
@@ -174,12 +173,12 @@ def test_a_new_leader_is_heard_at_every_heartbeat_however_many_follow_it(size: i
     for _ in range(3):
         wire.delivered.clear()
         wire.pass_time(0.15)
-        heard = {frame.receiver for frame in wire.delivered if isinstance(frame.message, Append)}
-        assert heard == set(wire.names) - {"a"}
+        receivers = {frame.receiver for frame in wire.delivered if isinstance(frame.message, Append)}
+        assert receivers == set(wire.names) - {"a"}
 
 
-def test_no_look_at_the_log_reads_more_than_one_append_of_it() -> None:
-    """A member may learn at once that a gigabyte of its log is committed."""
+def test_log_slice_is_limited_to_one_append() -> None:
+    """A member may learn in one message that a gigabyte of its log is committed."""
     wire = Wire(1)
     wire.until(lambda: bool(wire.leaders()))
     for number in range(12):
@@ -189,8 +188,8 @@ def test_no_look_at_the_log_reads_more_than_one_append_of_it() -> None:
         assert 0 < sum(len(entry[0]) for entry in seen) <= APPEND_BYTES + 1
 
 
-def test_a_look_at_a_range_of_the_log_reads_nothing_and_knows_the_terms() -> None:
-    """PySyncObj counts acknowledgements by the terms, and what it applies does nothing."""
+def test_log_slice_has_terms_but_no_payloads() -> None:
+    """PySyncObj needs only the terms for its commit rule, since its apply is a no-op."""
     wire = Wire()
     wire.elect("a")
     wire.propose("a", "x" * 10_000)
@@ -200,8 +199,8 @@ def test_a_look_at_a_range_of_the_log_reads_nothing_and_knows_the_terms() -> Non
     assert log[3:4] == []
 
 
-def test_an_append_carries_at_most_so_many_entries_however_small_they_are() -> None:
-    """Reading each costs the leader's loop some time, and a follower may lack a million."""
+def test_entry_count_per_append_is_limited() -> None:
+    """Reading each entry blocks the leader's event loop, and a follower may be a million behind."""
     wire = Wire()
     wire.elect("a")
     wire.crash("c")
@@ -217,8 +216,8 @@ def test_an_append_carries_at_most_so_many_entries_however_small_they_are() -> N
     assert wire.members["c"].requests == [request("x")]
 
 
-def test_an_engine_that_was_not_elected_does_not_campaign_again_by_itself() -> None:
-    """Each campaign costs a term, so it takes a majority that would vote."""
+def test_engine_does_not_retry_a_failed_campaign() -> None:
+    """Each campaign raises the term, so each needs a new pre-vote."""
     wire = Wire()
     engine: Engine = wire["b"].core.engine
     engine.campaign(wire.now)

@@ -1,4 +1,4 @@
-"""Followers that lack what their leader has forgotten: offers, installations, and what goes on meanwhile."""
+"""Followers that need compacted entries: snapshot offers, installation and acknowledgements."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ SEGMENT_BYTES = 600
 
 
 def left_behind() -> Wire:
-    """A leads; c was away, and a's log begins after what c lacks."""
+    """Return a cluster in which leader a has compacted entries that the restarted c is missing."""
     wire = Wire(segment_bytes=SEGMENT_BYTES)
     wire.elect("a")
     wire.crash("c")
@@ -25,7 +25,7 @@ def left_behind() -> Wire:
     return wire
 
 
-def test_who_lacks_what_is_trimmed_is_offered_a_snapshot_and_goes_on_from_there() -> None:
+def test_lagging_follower_installs_a_snapshot_and_catches_up() -> None:
     wire = left_behind()
     wire.until(lambda: bool(wire.members["c"].offers))
     wire.install("c", "a")
@@ -35,8 +35,8 @@ def test_who_lacks_what_is_trimmed_is_offered_a_snapshot_and_goes_on_from_there(
     assert wire.members["c"].requests == wire.members["a"].requests
 
 
-def test_who_is_offered_a_snapshot_knows_how_far_behind_it_is() -> None:
-    """Its own log does not say; so it would call itself ready, and a stale read would call itself fresh."""
+def test_snapshot_offer_raises_the_reported_commit_index() -> None:
+    """By its own log alone, the follower would report itself ready and its stale reads as fresh."""
     wire = left_behind()
     wire.until(lambda: bool(wire.members["c"].offers))
     assert wire["c"].status().commit_index == wire.members["c"].offers[-1].index
@@ -56,7 +56,7 @@ def test_an_offer_is_repeated_while_the_leader_is_heard_all_the_time() -> None:
 
 
 def test_no_entry_is_sent_to_who_waits_for_a_snapshot() -> None:
-    """They would be rejected, each with another round of advice."""
+    """The follower would reject each one, causing another round of probing."""
     wire = left_behind()
     wire.until(lambda: bool(wire.members["c"].offers))
     seen = len(wire.delivered)
@@ -66,7 +66,7 @@ def test_no_entry_is_sent_to_who_waits_for_a_snapshot() -> None:
     assert not [message for message in sent if isinstance(message, Append) and message.entries]
 
 
-def test_what_was_agreed_on_while_a_snapshot_travelled_follows_it() -> None:
+def test_entries_committed_during_the_transfer_follow_the_snapshot() -> None:
     wire = left_behind()
     wire.until(lambda: bool(wire.members["c"].offers))
     for number in range(10):
@@ -77,7 +77,7 @@ def test_what_was_agreed_on_while_a_snapshot_travelled_follows_it() -> None:
     assert wire.members["c"].requests == wire.members["a"].requests
 
 
-def test_an_offer_of_what_is_there_is_acknowledged_and_nothing_is_fetched() -> None:
+def test_offer_of_a_committed_index_is_not_downloaded() -> None:
     wire = left_behind()
     b, index = wire["b"], wire["b"].core.commit_index
     offer = SnapshotOffered(b.core.term, index, wire.members["b"].journal.last_term, 1_000)
@@ -87,7 +87,7 @@ def test_an_offer_of_what_is_there_is_acknowledged_and_nothing_is_fetched() -> N
     assert not b.wants_snapshot(index)
 
 
-def test_an_offer_of_an_earlier_term_is_answered_with_the_present_one() -> None:
+def test_offer_from_an_older_term_gets_stale_term() -> None:
     wire = left_behind()
     c = wire["c"]
     c.received(wire.now, "a", c.core.links["a"], SnapshotOffered(c.core.term - 1, 900, 1, 1_000))
@@ -130,7 +130,7 @@ def test_an_installed_snapshot_survives_a_restart_with_term_vote_and_configurati
     assert wire.members["d"].requests == wire.members["a"].requests
 
 
-def test_a_restarted_leader_knows_its_trimmed_log_and_leads_on() -> None:
+def test_cluster_commits_after_restarting_a_leader_with_a_compacted_log() -> None:
     wire = left_behind()
     wire.until(lambda: bool(wire.members["c"].offers))
     wire.install("c", "a")
@@ -142,8 +142,8 @@ def test_a_restarted_leader_knows_its_trimmed_log_and_leads_on() -> None:
     assert len({tuple(member.requests) for member in wire.members.values()}) == 1
 
 
-def test_what_was_to_be_applied_when_a_snapshot_is_installed_is_not_handed_over_any_more() -> None:
-    """The driver takes a long catching up in turns, and between two of them a snapshot may come."""
+def test_installing_a_snapshot_drops_entries_queued_for_applying() -> None:
+    """The driver applies a backlog in batches, and a snapshot can be installed between two of them."""
     wire = left_behind()
     wire.until(lambda: bool(wire.members["c"].offers))
     c, last = wire["c"], wire.members["c"].journal.last_index
@@ -157,7 +157,7 @@ def test_what_was_to_be_applied_when_a_snapshot_is_installed_is_not_handed_over_
 
 
 def test_an_older_snapshot_that_is_finished_late_is_not_offered() -> None:
-    """One was being made while another arrived: the log begins after that one, and the older is of no use."""
+    """The older snapshot was being created while the newer was installed, and does not cover the log."""
     wire = left_behind()
     newest = wire["a"].core.snapshot
     assert newest is not None
@@ -166,8 +166,8 @@ def test_an_older_snapshot_that_is_finished_late_is_not_offered() -> None:
     assert wire.members["c"].offers[-1].index == newest[0]
 
 
-def test_what_a_snapshot_holds_is_agreed_on_as_soon_as_it_is_installed() -> None:
-    """Not only once the leader is heard again: the same one would be fetched once more."""
+def test_installing_a_snapshot_raises_the_commit_index() -> None:
+    """If this waited for the next heartbeat, the same snapshot would be downloaded again."""
     wire = left_behind()
     wire.until(lambda: bool(wire.members["c"].offers))
     index = wire.members["c"].offers[-1].index
@@ -177,8 +177,8 @@ def test_what_a_snapshot_holds_is_agreed_on_as_soon_as_it_is_installed() -> None
     assert not wire["c"].wants_snapshot(index)
 
 
-def test_who_waits_for_a_snapshot_hears_its_leader_on_the_ground_that_all_logs_share() -> None:
-    """The leader's log has forgotten what this follower has, and the terms of it too."""
+def test_heartbeats_to_a_follower_that_needs_a_snapshot_use_the_first_index() -> None:
+    """The leader has compacted the follower's last entry, and no longer knows its term."""
     wire = left_behind()
     wire.delivered.clear()
     wire.pass_time(0.5)
@@ -188,7 +188,7 @@ def test_who_waits_for_a_snapshot_hears_its_leader_on_the_ground_that_all_logs_s
 
 
 def test_a_snapshot_that_ends_before_the_log_begins_is_not_offered() -> None:
-    """The newest was found damaged: with the one before it a follower would still lack what lies between."""
+    """After the newest snapshot is found damaged, the previous one would leave a gap before the log."""
     wire = left_behind()
     wire["a"].snapshot_lost(wire.now)
     wire["a"].snapshot_made(wire.now, 2, 1, 1_000)
@@ -197,8 +197,8 @@ def test_a_snapshot_that_ends_before_the_log_begins_is_not_offered() -> None:
     assert not [frame for frame in wire.delivered if isinstance(frame.message, SnapshotOffered)]
 
 
-def test_an_acknowledgement_that_is_said_again_waits_for_the_disk_like_the_first() -> None:
-    """While bytes of something large arrive, what came before them may not be durable yet."""
+def test_repeated_acknowledgement_waits_for_the_sync() -> None:
+    """While a large message is arriving, the entries before it may not be durable yet."""
     wire = Wire()
     wire.elect("a")
     wire.members["b"].disk_stuck = True
@@ -212,8 +212,8 @@ def test_an_acknowledgement_that_is_said_again_waits_for_the_disk_like_the_first
     assert wire.waiting(Acknowledged)
 
 
-def test_a_rejection_is_not_said_again() -> None:
-    """Each one makes the leader search for common ground anew."""
+def test_rejection_is_not_repeated() -> None:
+    """Each rejection makes the leader probe for the match index again."""
     wire = Wire()
     wire.elect("a")
     b, ahead = wire["b"], wire.members["b"].journal.last_index + 5
@@ -227,7 +227,7 @@ def test_a_rejection_is_not_said_again() -> None:
     assert not wire.frames
 
 
-def test_bytes_of_one_that_does_not_lead_are_no_sign_of_the_leader() -> None:
+def test_partial_message_from_a_non_leader_is_not_a_heartbeat() -> None:
     wire = Wire()
     wire.elect("a")
     b = wire["b"]
@@ -236,7 +236,7 @@ def test_bytes_of_one_that_does_not_lead_are_no_sign_of_the_leader() -> None:
     assert not b.elections.hears_leader
 
 
-def test_what_was_said_on_a_link_that_closed_is_said_again_on_the_next() -> None:
+def test_acknowledgement_is_repeated_on_a_new_link() -> None:
     wire = Wire()
     wire.elect("a")
     wire.tick("a", after_s=wire.timings.heartbeat_s)

@@ -1,4 +1,4 @@
-"""The guard's rules, case by case."""
+"""The guard's checks of appends and acknowledgements, case by case."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Entries = list[tuple[bytes, int, int]]
 
 
 class Log:
-    """The terms of the entries 1, 2, ..."""
+    """A fake log that consists of the terms of entries 1, 2, and so on."""
 
     def __init__(self, *terms: int, first_index: int = 1) -> None:
         self.terms = terms
@@ -54,21 +54,21 @@ def append(after: int, after_term: int, *terms: int, commit: int = 0) -> Append:
 HELD = Log(0, 1, 1, 2, 2)
 
 ADMITTED = [
-    pytest.param(append(5, 2, 3, 3), Admitted(append(5, 2, 3, 3)), id="what follows the log passes"),
+    pytest.param(append(5, 2, 3, 3), Admitted(append(5, 2, 3, 3)), id="new entries pass"),
     pytest.param(
         append(3, 1, 2, 2, 3),
         Admitted(append(5, 2, 3)),
-        id="the held beginning is cut off, the rest passes",
+        id="matching prefix is stripped",
     ),
     pytest.param(
         append(2, 1, 1, 2, 2),
         Admitted(append(5, 2)),
-        id="all is held and the log ends there: a heartbeat at its end",
+        id="all entries match up to the end: becomes a heartbeat",
     ),
     pytest.param(
         append(2, 1, 1),
         Admitted(append(5, 2), acknowledge_to=3),
-        id="all is held and more follows: only what was in the message is acknowledged",
+        id="all entries match and more follow: only the message is acknowledged",
     ),
     pytest.param(
         append(2, 1, 1, commit=5),
@@ -91,7 +91,7 @@ ADMITTED = [
     pytest.param(
         append(2, 1, 1, 4),
         Admitted(append(3, 1, 4)),
-        id="a conflict behind a held beginning begins at the conflict",
+        id="a conflict after a matching prefix starts at the conflict",
     ),
     pytest.param(
         append(7, 2, 3), Admitted(append(7, 2, 3)), id="a gap passes: the engine asks for what is missing"
@@ -103,7 +103,7 @@ ADMITTED = [
 
 
 @pytest.mark.parametrize(("message", "admitted"), ADMITTED)
-def test_an_append_is_admitted_as_far_as_it_is_news(message: Append, admitted: Admitted) -> None:
+def test_append_is_stripped_of_entries_the_log_has(message: Append, admitted: Admitted) -> None:
     assert admit_append(HELD, 3, message, Rules()) == admitted
 
 
@@ -113,37 +113,39 @@ ADMITTED_ABOVE_THE_BASE = [
     pytest.param(
         append(1, 0, 1, commit=5),
         Admitted(append(5, 2, commit=2), acknowledge_to=2),
-        id="all of it is agreed on here already: what was in the message is acknowledged",
+        id="all entries are compacted: only the message is acknowledged",
     ),
     pytest.param(
         append(1, 0), Admitted(append(5, 2), acknowledge_to=1), id="a heartbeat from the very beginning"
     ),
     pytest.param(
-        append(1, 0, 1, 1, 2, 2, 3), Admitted(append(5, 2, 3)), id="what is agreed on and held is cut off"
+        append(1, 0, 1, 1, 2, 2, 3),
+        Admitted(append(5, 2, 3)),
+        id="compacted and matching entries are stripped",
     ),
     pytest.param(
-        append(3, 1, 2), Admitted(append(5, 2), acknowledge_to=4), id="what begins at the base is as usual"
+        append(3, 1, 2), Admitted(append(5, 2), acknowledge_to=4), id="an append at the snapshot index"
     ),
 ]
 
 
 @pytest.mark.parametrize(("message", "admitted"), ADMITTED_ABOVE_THE_BASE)
-def test_what_lies_before_a_trimmed_log_is_held(message: Append, admitted: Admitted) -> None:
+def test_compacted_entries_count_as_matching(message: Append, admitted: Admitted) -> None:
     assert admit_append(TRIMMED, 3, message, Rules()) == admitted
 
 
-def test_a_leader_that_has_another_entry_where_a_snapshot_ends_breaks_a_promise() -> None:
+def test_conflict_with_the_snapshots_last_entry_is_a_safety_violation() -> None:
     with pytest.raises(SafetyViolation):
         admit_append(TRIMMED, 3, append(1, 0, 1, 2, 2), Rules())
 
 
 @pytest.mark.parametrize("message", [append(1, 0, 7), append(2, 1, 7), append(1, 0, 1, 7)])
-def test_an_append_that_replaces_a_committed_entry_is_a_broken_promise(message: Append) -> None:
+def test_replacing_a_committed_entry_is_a_safety_violation(message: Append) -> None:
     with pytest.raises(SafetyViolation):
         admit_append(HELD, 3, message, Rules())
 
 
-def test_without_its_rule_an_append_passes_as_it_is() -> None:
+def test_append_passes_unchanged_without_trim_held() -> None:
     message = append(2, 1, 1)
     assert admit_append(HELD, 3, message, replace(Rules(), trim_held=False)) == Admitted(message)
 
@@ -153,7 +155,7 @@ def test_without_its_rule_an_append_passes_as_it_is() -> None:
 def test_what_is_admitted_never_truncates_a_matching_entry_and_never_acknowledges_more_than_was_sent(
     data: st.DataObject,
 ) -> None:
-    """Of two logs with a common beginning, the leader's is sent from some index on, in part."""
+    """The leader sends a random slice of a log that shares a prefix with the follower's."""
     terms = st.lists(st.integers(0, 3), min_size=1, max_size=6).map(sorted)
     mine, theirs = data.draw(terms), data.draw(terms)
     common = 0
@@ -185,14 +187,14 @@ MALFORMED = [
     pytest.param(Append(TERM, 0, 5, 2, [(b"", 6, 3)]), id="an empty command"),
     pytest.param(Append(TERM, 0, 5, 2, [(b"\x02add", 6, 3)]), id="PySyncObj's membership command"),
     pytest.param(Append(TERM, 0, 5, 2, [(b"\x03ver", 6, 3)]), id="PySyncObj's version command"),
-    pytest.param(Append(TERM, 0, 5, 2, [(b"\x10garbage", 6, 3)]), id="a configuration that is none"),
+    pytest.param(Append(TERM, 0, 5, 2, [(b"\x10garbage", 6, 3)]), id="an undecodable configuration"),
     pytest.param(Append(TERM, 0, 5, 2, [(WITNESS, 6, 3)]), id="a standing of a later version"),
     pytest.param(Append(TERM, 0, 5, 2, [(b"\x10\x92\x91\x93\xa1\xff", 6, 3)]), id="an id that is no text"),
 ]
 
 
 @pytest.mark.parametrize("message", MALFORMED)
-def test_a_malformed_append_is_known(message: Append) -> None:
+def test_malformed_append_is_detected(message: Append) -> None:
     assert not well_formed(message)
 
 
@@ -216,8 +218,8 @@ def test_a_malformed_append_reaches_neither_engine_nor_log() -> None:
     assert not wire.frames
 
 
-def test_a_configuration_that_cannot_be_read_is_not_taken_for_the_one_in_force() -> None:
-    """However often it is looked at, and wherever it came from."""
+def test_unreadable_configuration_is_not_adopted() -> None:
+    """Every attempt fails, not only the first."""
     wire = Wire()
     wire.elect("a")
     core, journal = wire["b"].core, wire.members["b"].journal
@@ -255,15 +257,15 @@ def test_an_acknowledgement_counts_in_its_own_term_and_for_entries_the_leader_ha
         (11, False, 11, False),
     ],
 )
-def test_a_success_counts_as_far_as_the_leaders_own_disk_and_the_rest_waits(
+def test_acknowledgement_is_capped_at_the_leaders_durable_index(
     next_index: int, success: bool, part: int, more: bool
 ) -> None:
     acknowledged = Acknowledged(TERM, next_index, success, reset=False)
     assert durable_part(acknowledged, 8, Rules()) == (Acknowledged(TERM, part, success, reset=False), more)
 
 
-def test_an_acknowledgement_of_entries_the_leader_does_not_have_changes_nothing() -> None:
-    """PySyncObj would look for the entry before the next one, and fail in every turn from then on."""
+def test_acknowledgement_beyond_the_leaders_log_is_ignored() -> None:
+    """PySyncObj would look up a missing entry, and raise on every tick from then on."""
     wire = Wire()
     wire.elect("a")
     core = wire["a"].core

@@ -1,4 +1,4 @@
-"""The handshake as a pure exchange of messages: who is let in, and on which generation."""
+"""The peer handshake without I/O: authentication, validation and the choice of link generation."""
 
 from __future__ import annotations
 
@@ -51,7 +51,6 @@ def exchange(dialling: Dialling, accepting: Accepting) -> list[bytes]:
 
 
 def test_both_sides_agree_on_one_generation() -> None:
-    """After four messages both name the link alike and know each other."""
     dialling, accepting = pair()
     exchange(dialling, accepting)
     assert dialling.generation == accepting.generation == 5
@@ -61,8 +60,8 @@ def test_both_sides_agree_on_one_generation() -> None:
 @pytest.mark.parametrize(
     ("offer", "last", "agreed"), [(5, 0, 5), (5, 4, 5), (5, 5, 7), (6, 0, 7), (5, 90, 91)]
 )
-def test_the_generation_rises_above_what_either_side_knows(offer: int, last: int, agreed: int) -> None:
-    """A dialler whose clock went back is lifted above the acceptor's last generation."""
+def test_generation_exceeds_the_last_one_of_both_sides(offer: int, last: int, agreed: int) -> None:
+    """The generation exceeds the acceptor's last one even if the dialler's clock went back."""
     dialling = Dialling(A, "b", offer, known().get)
     accepting = Accepting(B, known(last).get)
     exchange(dialling, accepting)
@@ -71,12 +70,11 @@ def test_the_generation_rises_above_what_either_side_knows(offer: int, last: int
 
 @pytest.mark.parametrize(("last", "now_ms", "offer"), [(0, 1, 65536), (65536, 1, 65537), (7, 0, 8)])
 def test_an_offer_is_above_the_last_and_above_the_clock(last: int, now_ms: int, offer: int) -> None:
-    """The offer rises from link to link and, through the clock, from process to process."""
+    """Offers increase from link to link and, through the clock, across restarts."""
     assert first_offer(last, now_ms) == offer
 
 
-def test_neither_the_secret_nor_an_identity_shows_it() -> None:
-    """The secret is in no message and in no representation."""
+def test_secret_appears_in_no_message_or_repr() -> None:
     assert not any(SECRET in message for message in exchange(*pair()))
     assert "ssss" not in repr(A)
 
@@ -91,10 +89,10 @@ def test_neither_the_secret_nor_an_identity_shows_it() -> None:
         (B, B, "b", "claims the id of this member"),
     ],
 )
-def test_who_does_not_belong_is_refused(
+def test_wrong_secret_cluster_or_id_is_rejected(
     dialler: Identity, acceptor: Identity, peer: str, reason: str
 ) -> None:
-    """Secret, cluster and both ids are checked, each with its own sentence."""
+    """The secret, the cluster and both ids are checked, each with its own error message."""
     dialling, accepting = pair(dialler, acceptor, peer)
     with pytest.raises(Refused, match=reason):
         exchange(dialling, accepting)
@@ -102,14 +100,14 @@ def test_who_does_not_belong_is_refused(
 
 
 def test_another_protocol_version_is_refused() -> None:
-    """A member of a future protocol is told apart from garbage."""
+    """A future protocol version gets a different error than garbage."""
     hello = Hello(PROTOCOL_VERSION + 1, "cluster", "a", "b", bytes(32), 5, About())
     with pytest.raises(Refused, match="does not use version"):
         pair()[1].receive(msgspec.msgpack.encode(hello))
 
 
 def test_an_acceptor_without_the_secret_is_refused() -> None:
-    """The dialler too asks for proof: an impostor on a member's port gets no frame."""
+    """Authentication is mutual, so an impostor on a member's port receives no frames."""
     dialling, impostor = pair(acceptor=Identity("b", "cluster", (b"guess" * 8,)))
     dialling.receive(impostor.receive(dialling.hello))
     with pytest.raises(Refused, match="secrets differ"):
@@ -122,7 +120,7 @@ def _welcome_of(mac: bytes) -> bytes:
 
 
 def test_a_proof_cannot_be_reflected() -> None:
-    """The dialler's own proof, sent back as the welcome, does not convince it."""
+    """The dialler rejects its own proof when that is sent back as the welcome."""
     dialling, accepting = pair()
     proof = dialling.receive(accepting.receive(dialling.hello))
     mac = msgspec.msgpack.decode(proof)[1]
@@ -131,7 +129,7 @@ def test_a_proof_cannot_be_reflected() -> None:
 
 
 def test_a_recorded_session_cannot_be_replayed() -> None:
-    """The acceptor's nonce is fresh: yesterday's hello and proof prove nothing today."""
+    """The acceptor's fresh nonce invalidates a recorded hello and proof."""
     hello, _, proof, _ = exchange(*pair())
     accepting = pair()[1]
     accepting.receive(hello)
@@ -140,7 +138,7 @@ def test_a_recorded_session_cannot_be_replayed() -> None:
 
 
 def test_a_recorded_acceptor_cannot_be_replayed() -> None:
-    """The dialler's nonce is fresh: yesterday's challenge and welcome prove nothing today."""
+    """The dialler's fresh nonce invalidates a recorded challenge and welcome."""
     _, challenge, _, welcome = exchange(*pair())
     dialling = pair()[0]
     dialling.receive(challenge)
@@ -148,14 +146,13 @@ def test_a_recorded_acceptor_cannot_be_replayed() -> None:
         dialling.receive(welcome)
 
 
-def test_an_answer_below_the_offer_is_refused() -> None:
-    """An acceptor cannot make a dialler reuse a generation."""
+def test_challenge_below_the_offered_generation_is_rejected() -> None:
     with pytest.raises(Refused, match="older generation"):
         pair(offer=5)[0].receive(msgspec.msgpack.encode(Challenge(bytes(32), 4, About())))
 
 
 def test_of_two_overlapping_handshakes_the_late_one_loses() -> None:
-    """Two handshakes that agreed on one generation never both become links."""
+    """Two handshakes that negotiated the same generation never both become links."""
     last = known()
     (first, second) = (Dialling(A, "b", 5, last.get) for _ in range(2))
     (one, two) = (Accepting(B, last.get) for _ in range(2))
@@ -167,7 +164,7 @@ def test_of_two_overlapping_handshakes_the_late_one_loses() -> None:
 
 
 def test_a_peer_dropped_during_the_handshake_is_refused() -> None:
-    """Being known at the hello is not enough: it counts at the end."""
+    """The peer must still be known when the handshake ends, not only at the hello."""
     last = known()
     dialling, accepting = Dialling(A, "b", 5, last.get), Accepting(B, last.get)
     proof = dialling.receive(accepting.receive(dialling.hello))
@@ -177,7 +174,6 @@ def test_a_peer_dropped_during_the_handshake_is_refused() -> None:
 
 
 def test_every_flipped_byte_prevents_the_link() -> None:
-    """Nothing that either side believes can be changed on the way."""
     lengths = [len(message) for message in exchange(*pair())]
     for number, length in enumerate(lengths):
         for position in range(length):
@@ -203,7 +199,7 @@ def _agree_with_flip(number: int, position: int) -> bool:
 @given(st.binary(max_size=HANDSHAKE_FRAME_BYTES))
 @settings(max_examples=100, deadline=None)
 def test_garbage_is_refused_by_both_sides(garbage: bytes) -> None:
-    """Whatever arrives, the answer is Refused and nothing else."""
+    """Any input raises Refused, and no other exception."""
     for side in pair():
         with pytest.raises(Refused):
             side.receive(garbage)
@@ -229,23 +225,21 @@ def test_garbage_is_refused_by_both_sides(garbage: bytes) -> None:
     ],
 )
 def test_hostile_encodings_are_refused(hostile: bytes) -> None:
-    """Bad text, deep nesting and lengths that promise gigabytes end like any other garbage."""
+    """Invalid UTF-8, deep nesting and huge declared lengths all raise Refused."""
     with pytest.raises(Refused):
         pair()[1].receive(hostile)
 
 
-# What members tell of themselves.
+# Advertised details.
 
 
-def test_each_side_learns_what_the_other_tells() -> None:
-    """Level, build and address arrive on both sides as they were sent."""
+def test_each_side_learns_the_peers_advertised_details() -> None:
     dialling, accepting = pair()
     exchange(dialling, accepting)
     assert (dialling.about, accepting.about) == (B.about, A.about)
 
 
-def test_nothing_that_is_told_counts_before_the_proof() -> None:
-    """Until the other side has proved that it knows the secret, it has told nothing."""
+def test_advertised_details_are_used_only_after_authentication() -> None:
     dialling, accepting = pair()
     proof = dialling.receive(accepting.receive(dialling.hello))
     assert dialling.about == accepting.about == About()
@@ -255,8 +249,8 @@ def test_nothing_that_is_told_counts_before_the_proof() -> None:
     assert dialling.about == B.about
 
 
-def test_the_longest_handshake_fits_a_strangers_frame() -> None:
-    """With every text as long as it may be, no message is above what anybody may send."""
+def test_longest_handshake_fits_the_unauthenticated_frame_limit() -> None:
+    """Every text field has its maximum length."""
     one, other = (checked_identity(x * 64, "c" * 256, (SECRET,), LONGEST) for x in "ab")
     last = {one.member_id: 2**62 - 9, other.member_id: 2**62 - 9}
     dialling = Dialling(one, other.member_id, 2**62 - 9, last.get)
@@ -283,8 +277,8 @@ BAD_ABOUTS = [
 
 
 @pytest.mark.parametrize("bad", BAD_IDS)
-def test_an_id_out_of_its_limits_is_refused_at_either_place(bad: str) -> None:
-    """1 to 64 visible ASCII characters: a dialler with another id gets no challenge, nor does it start."""
+def test_invalid_id_is_rejected_in_the_handshake_and_at_startup(bad: str) -> None:
+    """An id must be 1 to 64 visible ASCII characters."""
     hello = ["hello", PROTOCOL_VERSION, "cluster", bad, "b", bytes(32), 5]
     with pytest.raises(Refused, match="where Hello was expected"):
         Accepting(B, lambda _: 0).receive(msgspec.msgpack.encode(hello))
@@ -293,8 +287,8 @@ def test_an_id_out_of_its_limits_is_refused_at_either_place(bad: str) -> None:
 
 
 @pytest.mark.parametrize("bad", BAD_ABOUTS)
-def test_what_is_told_out_of_its_limits_is_refused_by_both_sides(bad: list[int | str]) -> None:
-    """Levels, builds and addresses have limits, and an address is host:port or nothing."""
+def test_invalid_advertised_details_are_rejected_by_both_sides(bad: list[int | str]) -> None:
+    """Levels, builds and addresses have limits, and an address must be host:port or empty."""
     hello = ["hello", PROTOCOL_VERSION, "cluster", "a", "b", bytes(32), 5, bad]
     with pytest.raises(Refused, match="where Hello was expected"):
         pair()[1].receive(msgspec.msgpack.encode(hello))
@@ -303,20 +297,19 @@ def test_what_is_told_out_of_its_limits_is_refused_by_both_sides(bad: list[int |
     pair()[1].receive(msgspec.msgpack.encode([*hello[:-1], [2, "", "[::1]:65535"]]))
 
 
-def test_a_member_whose_peers_would_refuse_it_does_not_start() -> None:
-    """What others would not accept is found at home, with a sentence."""
+def test_identity_that_peers_would_reject_fails_at_startup() -> None:
     with pytest.raises(StartupError, match="a build at most 64"):
         checked_identity("a", "cluster", (SECRET,), About(2, "b" * 65, ""))
     with pytest.raises(StartupError, match="at most 256 bytes"):
         checked_identity("a", "\u00e9" * 129, (SECRET,), About())
 
 
-# Both dial.
+# Both members dial.
 
 
 @dataclass
 class End:
-    """One member of two that dial each other: its last generation, and the link it has now."""
+    """One of two members that dial each other, with its last generation and its current link."""
 
     identity: Identity
     last: dict[str, int]
@@ -325,7 +318,7 @@ class End:
     current: int = 0
 
     def agreed(self, generation: int) -> None:
-        """As the transport does: the newer link replaces the older, which ends at both ends."""
+        """Replace the current link with a newer one, as the transport does."""
         assert generation > self.last[self.dialling.peer]
         self.current = self.last[self.dialling.peer] = generation
 
@@ -347,7 +340,7 @@ def crossing(offers: tuple[int, int], lasts: tuple[int, int]) -> tuple[End, End]
 
 
 def run_crossing(ends: tuple[End, End], order: tuple[int, ...]) -> tuple[int, int]:
-    """Deliver the messages of both handshakes in this order (0: those of a's dial); the links at the end."""
+    """Interleave two handshakes in `order` (0 is a's dial), and return each end's final generation."""
     waiting = [ends[0].dialling.hello, ends[1].dialling.hello]
     steps, made = [0, 0], [[0, 0], [0, 0]]
     broken = [False, False]
@@ -367,7 +360,7 @@ def run_crossing(ends: tuple[End, End], order: tuple[int, ...]) -> tuple[int, in
         if side.generation:
             end.agreed(side.generation)
             made[which][ends.index(end)] = side.generation
-    # A link stands where both ends have it and neither went on to a newer one.
+    # A link is up if both ends established it and neither replaced it.
     return tuple(
         end.current if any(links[0] == links[1] == end.current for links in made) else 0 for end in ends
     )  # type: ignore[return-value]
@@ -375,16 +368,16 @@ def run_crossing(ends: tuple[End, End], order: tuple[int, ...]) -> tuple[int, in
 
 @pytest.mark.parametrize("offers", [(5, 5), (5, 6), (6, 5), (6, 6), (90, 5), (5, 90)])
 @pytest.mark.parametrize("lasts", [(0, 0), (5, 5), (5, 0), (0, 5), (80, 81)])
-def test_when_both_dial_both_end_on_one_link(offers: tuple[int, int], lasts: tuple[int, int]) -> None:
-    """In whatever order the messages of two crossing handshakes come, one link stands at both ends."""
+def test_crossing_handshakes_end_with_one_link(offers: tuple[int, int], lasts: tuple[int, int]) -> None:
+    """Checks every interleaving of the two handshakes' messages."""
     for chosen in combinations(range(8), 4):
         order = tuple(0 if place in chosen else 1 for place in range(8))
         one, other = run_crossing(crossing(offers, lasts), order)
         assert one == other > max(lasts), (order, one, other)
 
 
-def test_a_dialler_gives_way_to_a_link_made_before_its_proof() -> None:
-    """While it waited for the challenge the other side's dial got through: one link is enough."""
+def test_dialler_aborts_if_another_link_is_established_before_its_proof() -> None:
+    """The peer's own dial succeeded while this dialler waited for the challenge."""
     last = {"b": 5}
     dialling = Dialling(A, "b", 90, last.get)
     challenge = Accepting(B, {"a": 5}.get).receive(dialling.hello)

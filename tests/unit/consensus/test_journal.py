@@ -1,4 +1,4 @@
-"""The journal through its interface: what is visible, what is durable, and what failing disks do."""
+"""The journal's interface: buffering, durability, segments, the cache and disk failures."""
 
 from __future__ import annotations
 
@@ -44,16 +44,15 @@ def files(tmp_path: Path) -> Iterator[FileStorage]:
 
 
 class TestLog:
-    def test_a_new_journal_is_empty_and_leaves_the_disk_alone(self, storage: ForgetfulStorage) -> None:
-        """Opening is not yet a promise: nothing is written, so nothing has to be synced."""
+    def test_new_journal_is_empty_and_writes_nothing(self, storage: ForgetfulStorage) -> None:
         journal = open_journal(storage)
         assert (journal.first_index, journal.last_index, journal.last_term) == (1, 0, 0)
         assert (journal.term, journal.vote, journal.synced_index) == (0, None, 0)
         assert journal.take() is None
         assert storage.image() == {}
 
-    def test_a_journal_that_begins_has_a_file_before_it_has_a_record(self, storage: ForgetfulStorage) -> None:
-        """Whatever a power cut takes, it is a new one or an empty one; beginning again is no mutation."""
+    def test_begin_creates_a_segment_without_records(self, storage: ForgetfulStorage) -> None:
+        """A power cut leaves a new or an empty journal, and calling `begin` again writes nothing."""
         for cut in range(20):
             journal = open_journal(storage)
             assert journal.is_new
@@ -69,8 +68,7 @@ class TestLog:
         again.begin()
         assert again.take() is None
 
-    def test_what_is_buffered_is_visible_at_once(self, storage: ForgetfulStorage) -> None:
-        """The engine sees its own entries before the disk does."""
+    def test_buffered_entries_are_visible_immediately(self, storage: ForgetfulStorage) -> None:
         journal = open_journal(storage)
         journal.append(b"a", 1, 1)
         journal.append(b"b", 2, 2)
@@ -79,7 +77,7 @@ class TestLog:
         assert [journal.term_at(index) for index in (0, 1, 2, 3)] == [0, 1, 2, None]
 
     def test_an_entry_that_leaves_a_gap_is_refused(self, storage: ForgetfulStorage) -> None:
-        """A gap can only be a bug of the caller, and must not reach the disk."""
+        """A gap is a bug in the caller, and must not reach the disk."""
         journal = open_journal(storage)
         with pytest.raises(ValueError, match="cannot follow entry 0"):
             journal.append(b"a", 2, 1)
@@ -106,15 +104,15 @@ class TestLog:
         max_bytes: int | None,
         expected: list[int],
     ) -> None:
-        """`stop` is exclusive; `max_bytes` is kept to, except that one entry always comes."""
+        """`stop` is exclusive, and `max_bytes` is respected except that one entry is always returned."""
         journal = open_journal(storage)
         fill(journal, 5, b"0123456789")
         assert [entry.index for entry in journal.entries(start, stop, max_bytes)] == expected
 
 
 class TestDurability:
-    def test_synced_follows_finish_only(self, storage: ForgetfulStorage) -> None:
-        """Neither taking nor writing makes anything count as durable; `finish` does, up to the take."""
+    def test_only_finish_advances_the_synced_position(self, storage: ForgetfulStorage) -> None:
+        """`take` and `write` do not advance it. `finish` advances it to the position at `take`."""
         journal = open_journal(storage)
         journal.append(b"a", 1, 1)
         journal.set_hard_state(3, "member-2")
@@ -127,8 +125,8 @@ class TestDurability:
         assert (journal.synced_index, journal.synced_term, journal.synced_vote) == (1, 3, "member-2")
         assert (journal.synced_position, journal.position) == (2, 3)
 
-    def test_one_write_is_outstanding_at_most(self, storage: ForgetfulStorage) -> None:
-        """The next one gathers until the first is finished, and only that one can be finished."""
+    def test_at_most_one_write_is_outstanding(self, storage: ForgetfulStorage) -> None:
+        """Later changes are buffered until the outstanding write, and no other, is finished."""
         journal = open_journal(storage)
         journal.append(b"a", 1, 1)
         write = journal.take()
@@ -141,7 +139,6 @@ class TestDurability:
         assert journal.take() is not None
 
     def test_one_sync_covers_entries_and_hard_state(self, storage: ForgetfulStorage) -> None:
-        """Everything of a take comes back together."""
         journal = open_journal(storage)
         journal.set_hard_state(7, "member-3")
         journal.append(b"a", 1, 7)
@@ -150,7 +147,7 @@ class TestDurability:
         assert (again.term, again.vote, again.entries(1)) == (7, "member-3", [Entry(b"a", 1, 7)])
         assert (again.synced_index, again.synced_term, again.synced_vote) == (1, 7, "member-3")
 
-    def test_the_same_hard_state_again_is_no_mutation(self, storage: ForgetfulStorage) -> None:
+    def test_unchanged_hard_state_is_not_written(self, storage: ForgetfulStorage) -> None:
         """Repeating a vote costs no sync."""
         journal = open_journal(storage)
         journal.set_hard_state(1, None)
@@ -158,8 +155,8 @@ class TestDurability:
         journal.set_hard_state(1, None)
         assert journal.take() is None
 
-    def test_truncation_lowers_what_is_durable(self, storage: ForgetfulStorage) -> None:
-        """The replaced tail must not count before it is synced, also when its old form is being written."""
+    def test_truncation_lowers_the_synced_index(self, storage: ForgetfulStorage) -> None:
+        """Replaced entries must not count as durable, even if the old ones are being written."""
         journal = open_journal(storage)
         fill(journal, 3)
         journal.append(b"old", 4, 1)
@@ -176,7 +173,7 @@ class TestDurability:
         assert open_journal(storage).entries(3) == [Entry(b"new", 3, 2)]
 
     def test_a_truncation_alone_is_durable(self, storage: ForgetfulStorage) -> None:
-        """Dropped entries stay dropped although nothing was appended after them."""
+        """Truncated entries do not reappear, although nothing was appended after them."""
         journal = open_journal(storage)
         fill(journal, 3)
         journal.truncate_from(2)
@@ -185,7 +182,7 @@ class TestDurability:
         assert open_journal(storage).last_index == 1
 
     def test_writing_happens_on_another_thread(self, files: FileStorage) -> None:
-        """The owner goes on appending, truncating and reading old entries while the disk works."""
+        """The caller appends and reads old entries while the disk thread writes."""
         journal = open_journal(files, segment_bytes=4096, cache_bytes=0)
         with ThreadPoolExecutor(1) as disk:
             for _ in range(100):
@@ -199,8 +196,8 @@ class TestDurability:
                 journal.finish(write)
         assert open_journal(files).entries(1) == journal.entries(1, journal.synced_index + 1)
 
-    def test_what_a_killed_process_left_is_synced_when_it_is_read(self, storage: ForgetfulStorage) -> None:
-        """Records still in the operating system's memory must not be called durable before they are."""
+    def test_recovery_syncs_records_left_by_a_killed_process(self, storage: ForgetfulStorage) -> None:
+        """Records that are only in the page cache must be synced before they count as durable."""
         journal = open_journal(storage)
         fill(journal, 1)
         journal.append(b"written, not synced", 2, 1)
@@ -216,8 +213,8 @@ class TestDurability:
 
 
 class TestSegments:
-    def test_segments_follow_one_another(self, storage: ForgetfulStorage) -> None:
-        """Rotation keeps the log and the hard state whole."""
+    def test_log_spans_several_segments(self, storage: ForgetfulStorage) -> None:
+        """Rotation preserves the log and the hard state."""
         journal = open_journal(storage, segment_bytes=300)
         journal.set_hard_state(4, "member-2")
         fill(journal, 20, term=4)
@@ -228,8 +225,8 @@ class TestSegments:
         fill(again, 5, term=5)
         assert open_journal(storage).last_index == 25
 
-    def test_a_log_cut_back_below_its_segment_recovers(self, storage: ForgetfulStorage) -> None:
-        """Segments that hold lower indexes than older ones are read in the order they were written."""
+    def test_truncation_across_segments_is_recovered(self, storage: ForgetfulStorage) -> None:
+        """Segments are replayed in write order, even if a later one holds lower indexes."""
         journal = open_journal(storage, segment_bytes=300)
         fill(journal, 12, b"old" * 20)
         journal.truncate_from(2)
@@ -241,8 +238,8 @@ class TestSegments:
         assert again.entries(1) == journal.entries(1)
         assert again.last_index == 9
 
-    def test_a_missing_segment_is_damage(self, storage: ForgetfulStorage) -> None:
-        """It is named. Only one that is missing at the beginning may have been trimmed."""
+    def test_missing_segment_is_corruption(self, storage: ForgetfulStorage) -> None:
+        """The error names the segment. Only segments at the start may be missing, through compaction."""
         fill(open_journal(storage, segment_bytes=300), 12)
         for number in range(2, len(storage.files)):
             image = storage.image()
@@ -250,8 +247,8 @@ class TestSegments:
             with pytest.raises(CorruptJournal, match=segment_name(number)):
                 open_journal(from_image(image))
 
-    def test_exchanged_segments_are_damage(self, storage: ForgetfulStorage) -> None:
-        """Each segment says what has to come before it."""
+    def test_swapped_segments_are_corruption(self, storage: ForgetfulStorage) -> None:
+        """Each segment's header records the state that must precede it."""
         fill(open_journal(storage, segment_bytes=300), 12)
         image = storage.image()
         second, third = segment_name(2), segment_name(3)
@@ -259,8 +256,7 @@ class TestSegments:
         with pytest.raises(CorruptJournal, match="does not continue"):
             open_journal(from_image(image))
 
-    def test_other_files_in_the_folder_are_left_alone(self, storage: ForgetfulStorage) -> None:
-        """Only names of segments are read."""
+    def test_other_files_in_the_directory_are_ignored(self, storage: ForgetfulStorage) -> None:
         storage.create("lost+found")
         fill(open_journal(storage), 1)
         assert open_journal(storage).last_index == 1
@@ -268,8 +264,7 @@ class TestSegments:
 
 
 class TestMemory:
-    def test_old_entries_are_read_back_and_only_those_asked_for(self, storage: ForgetfulStorage) -> None:
-        """A long log costs no more to read from than what is returned."""
+    def test_only_requested_uncached_entries_are_read_from_disk(self, storage: ForgetfulStorage) -> None:
         journal = open_journal(storage, segment_bytes=2000, cache_bytes=500)
         fill(journal, 200, b"y" * 100)
         storage.reads.clear()
@@ -278,8 +273,8 @@ class TestMemory:
         assert journal.entry(200).payload == b"y" * 100
         assert len(storage.reads) == 3
 
-    def test_what_is_not_durable_stays_in_memory(self, storage: ForgetfulStorage) -> None:
-        """Beyond the size of the cache if need be, since it can be read nowhere else."""
+    def test_unsynced_entries_are_never_evicted(self, storage: ForgetfulStorage) -> None:
+        """The cache may exceed its limit, since these entries exist nowhere else."""
         journal = open_journal(storage, cache_bytes=0)
         for index in range(1, 50):
             journal.append(b"z" * 100, index, 1)
@@ -289,8 +284,8 @@ class TestMemory:
         assert len(journal.entries(1)) == 49
         assert len(storage.reads) == 49
 
-    def test_what_is_appended_during_a_write_stays_in_memory(self, storage: ForgetfulStorage) -> None:
-        """Finishing a write lets go of what it made durable, and of nothing else."""
+    def test_entries_appended_during_a_write_are_not_evicted(self, storage: ForgetfulStorage) -> None:
+        """Finishing a write evicts only the entries that it made durable."""
         journal = open_journal(storage, cache_bytes=0)
         journal.append(b"written", 1, 1)
         write = journal.take()
@@ -302,7 +297,7 @@ class TestMemory:
         assert len(storage.reads) == 1
 
     def test_replaced_entries_do_not_stay_in_memory(self, storage: ForgetfulStorage) -> None:
-        """A log cut back below what is kept starts keeping from there again."""
+        """After a truncation below the cached range, caching restarts at the truncation point."""
         journal = open_journal(storage, cache_bytes=500)
         fill(journal, 20, b"y" * 100)
         journal.truncate_from(5)
@@ -311,16 +306,15 @@ class TestMemory:
         assert len(journal.entries(1)) == 34
         assert len(storage.reads) == 32
 
-    def test_recovery_keeps_no_more_than_the_cache(self, storage: ForgetfulStorage) -> None:
-        """Opening a long journal leaves its older payloads on the disk."""
+    def test_recovery_respects_the_cache_limit(self, storage: ForgetfulStorage) -> None:
         fill(open_journal(storage, segment_bytes=2000), 100, b"y" * 100)
         journal = open_journal(storage, cache_bytes=500)
         storage.reads.clear()
         assert len(journal.entries(1)) == 100
         assert len(storage.reads) == 98
 
-    def test_a_long_journal_is_read_through_windows(self, storage: ForgetfulStorage) -> None:
-        """Records lie across the edges of windows, some are larger than one; none is missed or changed."""
+    def test_long_journal_is_recovered_across_read_buffers(self, storage: ForgetfulStorage) -> None:
+        """Records cross the edges of the read buffer, and some are larger than it."""
         choice = random.Random(1)
         journal = open_journal(storage, segment_bytes=5 << 20, cache_bytes=0)
         for number in range(1, 301):
@@ -335,8 +329,8 @@ class TestMemory:
             assert again.entries(1) == journal.entries(1)
             assert again.term == 300
 
-    def test_an_old_entry_that_fails_its_check_stops_the_member(self, storage: ForgetfulStorage) -> None:
-        """Damage found late is never handed out; neither is a read error."""
+    def test_unreadable_old_entry_is_fatal(self, storage: ForgetfulStorage) -> None:
+        """A checksum failure and a read error both raise JournalFailed."""
         journal = open_journal(storage, cache_bytes=0)
         fill(journal, 3, b"payload")
         content = storage.files[segment_name(1)].content
@@ -350,8 +344,8 @@ class TestMemory:
 
 class TestFailingDisks:
     @pytest.mark.parametrize("room", [0, 1, 150, 400, 700])
-    def test_a_full_disk_is_waited_out(self, storage: ForgetfulStorage, room: int) -> None:
-        """The same write again, from memory, at the same place; nothing counts before it succeeds."""
+    def test_write_is_retried_after_a_full_disk(self, storage: ForgetfulStorage, room: int) -> None:
+        """The same write is retried at the same offset, and is not durable until it succeeds."""
         journal = open_journal(storage, segment_bytes=500)
         fill(journal, 2)
         used_bytes = sum(len(content.rstrip(b"\0")) for content in storage.image().values())
@@ -370,8 +364,8 @@ class TestFailingDisks:
         fill(journal, 5)
         assert open_journal(storage).entries(1) == journal.entries(1)
 
-    def test_a_full_disk_at_the_start_of_a_segment_is_waited_out(self, storage: ForgetfulStorage) -> None:
-        """A rotation that could not finish is finished later, and may be crashed in until then."""
+    def test_rotation_is_retried_after_a_full_disk(self, storage: ForgetfulStorage) -> None:
+        """The rotation completes later, and a crash in the meantime is recoverable."""
         journal = open_journal(storage, segment_bytes=100)
         fill(journal, 1)
         storage.capacity_bytes = 0
@@ -387,8 +381,8 @@ class TestFailingDisks:
         assert open_journal(storage).last_index == 2
 
     @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.EDQUOT])
-    def test_a_failed_sync_is_final(self, storage: ForgetfulStorage, code: int) -> None:
-        """Whatever its reason: the kernel may have dropped the pages, so a second try would lie."""
+    def test_failed_sync_is_fatal(self, storage: ForgetfulStorage, code: int) -> None:
+        """After any sync error the kernel may have dropped the pages, so a retry could falsely succeed."""
         journal = open_journal(storage)
         journal.append(b"a", 1, 1)
         write = journal.take()
@@ -404,7 +398,7 @@ class TestFailingDisks:
     @pytest.mark.root
     @pytest.mark.skipif(os.geteuid() != 0 and "CI" not in os.environ, reason="mounting needs root")
     def test_a_really_full_disk_is_waited_out(self, tmp_path: Path) -> None:
-        """A file system of 128 KiB fills up in the middle of a write, and gets room again."""
+        """A 128 KiB tmpfs fills up during a write, and is then enlarged."""
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=128k", "raftos-test", tmp_path], check=True)
         storage = FileStorage(tmp_path / "journal")
         try:
@@ -427,8 +421,9 @@ class TestFailingDisks:
 
 class TestRefusals:
     @pytest.mark.parametrize("other", [Identity("cluster-1", "member-2"), Identity("cluster-2", "member-1")])
-    def test_a_journal_of_someone_else_is_refused(self, storage: ForgetfulStorage, other: Identity) -> None:
-        """Another member's votes and another cluster's entries are not ours."""
+    def test_journal_of_another_member_or_cluster_is_rejected(
+        self, storage: ForgetfulStorage, other: Identity
+    ) -> None:
         fill(open_journal(storage), 3)
         before = storage.image()
         with pytest.raises(WrongIdentity, match="correct `data_dir`"):
@@ -436,7 +431,7 @@ class TestRefusals:
         assert storage.image() == before
 
     def test_a_newer_format_is_refused(self, storage: ForgetfulStorage) -> None:
-        """It is not damage, and says what to start instead."""
+        """The error is not reported as corruption, and says which version to start."""
         preamble = b"raftoslg" + (3).to_bytes(4, "little")
         image = {segment_name(1): preamble + crc32(preamble).to_bytes(4, "little") + b"of the future"}
         storage = from_image(image)
@@ -444,8 +439,7 @@ class TestRefusals:
             open_journal(storage)
         assert storage.image() == image
 
-    def test_a_disk_that_does_not_answer_is_a_sentence(self, tmp_path: Path) -> None:
-        """An operating system's error at the start is told as a StartupError."""
+    def test_io_error_on_open_raises_startup_error(self, tmp_path: Path) -> None:
         storage = FileStorage(tmp_path / "journal")
         (tmp_path / "journal" / segment_name(1)).mkdir()
         with pytest.raises(StartupError, match="cannot be opened"):
@@ -453,7 +447,7 @@ class TestRefusals:
 
 
 def test_files_survive_a_restart(tmp_path: Path) -> None:
-    """The real storage: write, close, open again in a new storage, over several segments."""
+    """Uses real files, with several segments."""
     first = FileStorage(tmp_path / "journal")
     journal = open_journal(first, segment_bytes=1000)
     fill(journal, 30)
@@ -464,7 +458,7 @@ def test_files_survive_a_restart(tmp_path: Path) -> None:
     second.close()
 
 
-def test_what_is_durable_of_the_hard_state_is_what_was_written_and_not_what_came_meanwhile() -> None:
+def test_synced_hard_state_excludes_changes_after_take() -> None:
     journal = open_journal(ForgetfulStorage())
     journal.set_hard_state(1, "a")
     write = journal.take()

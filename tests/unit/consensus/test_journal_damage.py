@@ -1,4 +1,7 @@
-"""Every byte of small journals cut, zeroed and changed: torn ends recover, damage is refused untouched."""
+"""Truncates, zeroes and flips every byte of small journals.
+
+A torn tail is recovered. Corruption is rejected without modifying the files.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ def open_journal(storage: ForgetfulStorage, segment_bytes: int = 4096) -> Journa
 
 @dataclass
 class Sample:
-    """A journal's files, and the view after each record with the place where that record ends."""
+    """A sample journal's files, with the end position of each record and the state after it."""
 
     image: dict[str, bytes] = field(default_factory=dict)
     ends: list[tuple[int, int]] = field(default_factory=lambda: [(0, 0)])
@@ -53,7 +56,7 @@ class Sample:
 
 
 def payload_with_zero_checksum(index: int, term: int) -> bytes:
-    """One whose record's checksum ends in a zero byte: where a tear and damage are easily confused."""
+    """Find a payload whose checksum ends in a zero byte, where corruption could look like a torn write."""
     for number in count():
         payload = b"%d" % number
         if encode(ENTRY, index, term, payload)[2][3] == 0:
@@ -78,7 +81,7 @@ def mutations(journal: Journal) -> list[Callable[[], None]]:
 
 
 def sample(segment_bytes: int) -> Sample:
-    """Each kind of record, each in a write of its own."""
+    """Build a journal with every kind of record, each in its own write."""
     storage = ForgetfulStorage()
     journal = open_journal(storage, segment_bytes)
     made = Sample()
@@ -100,13 +103,13 @@ def made(request: pytest.FixtureRequest) -> Sample:
 
 
 def surviving(made: Sample, size: int) -> int:
-    """How many records are whole when the last segment is cut to `size`; the end mark may be missing."""
+    """Count the records that survive truncating the last segment to `size`; the end marker is optional."""
     segment = made.ends[-1][0]
     return bisect_right(made.ends, (segment, size + MARK_BYTES)) - 1
 
 
-def open_and_go_on(storage: ForgetfulStorage, expected: View) -> None:
-    """What was recovered is as expected, is durable at once, and can be built on."""
+def check_recovery(storage: ForgetfulStorage, expected: View) -> None:
+    """Check that the recovered journal equals `expected`, is durable, and accepts a new entry."""
     assert view(open_journal(storage)) == expected
     durable = from_image({name: file.durable for name, file in storage.files.items()})
     journal = open_journal(durable)
@@ -116,27 +119,27 @@ def open_and_go_on(storage: ForgetfulStorage, expected: View) -> None:
     assert view(open_journal(durable)) == view(journal)
 
 
-def test_a_cut_end_recovers_what_was_whole(made: Sample) -> None:
-    """At every byte of the last segment: the records before the cut, all of them and no more."""
+def test_truncated_tail_recovers_all_complete_records(made: Sample) -> None:
+    """Truncates the last segment at every byte."""
     content = made.image[made.last()]
     for size in range(len(content)):
         storage = from_image(made.image | {made.last(): content[:size]})
-        open_and_go_on(storage, made.views[surviving(made, size)])
+        check_recovery(storage, made.views[surviving(made, size)])
 
 
-def test_a_zeroed_end_recovers_what_was_whole(made: Sample) -> None:
-    """The same where the file had been grown ahead, so that a torn write leaves zeros."""
+def test_zeroed_tail_recovers_all_complete_records(made: Sample) -> None:
+    """A torn write leaves zeros where the file was extended in advance."""
     content = made.image[made.last()]
     for size in range(len(content)):
         zeroed = content[:size].ljust(len(content), b"\0")
-        # Zeros that were there before are no loss.
+        # Bytes that were already zero are not lost.
         unharmed = next((at for at in range(len(content)) if content[at] != zeroed[at]), len(content))
         storage = from_image(made.image | {made.last(): zeroed})
         assert view(open_journal(storage)) == made.views[surviving(made, unharmed)]
 
 
-def test_a_cut_in_an_older_segment_is_damage() -> None:
-    """Only the last segment may be torn; cutting the zeros after the records takes nothing away."""
+def test_truncated_older_segment_is_corruption() -> None:
+    """Only the last segment may be torn. Removing the zeros after the records loses nothing."""
     made = SAMPLES["several segments"]
     for name in sorted(made.image)[:-1]:
         content = made.image[name]
@@ -154,7 +157,7 @@ def test_a_cut_in_an_older_segment_is_damage() -> None:
     "change", [0x01, 0x80, 0xFF, None], ids=["low bit", "high bit", "all bits", "zeroed"]
 )
 def test_a_changed_byte_never_changes_the_journal(made: Sample, change: int | None) -> None:
-    """At every byte, the zeros included: it is refused with nothing modified, or nothing was lost."""
+    """For every byte, padding included: either opening fails without changes, or nothing is lost."""
     refused = 0
     for name, content in made.image.items():
         for offset, byte in enumerate(content):
@@ -173,7 +176,7 @@ def test_a_changed_byte_never_changes_the_journal(made: Sample, change: int | No
 
 
 def test_a_changed_byte_in_a_record_is_always_refused(made: Sample) -> None:
-    """Damage inside a record is never read over; only the zeros beyond may be taken for a torn end."""
+    """Only the padding after the records may be treated as a torn tail."""
     for name, content in made.image.items():
         for offset in range(len(content.rstrip(b"\0"))):
             changed = bytearray(content)
@@ -182,8 +185,8 @@ def test_a_changed_byte_in_a_record_is_always_refused(made: Sample) -> None:
                 open_journal(from_image(made.image | {name: bytes(changed)}))
 
 
-def test_a_checksum_that_ends_in_zeros_hides_no_damage() -> None:
-    """Without the end mark such a record, damaged, would be taken for torn and dropped."""
+def test_checksum_ending_in_zero_does_not_hide_corruption() -> None:
+    """Without the end marker, this corrupt record would be dropped as torn."""
     payload = payload_with_zero_checksum(1, 1)
     journal = open_journal(storage := ForgetfulStorage())
     journal.append(payload, 1, 1)
@@ -196,7 +199,7 @@ def test_a_checksum_that_ends_in_zeros_hides_no_damage() -> None:
 
 
 def test_an_interrupted_rotation_recovers() -> None:
-    """The new segment exists, with any part of its header; the one before it is the last."""
+    """The new segment has an incomplete header, so the previous one is the last."""
     journal = open_journal(storage := ForgetfulStorage(), segment_bytes=150)
     for index, payload in enumerate((b"a" * 100, b"b"), start=1):
         before = view(journal)
@@ -208,12 +211,12 @@ def test_an_interrupted_rotation_recovers() -> None:
         for zeros in (0, 50):
             torn = write.data[:size] + bytes(zeros)
             found = from_image(storage.image() | {segment_name(2): torn})
-            open_and_go_on(found, before)
+            check_recovery(found, before)
             assert found.names() == [segment_name(1)]
 
 
-def test_a_record_out_of_order_is_damage() -> None:
-    """Records that pass their checks still have to follow from those before them."""
+def test_out_of_order_record_is_corruption() -> None:
+    """Records with valid checksums must also be consistent with the preceding ones."""
     journal = open_journal(storage := ForgetfulStorage())
     journal.append(b"a", 1, 1)
     write = flush(journal)
@@ -235,15 +238,15 @@ def test_a_record_out_of_order_is_damage() -> None:
             open_journal(storage)
 
 
-def test_checksums_are_those_of_zlib() -> None:
-    """The format is what it says: anyone can check a journal with a few lines."""
+def test_checksums_match_zlib_crc32() -> None:
+    """A journal can be verified with the standard CRC-32."""
     head, payload, tail = encode(ENTRY, 1, 2, b"payload")
     assert int.from_bytes(head[-4:], "little") == crc32(head[:-4])
     assert int.from_bytes(tail[:4], "little") == crc32(payload, crc32(head[:-4]))
 
 
 def trimmed_journal() -> ForgetfulStorage:
-    """It begins in the middle, and its first segments drop marks and entries from before it."""
+    """Build a compacted journal that truncates marks and entries stored in deleted segments."""
     journal = open_journal(storage := ForgetfulStorage(), 250)
     journal.append(MARKED + b"in force", 1, 1)
     journal.set_hard_state(4, "member-2")
@@ -258,7 +261,7 @@ def trimmed_journal() -> ForgetfulStorage:
 
 
 def journal_behind_a_snapshot() -> ForgetfulStorage:
-    """One segment: its header is all that says who was voted for."""
+    """Build a journal of one segment, whose header is the only record of the vote."""
     journal = open_journal(storage := ForgetfulStorage(), 250)
     journal.set_hard_state(4, "member-2")
     fill(journal, 4)
@@ -278,8 +281,8 @@ JOURNALS = [trimmed_journal, journal_behind_a_snapshot]
 
 
 @pytest.mark.parametrize("make", JOURNALS)
-def test_a_flipped_bit_is_always_found(make: Callable[[], ForgetfulStorage]) -> None:
-    """Any bit of any record, the first header that is left included; nothing is modified."""
+def test_flipped_bit_is_always_detected(make: Callable[[], ForgetfulStorage]) -> None:
+    """Flips every bit of every record, including the first remaining header. No file is modified."""
     image = make().image()
     assert open_journal(from_image(image)).last_index >= 4
     for name, content in image.items():
@@ -294,8 +297,8 @@ def test_a_flipped_bit_is_always_found(make: Callable[[], ForgetfulStorage]) -> 
             assert storage.image() == damaged
 
 
-def test_a_torn_first_segment_is_no_new_journal() -> None:
-    """Where earlier segments were trimmed, a header that is cut or zeroed was durable: votes are in it."""
+def test_torn_header_after_compaction_is_corruption() -> None:
+    """After compaction, the first header was durable and holds the vote, so it cannot be discarded."""
     storage = journal_behind_a_snapshot()
     [(name, content)] = storage.image().items()
     head = decode_head(content[16:])
@@ -311,8 +314,8 @@ def test_a_torn_first_segment_is_no_new_journal() -> None:
             assert torn.image() == damaged
 
 
-def test_a_segment_under_another_name_is_damage() -> None:
-    """Also the first one, whose header is believed otherwise."""
+def test_renamed_segment_is_corruption() -> None:
+    """This includes the first segment, whose header is otherwise trusted."""
     [content] = journal_behind_a_snapshot().image().values()
     for number in (1, 2, 9):
         with pytest.raises(CorruptJournal, match="does not continue"):

@@ -1,6 +1,6 @@
-"""The journal against a plain list, with power cuts anywhere: what was synced is there, in order.
+"""A model-based test of the journal against a list: synced data survives a power cut at any point.
 
-The list keeps what the journal may forget: `trim` changes only where the journal may begin.
+The model never compacts. `trim` only changes where the journal is allowed to start.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ payloads = st.one_of(
 
 
 class View(NamedTuple):
-    """All that the journal has to know, had it forgotten nothing since the newest snapshot."""
+    """The model's state: the hard state, and every entry since the last installed snapshot."""
 
     base: int
     base_term: int
@@ -50,7 +50,7 @@ class View(NamedTuple):
         return marks[-1] if marks else self.base_mark
 
     def cut(self, index: int) -> View:
-        """Without the entry `index` and everything after it."""
+        """Return the view without entry `index` and all later ones."""
         return self._replace(entries=self.entries[: index - self.base - 1])
 
 
@@ -58,7 +58,7 @@ EMPTY = View(0, 0, None, (), 0, None)
 
 
 def agrees(journal: Journal, view: View) -> bool:
-    """Whether the journal is the view, but for a forgotten head."""
+    """Whether the journal equals the view, apart from a compacted prefix."""
     first = journal.first_index
     if first <= view.base or first > view.last_index + 1:
         return False
@@ -74,13 +74,13 @@ def agrees(journal: Journal, view: View) -> bool:
 
 
 class JournalAgainstList(RuleBasedStateMachine):
-    """`views[p]` is what the journal has to hold at position `p`."""
+    """The state machine of the test. `views[p]` is the expected state at journal position `p`."""
 
     def __init__(self) -> None:
         super().__init__()
         self.storage = ForgetfulStorage()
         self.covered = 0
-        """The newest index that a snapshot covers: trimmed up to there at most."""
+        """The highest index that a snapshot covers, which is the limit for compaction."""
         self.removals: list[str] = []
         self.views = [EMPTY]
         self.reopen()
@@ -189,7 +189,7 @@ class JournalAgainstList(RuleBasedStateMachine):
         assert agrees(self.journal, recovered[0]), "what an open journal holds is durable"
 
     def recover(self, choice: random.Random, cut_after: int | None) -> None:
-        """Open what is left, and once more if the power fails meanwhile."""
+        """Reopen the journal, and retry if the power is cut during recovery."""
         self.storage.cut_after = cut_after
         try:
             self.reopen()
@@ -241,6 +241,6 @@ TestJournalAgainstList.settings = settings(
     max_examples=100,
     stateful_step_count=50,
     deadline=None,
-    # A machine's state is its point; hypothesis calls large ones slow on a busy test machine.
+    # On a busy host, hypothesis would reject the large states that this test needs as too slow.
     suppress_health_check=[HealthCheck.too_slow],
 )

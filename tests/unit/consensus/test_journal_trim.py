@@ -1,4 +1,4 @@
-"""The journal forgets its head and begins behind snapshots, and a crash on the way loses nothing else."""
+"""Journal compaction and snapshot installation, including crashes during either."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ def storage() -> ForgetfulStorage:
 
 
 def filled(storage: ForgetfulStorage, count: int = 12) -> Journal:
-    """Two entries in each segment."""
+    """Return a journal with `count` entries, two per segment."""
     journal = open_journal(storage, segment_bytes=TWO_ENTRIES_BYTES)
     fill(journal, count)
     return journal
 
 
 class TestTrim:
-    def test_whole_segments_are_forgotten(self, storage: ForgetfulStorage) -> None:
-        """As many as hold nothing behind the index; the last one, being written, stays in any case."""
+    def test_trim_deletes_whole_segments(self, storage: ForgetfulStorage) -> None:
+        """Only segments without entries after the index are deleted, and never the active one."""
         journal = filled(storage)
         assert segments(storage) == [1, 2, 3, 4, 5, 6]
         assert journal.trim(0) == 1
@@ -44,8 +44,8 @@ class TestTrim:
         assert segments(storage) == [6]
         assert open_journal(storage).first_index == 11
 
-    def test_what_is_trimmed_is_gone_and_the_term_before_it_known(self, storage: ForgetfulStorage) -> None:
-        """In memory at once, and in the same way after a restart."""
+    def test_trim_drops_entries_but_retains_the_previous_term(self, storage: ForgetfulStorage) -> None:
+        """The journal behaves the same before and after a restart."""
         journal = open_journal(storage, segment_bytes=TWO_ENTRIES_BYTES)
         for index in range(1, 10):
             fill(journal, 1, term=index)
@@ -63,8 +63,8 @@ class TestTrim:
             with pytest.raises(ValueError, match="already trimmed"):
                 each.truncate_from(6)
 
-    def test_a_trimmed_journal_goes_on(self, storage: ForgetfulStorage) -> None:
-        """Entries, truncations, rotations and further trims follow as ever; old entries are read back."""
+    def test_journal_stays_usable_after_trim(self, storage: ForgetfulStorage) -> None:
+        """Appending, truncating, rotating, reading and compacting again all still work."""
         journal = filled(storage)
         journal.trim(8)
         remove(journal)
@@ -78,23 +78,23 @@ class TestTrim:
         remove(journal)
         assert open_journal(storage).entries(1) == journal.entries(1)
 
-    def test_what_is_not_durable_cannot_be_trimmed(self, storage: ForgetfulStorage) -> None:
-        """It would be a bug of the caller; nothing is forgotten."""
+    def test_unsynced_entry_cannot_be_trimmed(self, storage: ForgetfulStorage) -> None:
+        """Trimming an unsynced entry is a bug in the caller, and compacts nothing."""
         journal = filled(storage)
         journal.append(b"not durable", 13, 1)
         with pytest.raises(ValueError, match="entry 13 is not durable yet"):
             journal.trim(13)
         assert journal.first_index == 1
 
-    def test_the_segment_that_begins_the_journal_is_durable(self, storage: ForgetfulStorage) -> None:
-        """The next one has been chosen already, but its header is only in memory: it may never arrive."""
+    def test_first_remaining_segment_is_durable(self, storage: ForgetfulStorage) -> None:
+        """The next segment is already chosen, but its header is only buffered and may be lost."""
         journal = filled(storage)
         journal.trim(12)
         remove(journal)
         assert open_journal(from_image(storage.image())).last_index == 12
 
-    def test_nothing_is_trimmed_while_a_truncation_can_be_undone(self, storage: ForgetfulStorage) -> None:
-        """A crash would bring entries back that are cut off from the snapshot by those removed."""
+    def test_nothing_is_trimmed_until_a_truncation_is_durable(self, storage: ForgetfulStorage) -> None:
+        """A crash would bring back the truncated entries, with a gap between them and the snapshot."""
         journal = filled(storage)
         journal.truncate_from(4)
         assert journal.trim(3) == 1
@@ -105,7 +105,7 @@ class TestTrim:
         assert (open_journal(storage).last_index, open_journal(storage).last_term) == (3, 1)
 
     def test_a_truncation_below_the_first_segment_left_is_replayed(self, storage: ForgetfulStorage) -> None:
-        """At each step of the removal, although no trim would stop at the segments in between."""
+        """Checked after each deletion, since a crash can stop compaction at any segment."""
         journal = open_journal(storage, segment_bytes=TWO_ENTRIES_BYTES)
         fill(journal, 4)
         journal.append(MARKED + b"kept", 5, 1)
@@ -125,14 +125,14 @@ class TestTrim:
             assert again.term_at(again.first_index - 1) in {0, 1, 2}
         assert again.first_index == journal.first_index
 
-    def test_a_missing_head_is_for_the_caller_to_notice(self, storage: ForgetfulStorage) -> None:
-        """`first_index` says it: a snapshot has to reach up to it."""
+    def test_missing_first_segment_shows_in_first_index(self, storage: ForgetfulStorage) -> None:
+        """The caller must check that a snapshot reaches `first_index`."""
         filled(storage)
         del storage.files[segment_name(1)]
         assert open_journal(storage).first_index == 3
 
-    def test_trimming_gives_memory_back(self, storage: ForgetfulStorage) -> None:
-        """Payloads, terms, places and sizes of trimmed entries are let go of."""
+    def test_trim_frees_memory(self, storage: ForgetfulStorage) -> None:
+        """The payloads, terms, positions and sizes of compacted entries are freed."""
         journal = filled(storage, 100)
         before = journal.bytes_since(0)
         journal.trim(96)
@@ -143,7 +143,7 @@ class TestTrim:
 
 class TestRemovals:
     def test_a_power_cut_leaves_one_run_of_segments(self, storage: ForgetfulStorage) -> None:
-        """Before and after each removal and each sync of the folder, with names synced or not."""
+        """Cuts the power before and after each deletion and each directory sync."""
         journal = filled(storage)
         expected = journal.entries(1)
         journal.trim(10)
@@ -168,8 +168,8 @@ class TestRemovals:
                 seen.add(left[0])
         assert seen == {1, 2, 3, 4, 5, 6}
 
-    def test_removing_again_does_no_harm(self, storage: ForgetfulStorage) -> None:
-        """A disk without space to remove a file is answered with the same names later."""
+    def test_removal_is_idempotent(self, storage: ForgetfulStorage) -> None:
+        """After a deletion fails for lack of space, the same names are retried."""
         journal = filled(storage)
         journal.trim(8)
         names = journal.take_removals()
@@ -181,10 +181,10 @@ class TestRemovals:
     @pytest.mark.parametrize(
         ("code", "expected"), [(errno.ENOSPC, DiskFull), (errno.EDQUOT, DiskFull), (errno.EIO, JournalFailed)]
     )
-    def test_a_file_that_cannot_be_removed(
+    def test_removal_error_is_retried_only_for_a_full_disk(
         self, storage: ForgetfulStorage, code: int, expected: type[Exception]
     ) -> None:
-        """No space is waited out, and writing goes on; another failure is one of the disk, and final."""
+        """A full disk is retried while writes continue. Any other error is fatal."""
         journal = filled(storage)
         journal.trim(8)
         names = journal.take_removals()
@@ -200,8 +200,8 @@ class TestRemovals:
             with pytest.raises(JournalFailed):
                 journal.writer.remove(names)
 
-    def test_a_folder_that_fails_to_sync_is_final(self, storage: ForgetfulStorage) -> None:
-        """What is left is unknown, and no further file is removed."""
+    def test_failed_directory_sync_is_fatal(self, storage: ForgetfulStorage) -> None:
+        """The directory's state is unknown, so no further file is deleted."""
         journal = filled(storage)
         journal.trim(8)
         storage.sync_errno = errno.EIO
@@ -210,7 +210,6 @@ class TestRemovals:
         assert segments(storage) == [2, 3, 4, 5, 6]
 
     def test_real_files_are_removed(self, tmp_path: Path) -> None:
-        """Their space comes back, and the journal opens without them."""
         files = FileStorage(tmp_path / "journal")
         journal = open_journal(files, segment_bytes=1000, cache_bytes=0)
         fill(journal, 40)
@@ -227,8 +226,8 @@ class TestRemovals:
 
 class TestInstall:
     @pytest.mark.parametrize("index", [9, 12, 20], ids=["beside the log", "at its end", "beyond it"])
-    def test_the_log_begins_behind_the_snapshot(self, storage: ForgetfulStorage, index: int) -> None:
-        """Empty, with the snapshot's term and mark; the vote stays."""
+    def test_install_resets_the_log_to_the_snapshot(self, storage: ForgetfulStorage, index: int) -> None:
+        """The log is empty, with the snapshot's term and mark. The vote is unchanged."""
         journal = filled(storage)
         journal.set_hard_state(5, "member-3")
         journal.install(index, 4, MARKED + b"them")
@@ -241,15 +240,15 @@ class TestInstall:
             assert (each.term, each.vote) == (5, "member-3")
 
     def test_a_log_that_has_the_entry_is_kept(self, storage: ForgetfulStorage) -> None:
-        """Its tail agrees with the snapshot: nothing to write."""
+        """The log matches the snapshot, so nothing is written."""
         journal = filled(storage)
         journal.install(7, 1, None)
         journal.install(12, 1, None)
         assert journal.take() is None
         assert len(journal.entries(1)) == 12
 
-    def test_a_new_journal_begins_behind_a_snapshot(self, storage: ForgetfulStorage) -> None:
-        """The first thing that a new member hears of its cluster."""
+    def test_install_into_a_new_journal(self, storage: ForgetfulStorage) -> None:
+        """A snapshot can be the first thing that a new member receives."""
         journal = open_journal(storage)
         journal.install(1000, 7, None)
         journal.append(b"next", 1001, 7)
@@ -257,8 +256,8 @@ class TestInstall:
         assert open_journal(storage).entries(1) == [Entry(b"next", 1001, 7)]
         assert open_journal(storage).mark is None
 
-    def test_what_came_before_is_trimmed_once_the_record_is_durable(self, storage: ForgetfulStorage) -> None:
-        """Not before: after a crash the old log is there again, and has to be whole."""
+    def test_old_segments_are_trimmed_once_the_install_is_durable(self, storage: ForgetfulStorage) -> None:
+        """Until then a crash restores the old log, which must be complete."""
         journal = filled(storage)
         journal.install(100, 3, None)
         assert journal.synced_index == 12
@@ -272,8 +271,8 @@ class TestInstall:
         assert segments(storage) == [7]
         assert open_journal(storage).last_index == 100
 
-    def test_a_log_beside_the_snapshot_is_not_durable_below_it(self, storage: ForgetfulStorage) -> None:
-        """What is on the disk is another log, also when it is being written at that moment."""
+    def test_install_over_a_conflicting_log_lowers_the_synced_index(self, storage: ForgetfulStorage) -> None:
+        """The disk holds a conflicting log, even if a write of it finishes after the install."""
         journal = filled(storage)
         journal.append(b"of the other log", 13, 1)
         write = journal.take()
@@ -286,8 +285,8 @@ class TestInstall:
         flush(journal)
         assert journal.synced_index == 10
 
-    def test_the_log_grows_and_is_cut_behind_the_snapshot(self, storage: ForgetfulStorage) -> None:
-        """Down to the snapshot itself, whose mark is in force again then, and not below."""
+    def test_append_and_truncate_after_install(self, storage: ForgetfulStorage) -> None:
+        """Truncation can go back to the snapshot, which restores its mark, but no further."""
         journal = filled(storage)
         journal.install(20, 3, MARKED)
         journal.append(MARKED + b"new", 21, 3)
@@ -305,7 +304,7 @@ class TestInstall:
         assert open_journal(storage).mark == Mark(20, MARKED)
 
     def test_a_snapshot_from_before_the_log_is_refused(self, storage: ForgetfulStorage) -> None:
-        """The log would lose entries that are committed; an empty mark could not be told from none."""
+        """An older snapshot would drop committed entries, and an empty mark would look like no mark."""
         journal = filled(storage)
         journal.trim(8)
         with pytest.raises(ValueError, match="ends at entry 7, and the log begins at 9"):
@@ -318,7 +317,7 @@ class TestInstall:
     def test_a_crash_before_the_sync_leaves_the_old_log_or_the_new(
         self, storage: ForgetfulStorage, index: int
     ) -> None:
-        """At every byte of the record, cut or followed by zeros."""
+        """Tears the BASE record at every byte, with and without trailing zeros."""
         journal = filled(storage)
         old = journal.entries(1)
         journal.install(index, 4, MARKED + b"them")
@@ -330,7 +329,7 @@ class TestInstall:
             for zeros in (0, 100):
                 content = before.get(name, b"")[: write.offset] + write.data[:size] + bytes(zeros)
                 again = open_journal(from_image(before | {name: content}))
-                if size < len(write.data) - 4:  # The end mark alone is written anew.
+                if size < len(write.data) - 4:  # A torn end marker alone is repaired.
                     assert (again.first_index, again.entries(1), again.mark) == (1, old, None)
                 else:
                     assert (again.first_index, again.entries(1)) == (index + 1, [])
@@ -339,7 +338,7 @@ class TestInstall:
 
 class TestMarks:
     def test_the_newest_mark_is_known_at_any_index(self, storage: ForgetfulStorage) -> None:
-        """Also before it is durable, and after the truncation of a newer one."""
+        """This includes unsynced marks, and holds after a newer mark is truncated."""
         journal = open_journal(storage, segment_bytes=TWO_ENTRIES_BYTES)
         assert journal.mark_at(0) is None
         fill(journal, 2)
@@ -366,8 +365,8 @@ class TestMarks:
         flush(journal)
         assert [each.mark for each in (journal, open_journal(storage))] == [None, None]
 
-    def test_trimming_keeps_the_mark_in_force(self, storage: ForgetfulStorage) -> None:
-        """Its entry is gone; what is asked about an index before the log is refused."""
+    def test_trim_retains_the_current_mark(self, storage: ForgetfulStorage) -> None:
+        """The mark's entry is compacted. Looking up an index before the log raises ValueError."""
         journal = open_journal(storage, segment_bytes=TWO_ENTRIES_BYTES)
         for name in (b"a", b"b", b"c"):
             journal.append(MARKED + name, journal.last_index + 1, 1)
@@ -384,7 +383,7 @@ class TestMarks:
 
 class TestSizes:
     def test_bytes_are_counted_between_entries(self, storage: ForgetfulStorage) -> None:
-        """As records, so that many small entries count too; outside the log the nearest end counts."""
+        """Sizes include record overhead, and an index outside the log is clamped."""
         journal = open_journal(storage)
         sizes = [0, 10, 300, 10]
         for size in sizes:
@@ -396,17 +395,17 @@ class TestSizes:
     @pytest.mark.parametrize(
         ("tail_bytes", "index"), [(0, 12), (1, 11), (86, 11), (87, 10), (500, 6), (9999, 4)]
     )
-    def test_a_tail_of_so_many_bytes_is_kept(
+    def test_index_before_bytes_leaves_the_requested_tail(
         self, storage: ForgetfulStorage, tail_bytes: int, index: int
     ) -> None:
-        """The largest index behind which there is at least as much, or the log's beginning."""
+        """Expects the largest index followed by at least `tail_bytes`, or else the start of the log."""
         journal = filled(storage)
         journal.trim(4)
         assert record_bytes(50) == 86
         assert journal.index_before_bytes(tail_bytes) == index
 
-    def test_the_size_is_that_of_the_segments_held(self, storage: ForgetfulStorage) -> None:
-        """Without the zeros ahead; less after a trim, the same after a restart."""
+    def test_size_counts_only_live_segments(self, storage: ForgetfulStorage) -> None:
+        """The size excludes padding, shrinks after compaction and is the same after a restart."""
         journal = filled(storage)
 
         def written_bytes() -> int:
@@ -420,5 +419,5 @@ class TestSizes:
         assert journal.size_bytes == open_journal(storage).size_bytes == written_bytes() < before
 
     def test_segments_are_small_enough_to_trim_by(self) -> None:
-        """A snapshot of a few dozen MiB can bound the journal to about as much."""
+        """Compaction works on whole segments, so they must be small compared with the log limit."""
         assert SEGMENT_BYTES == 16 << 20

@@ -1,4 +1,4 @@
-"""Frames on one connection: their order, their boundaries and their limits, however the bytes are cut."""
+"""Framing on one connection: order, boundaries and limits, however the stream is split."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CUTS = st.lists(st.integers(min_value=1, max_value=200), min_size=1, max_size=20
 
 
 def pieces(data: bytes, cuts: list[int]) -> Iterator[bytes]:
-    """`data` cut into pieces of these sizes, over and over."""
+    """Split `data` into pieces, cycling through the sizes in `cuts`."""
     start = turn = 0
     while start < len(data):
         end = start + cuts[turn % len(cuts)]
@@ -38,13 +38,12 @@ def pieces(data: bytes, cuts: list[int]) -> Iterator[bytes]:
 @given(FRAMES, CUTS)
 @settings(max_examples=100, deadline=None)
 def test_frames_survive_any_chunking(frames: list[bytes], cuts: list[int]) -> None:
-    """The same frames come out, in order, wherever the stream was cut."""
     reader = FrameReader(MAX_FRAME_BYTES)
     assert [frame for piece in pieces(join_frames(frames), cuts) for frame in reader.feed(piece)] == frames
 
 
 def test_pings_are_not_frames() -> None:
-    """A frame of length zero is swallowed, also between others and cut in two."""
+    """An empty frame is skipped, also between other frames or split across reads."""
     reader = FrameReader(10)
     data = bytes(4) + join_frames([b"x"]) + bytes(4) + join_frames([b"y"]) + bytes(4)
     assert list(reader.feed(data)) == [b"x", b"y"]
@@ -53,7 +52,7 @@ def test_pings_are_not_frames() -> None:
 
 @pytest.mark.parametrize("header_cut", [1, 3, 4, 5])
 def test_a_frame_above_the_limit_is_refused_by_its_header(header_cut: int) -> None:
-    """Not one byte of an oversize frame is gathered: its length is enough."""
+    """The length prefix is enough; none of the oversized frame is buffered."""
     reader = FrameReader(10)
     data = (11).to_bytes(4, "big") + b"x"
     with pytest.raises(Refused, match="longer than 10 bytes"):
@@ -63,13 +62,13 @@ def test_a_frame_above_the_limit_is_refused_by_its_header(header_cut: int) -> No
 
 @pytest.mark.parametrize("size_bytes", [0, MAX_FRAME_BYTES + 1])
 def test_an_empty_or_oversize_frame_cannot_be_sent(size_bytes: int) -> None:
-    """A sender's mistake is its own: it does not reach the wire."""
+    """The sender gets the error, and nothing is written."""
     with pytest.raises(ValueError, match="a frame has 1 to"):
         join_frames([b"fine", bytes(size_bytes)])
 
 
 class Wire(asyncio.Transport):
-    """A socket of the event loop's kind that only remembers what was written."""
+    """A fake asyncio transport that records what is written."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -92,7 +91,7 @@ class Wire(asyncio.Transport):
 
 
 class Holder:
-    """Remembers what a link told."""
+    """A link owner that records the callbacks it receives."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -117,7 +116,7 @@ class Holder:
 
 
 class End:
-    """One end of a link, its wire in our hands."""
+    """One end of a link, on a fake transport that the test controls."""
 
     def __init__(self, handshake: Dialling | Accepting, settings: Settings) -> None:
         self.holder, self.wire = Holder(), Wire()
@@ -138,7 +137,7 @@ def two_ends(settings: Settings = DEFAULT_SETTINGS) -> tuple[End, End]:
 
 
 async def exchange(frames: list[bytes], cuts: list[int]) -> tuple[End, End]:
-    """A handshake, then frames that follow the acceptor's last handshake message without a gap."""
+    """Complete a handshake, then send `frames` directly after the acceptor's last handshake message."""
     dialler, acceptor = two_ends()
     acceptor.feed(dialler.wire.take(), cuts)
     dialler.feed(acceptor.wire.take(), cuts)
@@ -154,27 +153,27 @@ async def exchange(frames: list[bytes], cuts: list[int]) -> tuple[End, End]:
 @given(FRAMES, CUTS)
 @settings(max_examples=50, deadline=None)
 def test_a_whole_session_survives_any_chunking(frames: list[bytes], cuts: list[int]) -> None:
-    """Handshake and frames, run together and cut anywhere, give one link and the same frames."""
+    """The handshake and the frames share one stream, which is split anywhere."""
     dialler, _ = asyncio.run(exchange(frames, cuts))
     assert dialler.holder.frames == frames
 
 
-def test_one_read_is_one_call() -> None:
-    """All whole frames of a read come in one list, also those behind the handshake's last message."""
+def test_frames_of_one_read_are_delivered_in_one_call() -> None:
+    """This includes frames in the same read as the last handshake message."""
     frames = [bytes([number]) * 2000 for number in range(50)]
     dialler, _ = asyncio.run(exchange(frames, [10**6]))
     assert dialler.holder.reads == [50]
 
 
 def test_a_long_frame_in_many_reads_arrives_whole() -> None:
-    """The largest frame allowed passes, gathered from reads of 64 KiB."""
+    """A frame of the maximum size is reassembled from 64 KiB reads."""
     frame = bytes(range(256)) * (MAX_FRAME_BYTES // 256)
     dialler, _ = asyncio.run(exchange([frame], [65536]))
     assert dialler.holder.frames == [frame]
 
 
-def test_a_breach_closes_the_link_and_delivers_nothing_more() -> None:
-    """After an oversize length nothing that follows is believed."""
+def test_protocol_violation_closes_the_link_and_stops_delivery() -> None:
+    """Everything after an oversized length prefix is ignored."""
 
     async def scenario() -> End:
         dialler, acceptor = two_ends()
@@ -193,7 +192,7 @@ def test_a_breach_closes_the_link_and_delivers_nothing_more() -> None:
 
 
 async def linked_ends(settings: Settings) -> tuple[End, End]:
-    """Two ends whose handshake was cut into single bytes."""
+    """Return two linked ends, whose handshake was delivered byte by byte."""
     dialler, acceptor = two_ends(settings)
     acceptor.feed(dialler.wire.take(), [1])
     dialler.feed(acceptor.wire.take(), [1])
@@ -204,7 +203,7 @@ async def linked_ends(settings: Settings) -> tuple[End, End]:
 
 
 def test_bytes_of_an_unfinished_frame_are_reported() -> None:
-    """Each read that leaves a frame unfinished is heard; a whole one, a ping and the handshake are not."""
+    """Only a read that completes no frame is reported, and neither a ping nor the handshake is."""
 
     async def scenario() -> None:
         end, _ = await linked_ends(Settings(hearing_every_s=0))
@@ -233,7 +232,7 @@ def test_bytes_of_an_unfinished_frame_are_reported() -> None:
 
 
 class Clock(asyncio.SelectorEventLoop):
-    """An event loop on which time passes only where a test says so."""
+    """An event loop whose clock only the test advances."""
 
     now_s = 1_000.0
 
@@ -247,8 +246,8 @@ def run_on_clock(scenario: Callable[[Clock], Coroutine[Any, Any, None]]) -> None
         runner.run(scenario(clock))
 
 
-def test_hearing_is_reported_at_intervals() -> None:
-    """However many reads a frame comes in, it is heard once in `hearing_every_s`."""
+def test_progress_reports_are_rate_limited() -> None:
+    """Progress is reported at most once per `hearing_every_s`, however many reads arrive."""
 
     async def scenario(clock: Clock) -> None:
         end, other = await linked_ends(Settings(hearing_every_s=0.5))
@@ -263,8 +262,8 @@ def test_hearing_is_reported_at_intervals() -> None:
     run_on_clock(scenario)
 
 
-def test_a_trickle_is_no_sign_of_life() -> None:
-    """A frame that does not get whole in `hearing_longest_s` is heard no more; the next one is again."""
+def test_progress_reports_stop_for_a_trickling_frame() -> None:
+    """Reports stop after `hearing_longest_s` on one frame, and resume with the next frame."""
 
     async def scenario(clock: Clock) -> None:
         end, other = await linked_ends(Settings(hearing_every_s=0, hearing_longest_s=0.5))
@@ -293,7 +292,7 @@ def test_a_trickle_is_no_sign_of_life() -> None:
 
 
 def test_every_byte_is_counted() -> None:
-    """Handshake, lengths and pings included, each end has received what the other has sent."""
+    """The counters of both ends agree, and include the handshake, length prefixes and pings."""
 
     async def scenario() -> None:
         dialler, acceptor = await linked_ends(DEFAULT_SETTINGS)

@@ -1,4 +1,4 @@
-"""Members come and go, on a wire driven by hand: what is allowed, what counts, and how it ends."""
+"""Membership changes on a manually driven network: validation, quorums, promotion and removal."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ JOIN = Add("d", "127.0.0.1:4004", Standing.JOINING)
 
 
 def grown(standing: Standing = Standing.LEARNER) -> Wire:
-    """Three voters led by a, and a fourth member d that was let in."""
+    """Return a cluster of three voters led by a, to which a fourth member d has been added."""
     wire = Wire()
     wire.elect("a")
     wire.join("d")
@@ -38,7 +38,7 @@ def grown(standing: Standing = Standing.LEARNER) -> Wire:
     return wire
 
 
-def test_a_learner_is_sent_everything_and_reads_but_does_not_vote() -> None:
+def test_learner_replicates_and_serves_but_does_not_vote() -> None:
     wire = grown()
     write, read = wire.propose("d", "x"), wire.read("d")
     wire.pass_time(0.2)
@@ -50,7 +50,7 @@ def test_a_learner_is_sent_everything_and_reads_but_does_not_vote() -> None:
 
 
 def test_a_learner_counts_in_no_majority() -> None:
-    """Two of three voters are away: that a learner has an entry too does not commit it."""
+    """With two of three voters isolated, the learner's copy does not commit an entry."""
     wire = grown()
     wire.isolate("b")
     wire.isolate("c")
@@ -68,7 +68,7 @@ def test_a_learner_never_campaigns() -> None:
     assert not [frame for frame in wire.frames if isinstance(frame.message, PreVote) and frame.sender == "d"]
 
 
-def test_an_answer_of_a_learner_elects_nobody_and_confirms_nothing() -> None:
+def test_learners_pre_vote_and_vote_do_not_count() -> None:
     wire = grown()
     wire.crash("a")
     wire.isolate("c")
@@ -96,7 +96,7 @@ def test_a_learner_confirms_no_read() -> None:
     assert read not in wire.ended
 
 
-def test_a_joining_member_votes_by_itself_once_it_has_caught_up() -> None:
+def test_joining_member_is_promoted_once_it_has_caught_up() -> None:
     wire = grown(Standing.JOINING)
     wire.until(lambda: "d" in wire["a"].core.voters)
     wire.pass_time(0.2)
@@ -111,7 +111,7 @@ def test_a_joining_member_votes_by_itself_once_it_has_caught_up() -> None:
     ("entries", "entry_bytes"), [(NEARLY_ENTRIES + 10, 10), (NEARLY_BYTES // 2**20 + 1, 2**20)]
 )
 def test_a_joining_member_that_lags_stays_a_learner(entries: int, entry_bytes: int) -> None:
-    """A voter that lacks much would hold up every write that needs it, be it many entries or large ones."""
+    """A voter that lags, by entry count or by bytes, would delay every write that needs its vote."""
     wire = Wire()
     wire.elect("a")
     wire.join("d")
@@ -134,7 +134,7 @@ def test_a_joining_member_that_lags_stays_a_learner(entries: int, entry_bytes: i
 
 
 def test_a_joining_member_that_needs_a_snapshot_stays_a_learner() -> None:
-    """However few entries there are: a snapshot may hold more than all of them."""
+    """The number of missing entries says nothing about the size of the snapshot."""
     wire = Wire(segment_bytes=600)
     wire.elect("a")
     wire.join("d")
@@ -150,7 +150,7 @@ def test_a_joining_member_that_needs_a_snapshot_stays_a_learner() -> None:
     wire.until(lambda: "d" in wire["a"].core.voters)
 
 
-def test_a_removed_member_is_told_and_disturbs_nobody() -> None:
+def test_removed_member_is_notified_and_does_not_disrupt_the_cluster() -> None:
     wire = Wire()
     wire.elect("a")
     removed = wire.change("a", Remove("c"))
@@ -163,7 +163,7 @@ def test_a_removed_member_is_told_and_disturbs_nobody() -> None:
     assert wire["a"].core.term == term
 
 
-def test_who_was_away_when_it_was_removed_is_told_when_it_returns() -> None:
+def test_member_removed_while_offline_is_notified_on_return() -> None:
     wire = Wire()
     wire.elect("a")
     wire.crash("c")
@@ -174,8 +174,8 @@ def test_who_was_away_when_it_was_removed_is_told_when_it_returns() -> None:
     assert "was removed" in str(wire["c"].core.expelled)
 
 
-def test_only_an_agreed_removal_is_told() -> None:
-    """Until then the member may still be needed to decide."""
+def test_removal_is_announced_only_once_committed() -> None:
+    """Until then, the member may still be needed for a quorum."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("b")
@@ -188,7 +188,7 @@ def test_only_an_agreed_removal_is_told() -> None:
     assert wire["c"].core.expelled
 
 
-def test_news_of_ones_removal_that_is_older_than_ones_configuration_is_not_believed() -> None:
+def test_removal_notice_older_than_the_configuration_is_ignored() -> None:
     wire = grown()
     d = wire["d"]
     d.received(wire.now, "a", d.core.links["a"], Removed(d.core.configuration_index - 1, 0))
@@ -204,7 +204,7 @@ def test_news_of_ones_removal_that_is_older_than_ones_configuration_is_not_belie
         (Add("x", "h:1", Standing.VOTER), InvalidInput),
     ],
 )
-def test_what_would_harm_is_refused_and_changes_nothing(change: Change, refusal: type[Exception]) -> None:
+def test_invalid_change_is_rejected_without_appending(change: Change, refusal: type[Exception]) -> None:
     wire = grown()
     wire.isolate("d")
     wire.pass_time(1.5)
@@ -214,8 +214,8 @@ def test_what_would_harm_is_refused_and_changes_nothing(change: Change, refusal:
     assert wire.members["a"].journal.last_index == before
 
 
-def test_a_removal_that_would_leave_no_majority_is_refused() -> None:
-    """Of three one is down: without the other healthy one, a leader alone could decide nothing of two."""
+def test_removal_that_would_lose_the_quorum_is_rejected() -> None:
+    """With one of three voters down, removing a healthy one leaves one responsive voter of two."""
     wire = Wire()
     wire.elect("a")
     wire.crash("c")
@@ -237,8 +237,8 @@ def test_one_change_at_a_time() -> None:
     assert "in progress" in str(wire.ended[second])
 
 
-def test_without_the_rule_a_second_change_is_appended_before_the_first_is_agreed_on() -> None:
-    """Finding 21: the engine alone does not refuse it."""
+def test_without_the_rule_two_changes_can_be_in_flight() -> None:
+    """PySyncObj finding 21: the engine itself does not reject the second change."""
     wire = Wire(rules=replace(Rules(), one_change_at_a_time=False))
     wire.elect("a")
     wire.isolate("b")
@@ -249,7 +249,7 @@ def test_without_the_rule_a_second_change_is_appended_before_the_first_is_agreed
     assert wire["a"].core.commit_index < wire["a"].core.configuration_index
 
 
-def test_a_new_leader_changes_nothing_before_an_entry_of_its_term_is_agreed_on() -> None:
+def test_new_leader_rejects_changes_until_it_commits_in_its_term() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -268,8 +268,8 @@ def test_a_new_leader_changes_nothing_before_an_entry_of_its_term_is_agreed_on()
     assert "just been elected" in str(wire.ended[refused])
 
 
-def test_a_change_that_was_truncated_is_undone_and_its_caller_does_not_know() -> None:
-    """The configuration in force is the log's; nothing has to be rolled back by hand."""
+def test_truncated_change_is_undone_with_outcome_unknown() -> None:
+    """The configuration is derived from the log, so truncation needs no explicit rollback."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -282,7 +282,7 @@ def test_a_change_that_was_truncated_is_undone_and_its_caller_does_not_know() ->
     assert wire["a"].core.followers == {"b", "c"}
 
 
-def test_a_change_ends_at_its_deadline_as_unknown() -> None:
+def test_change_times_out_with_outcome_unknown() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("b")
@@ -292,14 +292,14 @@ def test_a_change_ends_at_its_deadline_as_unknown() -> None:
     assert isinstance(wire.ended[token], OutcomeUnknown)
 
 
-def test_a_follower_makes_no_change() -> None:
+def test_follower_rejects_changes() -> None:
     wire = Wire()
     wire.elect("a")
     assert isinstance(wire.ended[wire.change("b", JOIN)], NoQuorum)
 
 
 def test_the_configuration_in_force_survives_a_restart() -> None:
-    """Finding 22: before it is applied again, the first configuration would vote."""
+    """PySyncObj finding 22: the initial configuration would vote until the change is applied again."""
     wire = grown(Standing.JOINING)
     wire.until(lambda: "d" in wire["a"].core.voters)
     wire.pass_time(0.3)
@@ -313,7 +313,7 @@ def test_the_configuration_in_force_survives_a_restart() -> None:
 
 
 def test_learners_are_told_only_what_a_lone_voter_has_on_its_disk() -> None:
-    """PySyncObj counts a lone voter before its sync; if that fails, a learner would have applied too much."""
+    """PySyncObj commits on a sole voter before the sync. If that fails, a learner could be ahead."""
     wire = Wire(1)
     wire.pass_time(1)
     wire.join("b")
@@ -350,7 +350,7 @@ def test_the_cluster_grows_from_one_and_shrinks_to_one() -> None:
 
 
 def test_acknowledgements_of_a_removed_member_count_no_more() -> None:
-    """Finding 20: a message of a node just removed raised an error in the engine's tick."""
+    """PySyncObj finding 20: a message from a node that was just removed made the tick raise."""
     wire = Wire()
     wire.elect("a")
     core = wire["a"].core
@@ -373,8 +373,8 @@ def test_leadership_goes_to_voters_only() -> None:
     assert wire.ended[done] in {"b", "c"}
 
 
-def test_a_lone_voter_sends_nothing_of_a_term_that_is_not_on_its_disk() -> None:
-    """After a crash it would lead in the same term again, and its learner take other entries for these."""
+def test_sole_voter_sends_nothing_until_its_term_is_durable() -> None:
+    """After a crash it could lead the same term again, and the learner would keep conflicting entries."""
     wire = Wire(1)
     wire.pass_time(1)
     wire.join("b")
@@ -397,8 +397,8 @@ def test_a_lone_voter_sends_nothing_of_a_term_that_is_not_on_its_disk() -> None:
     assert wire.members["b"].requests == wire.members["a"].requests
 
 
-def test_a_deposed_leader_with_a_later_configuration_of_its_own_hears_of_its_removal() -> None:
-    """That configuration is nobody else's, and as the others send it nothing any more, it would stay."""
+def test_deposed_leader_with_an_uncommitted_configuration_learns_of_its_removal() -> None:
+    """No other member has that configuration, and no leader replicates to it to truncate the entry."""
     wire = Wire()
     wire.elect("b")
     wire.isolate("b")
@@ -420,8 +420,8 @@ def test_a_deposed_leader_with_a_later_configuration_of_its_own_hears_of_its_rem
     assert "was removed" in str(wire["b"].core.expelled)
 
 
-def test_a_removal_that_only_the_removed_has_heard_of_does_not_stop_those_that_are_left() -> None:
-    """It does not vote for those that lack the entry, nor campaign, being no member: so it is not sent it."""
+def test_uncommitted_removal_does_not_block_the_next_election() -> None:
+    """A removed member with the longest log would neither vote nor campaign, so it is not sent the entry."""
     wire = Wire()
     wire.elect("a")
     wire.cut.add(("a", "b"))
@@ -434,8 +434,8 @@ def test_a_removal_that_only_the_removed_has_heard_of_does_not_stop_those_that_a
     assert wire.ended[write] == [request("x")]
 
 
-def test_an_acknowledgement_that_waits_for_the_leaders_disk_does_not_outlive_its_member() -> None:
-    """Finding 20, by another way: the engine knows the removed member no more, and would fail."""
+def test_deferred_acknowledgement_of_a_removed_member_is_dropped() -> None:
+    """PySyncObj finding 20: the engine no longer knows the removed member, and would raise."""
     wire = grown()
     wire.members["a"].disk_stuck = True
     wire.propose("a", "x")
@@ -447,8 +447,8 @@ def test_an_acknowledgement_that_waits_for_the_leaders_disk_does_not_outlive_its
     assert wire.ended[removed] == wire["a"].core.configuration_index
 
 
-def test_who_lacked_entries_when_it_was_removed_is_sent_no_more() -> None:
-    """Its answer came just before."""
+def test_removed_member_is_sent_no_missing_entries() -> None:
+    """The follower's rejection arrives just before its removal."""
     wire = grown()
     wire.isolate("d")
     wire.propose("a", "x")
@@ -460,8 +460,8 @@ def test_who_lacked_entries_when_it_was_removed_is_sent_no_more() -> None:
     assert not [frame for frame in wire.waiting(Append) if frame.receiver == "d"]
 
 
-def test_what_a_smaller_majority_has_already_is_agreed_on_at_once() -> None:
-    """Nobody need say anything more: two of four had it, and now they are two of three."""
+def test_shrinking_the_quorum_commits_pending_entries_immediately() -> None:
+    """No further message is needed: two of four voters had the entry, and they are now two of three."""
     wire = Wire(4)
     wire.elect("a")
     for name in "cd":
@@ -474,7 +474,7 @@ def test_what_a_smaller_majority_has_already_is_agreed_on_at_once() -> None:
     assert wire.ended[write] == [request("x")]
 
 
-def test_nothing_is_changed_while_leadership_is_handed_over() -> None:
+def test_changes_are_rejected_during_a_leadership_transfer() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("b")
@@ -483,8 +483,8 @@ def test_nothing_is_changed_while_leadership_is_handed_over() -> None:
     assert isinstance(wire.ended[refused], Busy)
 
 
-def test_a_later_configuration_that_nobody_agreed_on_is_no_reason_to_doubt_ones_removal() -> None:
-    """Not even if it is heard of in a term that the deposed leader has come to by itself."""
+def test_uncommitted_configuration_does_not_override_a_removal_notice() -> None:
+    """This holds even if the notice carries the same term as the deposed leader's."""
     wire = Wire()
     wire.elect("b")
     wire.isolate("b")
@@ -494,7 +494,7 @@ def test_a_later_configuration_that_nobody_agreed_on_is_no_reason_to_doubt_ones_
     assert b.core.expelled
 
 
-def test_a_member_that_a_snapshot_names_among_the_removed_stops() -> None:
+def test_member_removed_in_an_installed_snapshot_stops() -> None:
     wire = Wire()
     without_c = Configuration(Configuration.of("ab").peers, ("c",))
     wire["c"].install(wire.now, 20, 1, encode(without_c), 0)

@@ -1,4 +1,4 @@
-"""Messages on the wire: each comes back as it was, and anything else is refused."""
+"""Message encoding: every message round-trips, and invalid frames are rejected."""
 
 from __future__ import annotations
 
@@ -58,15 +58,15 @@ ALL: list[Message] = [
 ]
 
 NESTED = b"\x93\x07\x01" + b"\x91" * 100_000 + b"\x90"
-"""A StaleTerm with one element more, as a later version may send it; its lists are nested deeply."""
+"""A StaleTerm with an extra field, as a later version might send, that holds deeply nested lists."""
 
 
 @pytest.mark.parametrize("message", ALL, ids=lambda message: type(message).__name__)
-def test_a_message_comes_back_as_it_was(message: Message) -> None:
+def test_message_round_trips(message: Message) -> None:
     assert messages.decode(messages.encode(message)) == message
 
 
-def test_every_kind_of_message_is_tried_here() -> None:
+def test_every_message_type_is_covered() -> None:
     assert {type(message) for message in ALL} == set(Message.__subclasses__())
 
 
@@ -90,14 +90,14 @@ def test_every_kind_of_message_is_tried_here() -> None:
         messages.encode(StaleTerm(1)) + b"\x00",
     ],
 )
-def test_anything_else_is_refused(frame: bytes) -> None:
+def test_invalid_frame_is_rejected(frame: bytes) -> None:
     with pytest.raises(msgspec.MsgspecError):
         messages.decode(frame)
 
 
 @given(st.binary(max_size=60))
 @settings(max_examples=200)
-def test_random_bytes_give_a_message_or_a_refusal_and_nothing_else(frame: bytes) -> None:
+def test_random_bytes_decode_or_raise_a_decode_error(frame: bytes) -> None:
     try:
         message = messages.decode(frame)
     except msgspec.MsgspecError:
@@ -106,6 +106,6 @@ def test_random_bytes_give_a_message_or_a_refusal_and_nothing_else(frame: bytes)
 
 
 def test_a_real_pickle_is_refused() -> None:
-    """PySyncObj's own transport would have unpickled what a stranger sends."""
+    """PySyncObj's own transport would unpickle data from unauthenticated clients."""
     with pytest.raises(msgspec.MsgspecError):
         messages.decode(b"\x80\x04\x95\x0b\x00\x00\x00\x00\x00\x00\x00\x8c\x02os\x94.")

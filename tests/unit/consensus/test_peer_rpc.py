@@ -1,4 +1,4 @@
-"""Questions between two members: each ends with an answer or an error, and never in silence."""
+"""RPCs between two members: every request ends with a response or an error."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftos.errors import NotFound, RaftosError, Unreachable
 
 
 class Pair:
-    """A asks b, which answers with what the test gives."""
+    """Two connected RPC endpoints: a sends requests, and b serves them with the given handler."""
 
     def __init__(self, answer: Answer) -> None:
         self.b = PeerRpc(self._to_a, answer)
@@ -37,7 +37,7 @@ class Pair:
         return True
 
     async def ask(self, body: bytes = b"how are you") -> bytes:
-        """Ends long before the time is over that there is for the answer."""
+        """Send a request from a to b. Fails after 5 s, long before the RPC's own timeout."""
         async with asyncio.timeout(5):
             return await self.a.ask("b", 1, 0, body, 600)
 
@@ -61,7 +61,7 @@ async def _too_much(*_: object) -> bytes:
     return bytes(MAX_FRAME_BYTES)
 
 
-def test_a_question_is_answered() -> None:
+def test_request_gets_a_response() -> None:
     async def scenario() -> None:
         assert await Pair(_echo).ask(b"hello") == b"hello"
 
@@ -78,10 +78,10 @@ def test_a_question_is_answered() -> None:
     ],
     ids=["refused", "unreadable", "a bug", "too large"],
 )
-def test_a_question_that_cannot_be_answered_ends_at_once(
+def test_failed_handler_returns_an_error_immediately(
     answer: Answer, error: type[RaftosError], sentence: str
 ) -> None:
-    """Whoever asked would wait until its time is over, and then know nothing."""
+    """Without an error response, the caller would wait for its timeout and learn nothing."""
 
     async def scenario() -> None:
         with pytest.raises(error, match=sentence):
@@ -90,8 +90,8 @@ def test_a_question_that_cannot_be_answered_ends_at_once(
     asyncio.run(scenario())
 
 
-def test_whoever_is_cancelled_as_the_answer_comes_ends() -> None:
-    """A loop that asks again and again would otherwise go on, and its member never stop."""
+def test_cancellation_wins_over_a_simultaneous_response() -> None:
+    """Otherwise a polling loop would survive cancellation, and its member would never stop."""
 
     async def scenario() -> None:
         questions = PeerRpc(lambda *_: True, _echo)

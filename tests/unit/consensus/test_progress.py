@@ -1,4 +1,4 @@
-"""How much is under way to a follower: one probe, then a window."""
+"""Flow control for a follower: one probe in flight, then a window of appends."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def rejection(next_index: int) -> Acknowledged:
 
 
 def replicating() -> FollowerProgress:
-    """A follower that has answered its probe at 10."""
+    """Return the progress of a follower that has acknowledged a probe at index 10."""
     follower = FollowerProgress(WINDOW_BYTES)
     send(follower, 10)
     follower.acknowledged(success(10))
     return follower
 
 
-def test_one_probe_is_under_way_until_it_is_answered() -> None:
+def test_only_one_probe_is_in_flight() -> None:
     follower = FollowerProgress(WINDOW_BYTES)
     full = [follower.full]
     send(follower, 10, 5)
@@ -57,7 +57,7 @@ def test_each_rejection_allows_one_new_probe() -> None:
         assert [*full, follower.full] == [False, True]
 
 
-def test_a_window_of_two_appends_is_under_way_and_acknowledgements_make_room() -> None:
+def test_window_holds_two_appends_and_acknowledgements_free_it() -> None:
     follower = replicating()
     send(follower, 10, APPEND_BYTES)
     full = [follower.full]
@@ -67,14 +67,14 @@ def test_a_window_of_two_appends_is_under_way_and_acknowledgements_make_room() -
     assert [*full, follower.full] == [False, True, False]
 
 
-def test_what_was_under_way_on_a_closed_link_does_not_fill_the_window_of_the_next() -> None:
+def test_new_link_resets_the_window() -> None:
     flow = ProgressTracker(APPEND_BYTES)
     send(flow.follower(1, "b"), 10, WINDOW_BYTES)
     flow.linked("b")
     assert not flow.follower(1, "b").full
 
 
-def test_a_new_term_begins_with_probes_and_knows_of_no_match() -> None:
+def test_new_term_restarts_probing_and_resets_the_match_index() -> None:
     flow = ProgressTracker(APPEND_BYTES)
     send(flow.follower(1, "b"), 10)
     flow.follower(1, "b").acknowledged(success(10))
@@ -98,8 +98,8 @@ def test_late_and_repeated_acknowledgements_do_not_lower_the_match() -> None:
     assert follower.matched == 11
 
 
-def test_what_a_follower_was_told_is_forgotten_where_it_may_have_missed_it() -> None:
-    """It rejected a message, or the link that carried one is gone."""
+def test_sent_commit_index_is_reset_when_it_may_be_lost() -> None:
+    """The follower rejected an append, or its link was replaced."""
     ends: list[Callable[[FollowerProgress], None]] = [
         lambda follower: follower.acknowledged(rejection(5)),
         lambda follower: follower.probe(),

@@ -1,4 +1,4 @@
-"""Writes on their way: what is gathered, where it goes, and how each call ends."""
+"""Proposals: batching, forwarding, retries and timeouts."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ def no_acknowledgements(frame: Frame) -> bool:
 
 
 def entry_sizes(wire: Wire, name: str) -> list[int]:
-    """How many requests each entry carries that has any."""
+    """Return the number of requests in each non-empty entry that a member has applied."""
     counts = [len(requests_of(payload)[1]) for _, payload in wire.members[name].applied]
     return [count for count in counts if count]
 
 
-def test_an_idle_leader_proposes_at_once_and_a_busy_one_gathers_what_waits_into_one_entry() -> None:
+def test_idle_leader_proposes_immediately_and_busy_leader_batches() -> None:
     wire = Wire()
     wire.elect("a")
     tokens = [wire.propose("a", str(number)) for number in range(20)]
@@ -34,7 +34,7 @@ def test_an_idle_leader_proposes_at_once_and_a_busy_one_gathers_what_waits_into_
     assert [wire.ended[token] for token in tokens] == [[request(str(number))] for number in range(20)]
 
 
-def test_an_entry_carries_at_most_so_many_requests() -> None:
+def test_request_count_per_entry_is_limited() -> None:
     wire = Wire()
     wire.elect("a")
     half = ["x"] * (MAX_BATCH_REQUESTS // 2 + 1)
@@ -44,7 +44,7 @@ def test_an_entry_carries_at_most_so_many_requests() -> None:
     assert entry_sizes(wire, "a") == [len(half)] * 4
 
 
-def test_an_entry_carries_at_most_so_many_bytes_unless_one_call_alone_has_more() -> None:
+def test_entry_size_is_limited_unless_one_proposal_exceeds_it() -> None:
     wire = Wire()
     wire.elect("a")
     for size in (1, 1, MAX_BATCH_BYTES // 2, MAX_BATCH_BYTES // 2, MAX_BATCH_BYTES + 9, 1):
@@ -53,7 +53,7 @@ def test_an_entry_carries_at_most_so_many_bytes_unless_one_call_alone_has_more()
     assert entry_sizes(wire, "a") == [1] * 6
 
 
-def test_at_most_two_entries_are_under_way() -> None:
+def test_at_most_two_entries_are_in_flight() -> None:
     wire = Wire()
     wire.elect("a")
     before = wire.members["a"].journal.last_index
@@ -63,7 +63,7 @@ def test_at_most_two_entries_are_under_way() -> None:
 
 
 @pytest.mark.parametrize("under_way", [3, ENOUGH_REQUESTS, 5 * ENOUGH_REQUESTS])
-def test_a_second_entry_waits_until_it_carries_as_many_as_the_first_or_enough(under_way: int) -> None:
+def test_second_entry_waits_until_it_is_large_enough(under_way: int) -> None:
     wire = Wire()
     wire.elect("a")
     before = wire.members["a"].journal.last_index
@@ -78,7 +78,7 @@ def test_a_second_entry_waits_until_it_carries_as_many_as_the_first_or_enough(un
     assert entry_sizes(wire, "a") == [under_way, enough]
 
 
-def test_what_waits_to_be_worth_an_entry_goes_when_the_one_under_way_is_done() -> None:
+def test_small_batch_is_proposed_when_the_entry_in_flight_commits() -> None:
     wire = Wire()
     wire.elect("a")
     wire.propose("a", *["x"] * 10)
@@ -88,7 +88,7 @@ def test_what_waits_to_be_worth_an_entry_goes_when_the_one_under_way_is_done() -
     assert entry_sizes(wire, "a") == [10, 1]
 
 
-def test_more_than_can_wait_is_refused_as_not_proposed() -> None:
+def test_full_proposal_queue_rejects_with_no_quorum() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -117,7 +117,7 @@ def test_at_its_deadline_a_call_that_was_sent_is_unknown_and_one_that_was_not_is
     assert request("y") not in wire.members["a"].requests
 
 
-def test_a_call_that_ended_late_does_not_shift_the_results_of_the_others_in_its_entry() -> None:
+def test_expired_call_does_not_shift_other_results_in_its_entry() -> None:
     wire = Wire()
     wire.elect("a")
     wire["a"].proposals.paused = True
@@ -136,7 +136,7 @@ def test_a_call_that_ended_late_does_not_shift_the_results_of_the_others_in_its_
     assert wire.ended[last] == [request("four")]
 
 
-def test_without_a_leader_a_call_waits_and_is_refused_at_its_deadline() -> None:
+def test_call_without_a_leader_fails_at_its_deadline() -> None:
     wire = Wire()
     for name in "bc":
         wire.crash(name)
@@ -147,7 +147,7 @@ def test_without_a_leader_a_call_waits_and_is_refused_at_its_deadline() -> None:
     assert isinstance(wire.ended[token], NoQuorum)
 
 
-def test_a_call_on_a_follower_goes_to_the_leader_and_comes_back() -> None:
+def test_follower_forwards_writes_and_returns_results() -> None:
     wire = Wire()
     wire.elect("a")
     tokens = [wire.propose("b", f"b{number}", f"B{number}") for number in range(6)]
@@ -157,7 +157,7 @@ def test_a_call_on_a_follower_goes_to_the_leader_and_comes_back() -> None:
     ]
 
 
-def test_a_follower_has_at_most_four_forwards_under_way_and_gathers_meanwhile() -> None:
+def test_follower_has_at_most_four_forwards_in_flight() -> None:
     wire = Wire()
     wire.elect("a")
     for number in range(10):
@@ -176,8 +176,8 @@ def test_what_was_forwarded_to_a_lost_leader_is_sent_to_the_next_and_is_answered
     assert wire.ended[token] == [request("x")]
 
 
-def test_what_a_lost_leader_had_under_way_is_proposed_again_by_the_next() -> None:
-    """The machine tells the copies apart by their request ids; the calls end once."""
+def test_writes_in_flight_on_a_deposed_leader_are_retried() -> None:
+    """The state machine deduplicates by request id, and each call completes once."""
     wire = Wire()
     wire.elect("a")
     own, forwarded = wire.propose("a", "own"), wire.propose("b", "forwarded")
@@ -193,7 +193,10 @@ def test_what_a_lost_leader_had_under_way_is_proposed_again_by_the_next() -> Non
 
 
 def overtake(wire: Wire) -> tuple[object, str]:
-    """A call of an isolated leader "a", and the other one whose entry is agreed on at its index meanwhile."""
+    """Propose on an isolated leader a, and let a new leader commit another entry at the same index.
+
+    Returns the token of a's call and the new leader's name.
+    """
     wire.elect("a")
     wire.isolate("a")
     ours = wire.propose("a", "ours", within_s=9)
@@ -205,7 +208,7 @@ def overtake(wire: Wire) -> tuple[object, str]:
     return ours, other
 
 
-def test_an_entry_of_another_leader_at_the_index_of_ours_does_not_answer_our_call() -> None:
+def test_overwritten_proposal_is_retried_and_gets_its_own_result() -> None:
     wire = Wire()
     ours, _ = overtake(wire)
     wire.heal()
@@ -213,7 +216,7 @@ def test_an_entry_of_another_leader_at_the_index_of_ours_does_not_answer_our_cal
     assert wire.ended[ours] == [request("ours")]
 
 
-def test_a_member_that_does_not_lead_hands_a_forward_back() -> None:
+def test_non_leader_rejects_a_forward() -> None:
     wire = Wire()
     wire.elect("a")
     wire["b"].received(wire.now, "c", wire["b"].core.links["c"], Forwarded(7, 1000, [request("x")]))
@@ -222,8 +225,8 @@ def test_a_member_that_does_not_lead_hands_a_forward_back() -> None:
     assert answer.message == ForwardAnswered(7, Outcome.NOT_LEADER, [])
 
 
-def test_results_of_a_forward_are_not_taken_for_those_of_the_next_life_of_a_member() -> None:
-    """A restarted member numbers its forwards anew; the leader still holds number 1 of its last life."""
+def test_forward_results_from_before_a_restart_are_not_reused() -> None:
+    """A restarted member reuses forward id 1 while the leader still holds the old one."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("c")
@@ -239,8 +242,8 @@ def test_results_of_a_forward_are_not_taken_for_those_of_the_next_life_of_a_memb
     assert wire.ended[new] == [request("new")]
 
 
-def test_a_leader_answers_forwards_whose_deadline_passed_while_it_proposed_nothing() -> None:
-    """Left unanswered they would stay in flight, and four of them would close the way for good."""
+def test_leader_responds_to_forwards_that_expire_while_paused() -> None:
+    """Without a response they would stay in flight, and four of them would block forwarding permanently."""
     wire = Wire()
     wire.elect("a")
     wire["a"].proposals.paused = True
@@ -254,8 +257,8 @@ def test_a_leader_answers_forwards_whose_deadline_passed_while_it_proposed_nothi
     assert wire.members["a"].requests == [request("in time")]
 
 
-def test_what_was_forwarded_to_a_silent_leader_is_sent_to_the_next() -> None:
-    """Its link is still there."""
+def test_forwarded_write_is_retried_when_the_leader_is_unresponsive() -> None:
+    """The link to the old leader stays up."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")
@@ -264,8 +267,8 @@ def test_what_was_forwarded_to_a_silent_leader_is_sent_to_the_next() -> None:
     assert wire.ended[token] == [request("x")]
 
 
-def test_results_of_an_entry_that_took_the_place_of_ours_are_not_our_answer() -> None:
-    """Not even for a moment: here the call is not proposed again before that entry is applied."""
+def test_entry_that_overwrote_a_proposal_does_not_complete_it() -> None:
+    """Here the call is not proposed again before the other leader's entry is applied."""
     wire = Wire()
     ours, other = overtake(wire)
     wire.heal()
@@ -275,7 +278,7 @@ def test_results_of_an_entry_that_took_the_place_of_ours_are_not_our_answer() ->
     assert ours not in wire.ended
 
 
-def test_each_forwarded_call_ends_at_its_own_deadline() -> None:
+def test_each_forwarded_call_expires_at_its_own_deadline() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")

@@ -1,4 +1,4 @@
-"""The sole voter of a recovered cluster among members that were lost, and come back all the same."""
+"""Quorum recovery, when the members that were presumed lost come back."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from tests.unit.consensus.wire import Wire, request
 
 
 def make_sole_voter(wire: Wire, name: str) -> None:
-    """What the offline command does to the journal of a stopped member."""
+    """Modify a stopped member's journal as the offline recovery command does."""
     journal = Journal.open(wire.members[name].storage, Identity("wire", name))
     others = tuple(other for other in wire.names if other != name)
     quorum_recovery._append(journal, name, encode(Configuration((Peer(name, ""),), others)))
     journal.close()
 
 
-def test_a_sole_voter_never_takes_entries_of_the_others_for_what_follows_its_own() -> None:
-    """A led and had entries that nobody else has; the others had a leader in the next term, and come back."""
+def test_recovered_log_is_never_mixed_with_the_other_members_log() -> None:
+    """Former leader a has unreplicated entries, and the others had a leader in the next term."""
     wire = Wire()
     wire.elect("a")
     wire.propose("a", "agreed")
@@ -48,8 +48,8 @@ def test_a_sole_voter_never_takes_entries_of_the_others_for_what_follows_its_own
     assert wire.members["a"].requests in (own, theirs)
 
 
-def test_who_comes_back_with_later_configurations_hears_that_it_was_given_up() -> None:
-    """The sole voter lacked what the others had agreed on last; two clusters under one id would be worst."""
+def test_returning_members_with_a_later_configuration_are_expelled() -> None:
+    """The sole voter missed the others' last configuration. Two clusters must never share an id."""
     wire = Wire()
     wire.elect("b")
     wire.isolate("a")

@@ -1,4 +1,4 @@
-"""The table of findings about PySyncObj is whole: each has a repair that exists and tests that exist."""
+"""The table of PySyncObj findings is complete, and the fixes and tests that it names exist."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def simulation(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def functions(file: Path) -> set[str]:
-    """The names of all tests in a file, those in a class as `Class::name`."""
+    """Return the names of a file's functions, with methods as `Class::name`."""
     names = set()
     for node in ast.parse(file.read_text(encoding="utf-8")).body:
         if isinstance(node, ast.FunctionDef):
@@ -39,39 +39,39 @@ def functions(file: Path) -> set[str]:
     return names
 
 
-def test_every_finding_is_there_once_and_in_order() -> None:
+def test_every_finding_is_listed_once_and_in_order() -> None:
     assert [repair.number for repair in REPAIRS] == list(range(1, FINDINGS + 1))
 
 
 @each_repair
-def test_what_can_be_left_out_exists(repair: Repair) -> None:
+def test_named_rule_or_safeguard_exists(repair: Repair) -> None:
     assert repair.name is None or repair.name in {*RULES, *CARES}
 
 
 @each_repair
-def test_every_finding_is_held_by_tests_that_exist(repair: Repair) -> None:
+def test_every_finding_names_existing_tests(repair: Repair) -> None:
     assert repair.tests
     for test in repair.tests:
         file, name = test.split("::", 1)
         assert name in functions(TESTS / file), test
 
 
-def test_the_list_names_all_findings_rules_and_cares() -> None:
+def test_listing_includes_all_findings_rules_and_safeguards() -> None:
     listed = "\n".join(listing())
     assert all(f"{repair.number:>2}  {repair.wrong}" in listed for repair in REPAIRS)
     assert all(f" {name}" in listed for name in (*RULES, *CARES))
 
 
 @pytest.mark.nightly
-def test_a_number_leaves_out_the_repair_of_that_finding() -> None:
-    """Finding 4 is found by a directed schedule at once."""
+def test_without_option_disables_the_fix_for_a_finding() -> None:
+    """A directed schedule reproduces PySyncObj finding 4 immediately."""
     run = simulation("--without", "4")
     assert run.returncode == 1, run.stderr
     assert "without durable_first: the directed schedule found" in run.stdout
 
 
 @pytest.mark.nightly
-def test_where_nothing_can_be_left_out_the_tests_are_named() -> None:
+def test_without_option_lists_tests_if_the_fix_cannot_be_disabled() -> None:
     run = simulation("--without", "11")
     assert run.returncode == 0, run.stderr
     assert "There is no rule or care to leave out" in run.stdout
@@ -81,7 +81,7 @@ def test_where_nothing_can_be_left_out_the_tests_are_named() -> None:
 
 
 @pytest.mark.nightly
-def test_a_number_that_no_finding_has_is_refused_in_a_sentence() -> None:
+def test_without_option_rejects_an_unknown_finding() -> None:
     run = simulation("--without", str(FINDINGS + 1))
     assert run.returncode == 1
     assert "there is no repair or care '29'" in run.stderr
