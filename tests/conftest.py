@@ -1,10 +1,9 @@
-"""An event loop for each test that is a coroutine, a network for each worker, and an end to all tests' time.
+"""Global pytest hooks: async tests, a network namespace per worker, and a time budget for the run.
 
-Workers that test at the same time have a network each, where there is root: a member that was killed leaves
-its ports until it is back, and a cluster of another worker could take them.
+When run as root, each xdist worker gets its own network namespace. Otherwise another worker's cluster could
+take the ports of a killed member before it restarts.
 
-`--seconds` is for machines that are slower than expected (`nightly.py`): what has not begun by then is
-skipped, and says so.
+`--seconds` protects `nightly.py` on slow hosts: tests that have not started by then are skipped.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ BEGAN_S = time.monotonic()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
-        "--seconds", type=float, default=math.inf, help="skip tests that have not begun after so long"
+        "--seconds", type=float, default=math.inf, help="skip tests not started after this many seconds"
     )
 
 
@@ -44,11 +43,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_configure() -> None:
-    # Without its bytecode a daemon takes twice as long to start, and so does each command.
+    # Without cached bytecode, daemons and CLI commands take twice as long to start.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    # Who is started in the background of a script ignores Ctrl-C, and so would all that is started here.
+    # A script's background job ignores SIGINT, and the tests' subprocesses would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    # Threads and processes that are begun later are in the network of who begins them.
+    # Threads and processes started later inherit this network namespace.
     if "PYTEST_XDIST_WORKER" in os.environ and ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0:
         with socket.socket() as any_socket:
             fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sh", b"lo", IFF_UP))

@@ -1,7 +1,7 @@
-"""The shape of the source is a claim, and it is tested like one.
+"""Checks the architecture rules of the source tree, mostly from its syntax trees.
 
-Imports point only downwards, what has to be deterministic touches no clock, PySyncObj stays behind one
-file, and functions and files stay short. Everything is read from the syntax trees; nothing is imported.
+Imports follow the layering, deterministic code uses no clock, only one file imports PySyncObj, and functions
+and files stay short.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ ENGINE = ROOT / "raftos" / "consensus" / "raft" / "engine.py"
 LONGEST_FUNCTION_LINES = 70
 LONGEST_FILE_LINES = 600
 
-# What each part may import, in the order data flows, from the user to the disk. A dotted name is a part
-# within a folder: it answers for itself, and others may import it if they may import the folder.
+# The parts that each part may import, from the user-facing layers down. A dotted name is a part inside a
+# package: it has its own rule, and may be imported by any part that may import the package.
 FOUNDATION = {
     "common.cold_record",
     "common.cron",
@@ -145,8 +145,7 @@ MAY_IMPORT = {
     "common.body_reader": set(),
 }  # fmt: skip
 
-# The files of a domain, in this order. All have a vocabulary and a `domain`; `spec` and `lifecycle` are of
-# tasks, for which four are not enough.
+# The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
     "blocks",
     "spec",
@@ -199,10 +198,10 @@ DOMAIN_USES = {
     "triggers": {"access", "services", "tasks"},
 }
 
-# Whoever is no member loads the words of the domains, and nothing that acts on them.
+# The modules of `raftos.state` that clients may load: type definitions, but no apply logic.
 LOADED_BY_CLIENTS = {"command", "compat", "domains", "features", "limits", "search_query", "tally"}
 
-# State is a function of the log. Each exception stands here with its reason.
+# The state must be a function of the log alone. STATE_EXCEPTIONS lists each exception and its reason.
 NOT_DETERMINISTIC = {
     "asyncio", "aiohttp", "datetime", "http", "psutil", "random", "secrets", "select", "socket",
     "subprocess", "tempfile", "time", "urllib",
@@ -214,7 +213,7 @@ STATE_EXCEPTIONS = {
     ("command.py", "os.urandom"): "a client or an edge mints a request id before the command enters the log",
 }
 
-# The replica decides; it neither waits nor touches the world. Its randomness is a generator handed to it.
+# The Raft core does no I/O and never blocks. Its random generator is passed in.
 PURE_CONSENSUS = sorted((ROOT / "raftos" / "consensus" / "raft").glob("*.py"))
 PURE_EXCEPTIONS = {"random.Random"}
 IMPURE = NOT_DETERMINISTIC | {"os", "threading", "concurrent", "pathlib", "sqlite3", "uvloop"}
@@ -257,7 +256,7 @@ def imports(file: Path) -> Iterator[tuple[int, str]]:
 
 
 def taken_names(file: Path) -> Iterator[tuple[int, str]]:
-    """What imports bring in, as precisely as they say: `from a import b` counts as `a.b` only."""
+    """Yield each imported name with its line; `from a import b` yields only `a.b`."""
     for node in nodes_of(file):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, name.name) for name in node.names)
@@ -266,7 +265,7 @@ def taken_names(file: Path) -> Iterator[tuple[int, str]]:
 
 
 def part_of(module: str) -> str | None:
-    """The part of raftos a module belongs to, the innermost one; None for a module from outside."""
+    """Return the innermost part in MAY_IMPORT that contains `module`; None if it is not raftos code."""
     names = module.split(".")
     if names[0] == "raftos_cli":
         return "cli"
@@ -297,7 +296,7 @@ def is_allowed(importer: str, module: str) -> bool:
 
 
 def test_imports_point_only_downwards() -> None:
-    """No part imports one above it, and siblings do not know each other."""
+    """No part imports a higher layer or an unlisted sibling."""
     wrong = [
         f"{short(file)}:{line} ({part_of_file(file)}) imports {module}"
         for file in source_files()
@@ -321,13 +320,12 @@ def test_imports_point_only_downwards() -> None:
         ("state", "sqlite3", True),
     ],
 )
-def test_the_import_rule_tells_up_from_down(importer: str, module: str, allowed: bool) -> None:
-    """The rule itself refuses and allows what the layout says."""
+def test_import_rule_allows_and_rejects_known_cases(importer: str, module: str, allowed: bool) -> None:
     assert is_allowed(importer, module) is allowed
 
 
 def test_no_import_cycles() -> None:
-    """Also none through imports for type checking or inside functions."""
+    """Imports for type checking and imports inside functions count too."""
     modules = {
         ".".join(file.relative_to(folder.parent).with_suffix("").parts): file
         for folder in SOURCES.values()
@@ -349,8 +347,8 @@ def test_domains_use_only_the_listed_domains() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_the_files_of_a_domain_stand_in_one_order() -> None:
-    """Each imports only from those above it, and whoever knows one folder knows the next."""
+def test_domain_modules_import_in_a_fixed_order() -> None:
+    """Each module imports only those before it in DOMAIN_FILES, so all domains share one layout."""
     wrong = []
     for file in sorted(DOMAINS.glob("*/*.py")):
         if file.name == "__init__.py":
@@ -367,8 +365,8 @@ def test_the_files_of_a_domain_stand_in_one_order() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_clients_load_vocabularies_only() -> None:
-    """No SQL, no apply function, no index: the SDK and the command line need none, and people would wait."""
+def test_clients_load_only_type_definitions() -> None:
+    """The SDK and CLI need no SQL or apply functions, and loading them would slow startup."""
     modules = [
         ".".join(file.relative_to(ROOT).with_suffix("").parts)
         for file in (ROOT / "raftos" / "client").rglob("*.py")
@@ -404,7 +402,7 @@ def test_clients_load_vocabularies_only() -> None:
 
 
 def test_every_file_belongs_to_a_part() -> None:
-    """A new package has to take its place in the layout before it is used."""
+    """A new package must be added to MAY_IMPORT."""
     known = {*MAY_IMPORT, "__main__", "__init__"}
     unknown = [
         short(file) for file in SOURCES["raftos"].rglob("*.py")
@@ -425,7 +423,6 @@ def length_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
 
 
 def test_functions_are_short() -> None:
-    """No function outgrows one screen."""
     long = [
         f"{short(file)}:{node.lineno} {node.name} has {length_lines(node)} lines"
         for file in all_files()
@@ -436,7 +433,7 @@ def test_functions_are_short() -> None:
 
 
 def test_files_are_short() -> None:
-    """A file that outgrows its welcome becomes a folder of the same names."""
+    """A file that exceeds the limit should be split into a package."""
     long = [
         f"{short(file)} has {lines} lines"
         for file in all_files()
@@ -463,7 +460,7 @@ def used_names(file: Path) -> Iterator[tuple[int, str]]:
 
 
 def test_state_reads_no_clock_no_randomness_no_environment_and_no_network() -> None:
-    """Two members that apply the same entries get the same state, whatever machine they run on."""
+    """Members that apply the same entries must reach the same state on any host."""
     wrong = []
     for file in sorted((ROOT / "raftos" / "state").rglob("*.py")):
         found = [(line, name) for line, name in imports(file) if name.split(".")[0] in NOT_DETERMINISTIC]
@@ -491,8 +488,8 @@ def test_a_request_id_is_the_only_randomness_in_state() -> None:
 
 
 @pytest.mark.parametrize("file", PURE_CONSENSUS, ids=lambda file: file.stem)
-def test_the_replica_neither_waits_nor_touches_the_world(file: Path) -> None:
-    """The code that decides consensus runs unchanged on the simulation's virtual time."""
+def test_raft_core_has_no_io_or_async_code(file: Path) -> None:
+    """The Raft core must run unchanged on the simulation's virtual time."""
     impure = [
         f"{line} {taken}"
         for line, taken in taken_names(file)
@@ -508,7 +505,7 @@ def test_the_replica_neither_waits_nor_touches_the_world(file: Path) -> None:
 
 
 def test_the_supervisor_needs_the_standard_library_alone() -> None:
-    """It runs beside every daemon and starts without what is installed; it shares only output and levels."""
+    """The supervisor starts without site-packages, and shares only `output` and `levels` with the daemon."""
     agent = ROOT / "raftos" / "agent"
     wrong = [
         f"{short(file)}:{line} imports {module}"
@@ -547,7 +544,7 @@ def test_nothing_imports_pickle() -> None:
 
 
 def declared(constant: str) -> set[str]:
-    """A tuple of names that engine.py declares, read without importing it."""
+    """Read a tuple of names from engine.py, without importing the module."""
     for node in tree_of(ENGINE).body:
         if isinstance(node, ast.Assign) and dotted(node.targets[0]) == constant:
             return set(ast.literal_eval(node.value))
@@ -562,8 +559,8 @@ def pysyncobj_source() -> str:
 
 
 @pytest.mark.parametrize("constant", ["PRIVATE_NAMES", "MODULE_NAMES"])
-def test_every_seam_the_engine_declares_exists(constant: str) -> None:
-    """An upgrade of PySyncObj that renames a seam fails here, not in production."""
+def test_declared_pysyncobj_internals_exist(constant: str) -> None:
+    """A PySyncObj upgrade that renames an internal fails here rather than in production."""
     source = pysyncobj_source()
     missing = [
         name
@@ -574,7 +571,7 @@ def test_every_seam_the_engine_declares_exists(constant: str) -> None:
 
 
 def test_the_engine_uses_no_private_name_it_does_not_declare() -> None:
-    """The list of seams is complete, and has no entry without a use."""
+    """PRIVATE_NAMES lists exactly the mangled names that the engine uses."""
     used = {
         node.attr
         for node in ast.walk(tree_of(ENGINE))

@@ -1,6 +1,6 @@
-"""Containers without a registry, a daemon or systemd: Debian's buildah and podman, with a store of their own.
+"""Builds and runs containers with Debian's buildah and podman, without a registry, daemon or systemd.
 
-The base image is made with `debootstrap`, which needs no registry, and kept between runs: it takes longest.
+The base image is built with `debootstrap`, and is cached between runs because that is the slowest step.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 
 
 class Engine:
-    """`folder` has all images, containers and volumes; `close` ends and deletes them."""
+    """A private podman store in `folder`. `close` deletes its containers, images and volumes."""
 
     def __init__(self, folder: Path, kept: Path) -> None:
         if os.geteuid() != 0:
@@ -71,28 +71,28 @@ class Engine:
         }
 
     def run(self, name: str, *arguments: str | Path) -> str:
-        """The standard output of a program that has to succeed."""
+        """Run a program and return its standard output. Fails the test if the program fails."""
         return output(self._programs[name], *arguments, environment=self._environment)
 
     def podman(self, *arguments: str | Path) -> str:
         return self.run("podman", *arguments)
 
     def succeeds(self, *arguments: str) -> bool:
-        """Whether podman does, without a word."""
+        """Run podman with its output captured, and return whether it succeeded."""
         command = (self._programs["podman"], *arguments)
         return (
             subprocess.run(command, env=self._environment, check=False, capture_output=True).returncode == 0
         )
 
     def wait(self, *arguments: str, limit_s: float = 60.0) -> None:
-        """Return once podman succeeds with these arguments."""
+        """Retry a podman command until it succeeds, for at most `limit_s`."""
         deadline = time.monotonic() + limit_s
         while not self.succeeds(*arguments):
             assert time.monotonic() < deadline, f"not within {limit_s:g} s: {arguments}"
             time.sleep(0.2)
 
     def build(self) -> None:
-        """Build the image as its first lines say, on a Debian of our own."""
+        """Build the raftos image from the Dockerfile, on a locally bootstrapped Debian base."""
         base = self._kept / "debian.tar"
         if not base.exists():
             debian = self.folder / "debian"
@@ -102,7 +102,7 @@ class Engine:
             )
             Path(f"{base}.part").rename(base)
         self.podman("import", "--quiet", base, "base")
-        # The certificates of this machine: there may be a proxy between it and the package index.
+        # Use the host's CA certificates, since the package index may be behind a TLS proxy.
         trust = self.folder / "pip"
         trust.mkdir()
         (trust / "ca.pem").write_bytes(CERTIFICATES.read_bytes())
@@ -112,7 +112,7 @@ class Engine:
         self.run("buildah", "build", *options, volume, "-f", DEPLOY / "Dockerfile", "-t", IMAGE, ROOT)
 
     def save(self, target: Path) -> None:
-        """Write the image to a file that Kubernetes takes, with one whose containers do nothing."""
+        """Export the raftos image and a pause image to an archive that containerd can import."""
         draft = self.run("buildah", "from", IMAGE).strip()
         nothing = ("--entrypoint", '["sleep", "infinity"]', "--cmd", "", "--user", "65535:65535")
         self.run("buildah", "config", *nothing, draft)

@@ -1,11 +1,11 @@
-"""Kubernetes itself on this machine, as root: its own programs, with namespaces for machines.
+"""Runs a real Kubernetes cluster on this host, as root, with namespaces as nodes.
 
     control     etcd, the API server, controllers, the scheduler, CoreDNS
     m1, m2, ... a kubelet, kube-proxy and containerd with runc; pods have addresses in 10.244.N.0/24
 
-They are on one switch (`tests/network/namespaces.py`), and nothing listens outside of it. Each machine has
-a process 1, and all else that runs there ends with it: that is pulling its plug. No registry is needed, as
-images are imported. Volumes are folders of the machine that a pod was first placed on.
+The nodes share one virtual switch (`tests/network/namespaces.py`), and nothing listens outside it. Each node
+has its own PID namespace, so killing its init process simulates a power failure. Images are imported rather
+than pulled. Volumes are directories on the node where a pod was first scheduled.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ CONTROL = "control"
 DOMAIN = "cluster.local"
 SERVICES = "10.96.0.0/16"
 VOLUMES = 12
-"""Of each machine; a volume is bound to one claim for ever."""
+"""Persistent volumes per node. A volume is never reused after it is bound to a claim."""
 STORAGE_CLASS = "local"
 
 CONTAINERD = """
@@ -51,8 +51,8 @@ COREFILE = """
     }}
 }}
 """
-# Process 1 of a machine. Folders that Kubernetes takes for its own are the machine's. Settings of the kernel
-# belong to the host, so a kubelet finds files in their place, which have what it wants.
+# The init script of a node. It mounts private copies of the directories that Kubernetes uses. Kernel settings
+# belong to the host, so files with the values that the kubelet expects are mounted over them.
 MACHINE = """
 set -eu
 mount --make-rprivate /
@@ -83,7 +83,7 @@ wait
 
 
 class Kubernetes:
-    """`with kubernetes(folder, images) as cluster:`, and then `cluster.kubectl("get", "nodes")`."""
+    """A local Kubernetes cluster. Create it with `kubernetes`, and use `run` for kubectl commands."""
 
     def __init__(
         self, folder: Path, images: Path, names: Sequence[str], switch: Switch, machines: Sequence[str]
@@ -98,7 +98,7 @@ class Kubernetes:
         self.kubeconfig = folder / "kubeconfig"
         self.address = switch.address(CONTROL)
 
-    # Its programs.
+    # Starting and stopping the components.
 
     def start(self) -> None:
         self._write_files()
@@ -157,7 +157,7 @@ class Kubernetes:
             self._processes[name] = subprocess.Popen((program(name), *arguments), stdout=log, stderr=log)
 
     def start_machine(self, name: str) -> None:
-        """Plug in a machine; one that was there before has its disk."""
+        """Start a node. A restarted node still has its disk."""
         folder, number = self.folder / name, self.machines.index(name) + 1
         for each in ("lib", "log"):
             (folder / each).mkdir(parents=True, exist_ok=True)
@@ -284,7 +284,7 @@ class Kubernetes:
                 }
 
     def pull_plug(self, name: str) -> None:
-        """End all that runs on a machine, at once."""
+        """Kill all processes of a node immediately, as in a power failure."""
         process = self._processes.pop(name)
         process.kill()
         process.wait()
@@ -300,16 +300,16 @@ class Kubernetes:
             for hierarchy in _hierarchies():
                 _remove_group(hierarchy / self._group(name))
 
-    # What a user of it does.
+    # Running commands against the cluster.
 
     @property
     def environment(self) -> dict[str, str]:
-        """That of a shell in which `kubectl` is this cluster's."""
+        """The environment in which `kubectl` uses this cluster."""
         programs = Path(program("kubectl")).parent
         return {**os.environ, "KUBECONFIG": str(self.kubeconfig), "PATH": f"{programs}:{os.environ['PATH']}"}
 
     def inside(self, *command: str | Path) -> list[str | Path]:
-        """A command that reaches the cluster."""
+        """Wrap a command so that it runs in the control node's network namespace."""
         return ["ip", "netns", "exec", self._switch.namespace(CONTROL), *command]
 
     def on_node(self, name: str) -> str:
@@ -317,7 +317,7 @@ class Kubernetes:
         return f"ip netns exec {self._switch.namespace(name)}"
 
     def run(self, script: str, folder: Path = Path(), *, stdin: str = "") -> str:
-        """The output of a shell's script, each command of which has to succeed."""
+        """Run a shell script on the control node and return its output. Every command must succeed."""
         done = self.tried(script, folder, stdin=stdin)
         assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
         return done.stdout
@@ -335,7 +335,7 @@ class Kubernetes:
         self.run("kubectl apply -f -", stdin=json.dumps(everything))
 
     def wait(self, script: str, limit_s: float = 120.0) -> None:
-        """Return once a script succeeds."""
+        """Retry a shell script until it succeeds, for at most `limit_s`."""
         deadline = time.monotonic() + limit_s
         while (done := self.tried(script)).returncode != 0:
             assert time.monotonic() < deadline, f"not within {limit_s:g} s: {script}\n{done.stderr}"
@@ -343,7 +343,7 @@ class Kubernetes:
 
 
 def _hierarchies() -> Iterator[Path]:
-    """Where each kind of control groups is mounted."""
+    """Yield the mount point of each cgroup hierarchy."""
     for line in Path("/proc/self/mounts").read_text().splitlines():
         _, where, kind, *_ = line.split()
         if kind in {"cgroup", "cgroup2"}:
@@ -351,7 +351,7 @@ def _hierarchies() -> Iterator[Path]:
 
 
 def _remove_group(group: Path) -> None:
-    """Groups are folders that hold no files one could delete, and go once nothing runs in them."""
+    """Remove a cgroup and its children with rmdir, retrying until their processes have exited."""
     for folder, _, _ in os.walk(group, topdown=False):
         deadline = time.monotonic() + 10
         while True:
@@ -368,7 +368,7 @@ def _remove_group(group: Path) -> None:
 
 @contextmanager
 def kubernetes(folder: Path, images: Path, names: Sequence[str], machines: int = 3) -> Iterator[Kubernetes]:
-    """A cluster whose machines are ready and have the image, under these names. Its files remain."""
+    """Start a cluster whose nodes are ready and have the image tagged as `names`. Leaves its files behind."""
     called = [f"m{number + 1}" for number in range(machines)]
     with ExitStack() as stack:
         switch = stack.enter_context(Switch([CONTROL, *called]))

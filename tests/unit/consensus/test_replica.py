@@ -1,4 +1,4 @@
-"""Three replicas in memory, their wire driven by hand: what one member does to the others."""
+"""Three in-memory replicas on a manually driven network: writes, durability, restarts and transfers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.simulation.storage import SimulatedStorage
 from tests.unit.consensus.wire import Frame, Wire, request
 
 
-def test_a_write_through_any_member_comes_back_and_reaches_all() -> None:
+def test_write_through_any_member_is_replicated_to_all() -> None:
     wire = Wire()
     wire.elect("a")
     tokens = {name: wire.propose(name, name) for name in wire.names}
@@ -29,7 +29,7 @@ def test_a_write_through_any_member_comes_back_and_reaches_all() -> None:
 
 
 def promised() -> tuple[Wire, object]:
-    """A write of leader "a" that "b" will acknowledge once it is on its disk, which is stuck; "c" is away."""
+    """Return a cluster and a write of leader a that waits for b's stalled disk, while c is isolated."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("c")
@@ -48,8 +48,8 @@ def test_a_follower_acknowledges_only_what_is_on_its_disk() -> None:
     assert wire.ended[write] == [request("x")]
 
 
-def test_a_promise_is_not_sent_over_a_later_link() -> None:
-    """Whoever it was made to has forgotten, or will ask again."""
+def test_held_acknowledgement_is_not_sent_on_a_new_link() -> None:
+    """The leader restarts probing on a new link, and will ask again."""
     wire, _ = promised()
     wire.unlink("a", "b")
     wire.link("a", "b")
@@ -60,7 +60,7 @@ def test_a_promise_is_not_sent_over_a_later_link() -> None:
 
 
 def test_a_leader_counts_itself_only_as_far_as_its_own_disk() -> None:
-    """Both followers having it would not help if the leader had promised it and forgot."""
+    """The write stays uncommitted until the leader has synced it, even if both followers have."""
     wire = Wire()
     wire.elect("a")
     wire.members["a"].disk_stuck = True
@@ -73,7 +73,7 @@ def test_a_leader_counts_itself_only_as_far_as_its_own_disk() -> None:
     assert wire.ended[write] == [request("x")]
 
 
-def test_a_member_hands_over_only_what_is_on_its_own_disk() -> None:
+def test_member_applies_only_locally_durable_entries() -> None:
     wire = Wire()
     wire.elect("a")
     wire.members["c"].disk_stuck = True
@@ -86,7 +86,7 @@ def test_a_member_hands_over_only_what_is_on_its_own_disk() -> None:
     assert wire.members["c"].requests == [request("x")]
 
 
-def test_a_leader_in_trouble_gives_way_and_follows() -> None:
+def test_unhealthy_leader_steps_down() -> None:
     wire = Wire()
     wire.elect("a")
     write = wire.propose("a", "x")
@@ -98,7 +98,7 @@ def test_a_leader_in_trouble_gives_way_and_follows() -> None:
     assert wire["a"].status().trouble == "disk full"
 
 
-def test_a_leader_whose_disk_hangs_gives_way_after_one_election_timeout() -> None:
+def test_leader_with_a_stalled_disk_steps_down_after_an_election_timeout() -> None:
     wire = Wire()
     wire.elect("a")
     wire.members["a"].disk_stuck = True
@@ -108,7 +108,7 @@ def test_a_leader_whose_disk_hangs_gives_way_after_one_election_timeout() -> Non
     assert wire.ended[write] == [request("x")]
 
 
-def test_a_cluster_of_one_stays_leader_in_trouble_and_refuses_in_time() -> None:
+def test_unhealthy_single_member_rejects_writes_until_it_recovers() -> None:
     wire = Wire(1)
     wire.until(lambda: bool(wire.leaders()))
     wire["a"].troubled(wire.now, "disk full")
@@ -134,8 +134,8 @@ def test_a_message_of_an_older_link_and_an_answer_of_a_stranger_are_dropped() ->
     assert core.term == term
 
 
-def test_an_append_of_an_earlier_term_is_answered_with_the_present_one() -> None:
-    """Its leader then gives way; a member of a higher term would else never be heard."""
+def test_append_from_an_older_term_gets_stale_term() -> None:
+    """The old leader then steps down. Otherwise it would never learn of the higher term."""
     wire = Wire()
     wire.elect("a")
     wire["b"].received(wire.now, "a", wire["b"].core.links["a"], Append(0, 1, 1, 0, []))
@@ -143,7 +143,7 @@ def test_an_append_of_an_earlier_term_is_answered_with_the_present_one() -> None
     assert [frame.message for frame in wire.waiting(StaleTerm)] == [StaleTerm(wire["b"].core.term)]
 
 
-def test_a_frame_that_arrives_twice_changes_nothing_the_second_time() -> None:
+def test_duplicated_messages_have_no_effect() -> None:
     wire = Wire()
     wire.elect("a")
     tokens = [wire.propose(name, name) for name in "abc"]
@@ -159,7 +159,7 @@ def test_a_frame_that_arrives_twice_changes_nothing_the_second_time() -> None:
     assert len({tuple(member.applied) for member in wire.members.values()}) == 1
 
 
-def test_a_member_that_missed_much_catches_up_and_conflicting_entries_go() -> None:
+def test_deposed_leader_catches_up_and_drops_conflicting_entries() -> None:
     wire = Wire(timings=Timings(append_bytes=400))
     wire.elect("a")
     wire.isolate("a")
@@ -176,8 +176,8 @@ def test_a_member_that_missed_much_catches_up_and_conflicting_entries_go() -> No
     assert len(wire.members["a"].requests) == 100
 
 
-def test_a_long_conflicting_tail_is_replaced_within_a_few_round_trips_for_each_entry() -> None:
-    """Leaders that never reach a majority leave a few entries each; going back goes one by one."""
+def test_long_conflicting_tail_is_replaced() -> None:
+    """Leaders that never reach a quorum leave an entry each, and probing steps back one entry at a time."""
     wire = Wire()
     wire.elect("a")
     member = wire.members["c"]
@@ -198,8 +198,8 @@ def test_a_long_conflicting_tail_is_replaced_within_a_few_round_trips_for_each_e
     assert set(wire.members["c"].requests) <= {request("x"), request("y")}
 
 
-def test_a_restart_in_every_place_loses_no_acknowledged_write() -> None:
-    """Before each frame in turn one member is restarted."""
+def test_restart_at_any_point_loses_no_acknowledged_write() -> None:
+    """Each member is restarted after each number of delivered messages."""
     for place in range(12):
         for name in "abc":
             wire = Wire()
@@ -218,8 +218,8 @@ def test_a_restart_in_every_place_loses_no_acknowledged_write() -> None:
             assert all(set(result) <= set(requests) for result in known if isinstance(result, list))
 
 
-def test_a_leader_that_resigned_is_not_asked_again_and_again() -> None:
-    """Its last heartbeat is young, but it said itself that it leads no more: another is elected at once."""
+def test_followers_stop_sending_requests_to_a_leader_that_stepped_down() -> None:
+    """The leader's last heartbeat is recent, but its rejection starts an election immediately."""
     wire = Wire()
     wire.elect("a")
     wire["a"].troubled(wire.now, "disk full")
@@ -234,7 +234,7 @@ def test_a_leader_that_resigned_is_not_asked_again_and_again() -> None:
     assert {write, read} <= set(wire.ended)
 
 
-def test_a_transfer_to_a_member_that_is_down_is_refused_at_once() -> None:
+def test_transfer_to_an_offline_member_is_rejected_immediately() -> None:
     wire = Wire()
     wire.elect("a")
     wire.crash("c")
@@ -242,8 +242,8 @@ def test_a_transfer_to_a_member_that_is_down_is_refused_at_once() -> None:
     assert isinstance(wire.ended[token], Conflict)
 
 
-def test_a_transfer_that_does_not_succeed_holds_writes_up_for_a_second_at_most() -> None:
-    """However long its caller would wait: all writes of the cluster wait with it."""
+def test_failed_transfer_pauses_writes_for_at_most_a_second() -> None:
+    """The caller's longer deadline does not apply, because all writes wait for the transfer."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("c")
@@ -267,8 +267,8 @@ def test_a_transfer_makes_the_target_lead_and_loses_no_write() -> None:
     assert [wire.ended[token] for token in during] == [[request("during")], [request("during too")]]
 
 
-def test_a_member_that_cannot_apply_is_handed_one_part_and_no_more() -> None:
-    """Its state's disk may be full for hours; the journal keeps what is committed meanwhile, not memory."""
+def test_stalled_state_machine_is_given_only_one_batch() -> None:
+    """The state's disk may be full for hours. The backlog must stay in the journal, not in memory."""
     wire = Wire()
     wire.elect("a")
     wire.members["b"].apply_stuck = True
@@ -283,7 +283,7 @@ def test_a_member_that_cannot_apply_is_handed_one_part_and_no_more() -> None:
 
 
 class CountingStorage(SimulatedStorage):
-    """Counts what is read back from the disk."""
+    """Simulated storage that counts the bytes read from it."""
 
     read_bytes = 0
 
@@ -292,8 +292,8 @@ class CountingStorage(SimulatedStorage):
         return super().read(name, offset, size)
 
 
-def test_a_follower_with_a_full_window_costs_the_leader_no_reading_with_every_write() -> None:
-    """One member a gigabyte behind must not slow down all the others' writes."""
+def test_follower_with_a_full_window_causes_no_disk_reads_on_the_leader() -> None:
+    """A follower that is far behind must not slow down the cluster's writes."""
     wire = Wire(timings=Timings(append_bytes=10_000), cache_bytes=5_000)
     storage = wire.members["a"].storage = CountingStorage()
     wire.restart("a")
@@ -321,7 +321,7 @@ def test_a_follower_with_a_full_window_costs_the_leader_no_reading_with_every_wr
     assert wire.members["c"].requests == wire.members["a"].requests
 
 
-def test_what_cannot_be_transferred_says_why() -> None:
+def test_invalid_transfers_get_specific_errors() -> None:
     wire = Wire()
     wire.elect("a")
     on_follower, to_stranger = wire.transfer("b", "c"), wire.transfer("a", "z")
@@ -333,7 +333,7 @@ def test_what_cannot_be_transferred_says_why() -> None:
     assert [wire.ended[first]] == wire.leaders() != ["a"]
 
 
-def test_a_status_says_what_a_member_believes() -> None:
+def test_status_reports_role_leader_indexes_and_quorum() -> None:
     wire = Wire()
     wire.elect("a")
     wire.propose("a", "x")
@@ -348,8 +348,8 @@ def test_a_status_says_what_a_member_believes() -> None:
     assert not wire["b"].status().has_quorum
 
 
-def test_a_member_whose_disk_is_full_for_long_does_not_gather_promises_it_cannot_keep() -> None:
-    """Reads go on through the others, thousands of rounds a second, for as long as nobody makes space."""
+def test_stalled_disk_does_not_accumulate_held_messages() -> None:
+    """Reads continue through the other members, at thousands of confirmation rounds per second."""
     wire = Wire()
     wire.elect("a")
     wire.members["c"].disk_stuck = True
@@ -369,7 +369,7 @@ def test_a_member_whose_disk_is_full_for_long_does_not_gather_promises_it_cannot
     assert read in wire.ended
 
 
-def test_a_sync_keeps_the_promises_of_what_it_has_written_and_not_of_what_came_meanwhile() -> None:
+def test_sync_releases_only_acknowledgements_of_the_entries_it_wrote() -> None:
     wire, _ = promised()
     under_way, written = wire.members["b"].begin_write(), wire.members["b"].journal.last_index
     wire.propose("a", "y")
@@ -381,7 +381,7 @@ def test_a_sync_keeps_the_promises_of_what_it_has_written_and_not_of_what_came_m
     assert wire["a"].replication.matched("b") == written + 1
 
 
-def test_the_end_of_an_older_link_is_not_that_of_the_present_one() -> None:
+def test_closing_an_old_link_does_not_close_the_current_one() -> None:
     wire = Wire()
     wire.elect("a")
     b = wire["b"]
@@ -389,8 +389,8 @@ def test_the_end_of_an_older_link_is_not_that_of_the_present_one() -> None:
     assert "a" in b.core.links
 
 
-def test_what_was_asked_over_a_link_is_asked_again_when_another_takes_its_place() -> None:
-    """Also where the leader is heard over the new one at once, so that it never seems to be gone."""
+def test_requests_are_resent_when_a_link_is_replaced() -> None:
+    """The leader's heartbeat arrives immediately on the new link, so the leader never appears lost."""
     wire = Wire()
     wire.elect("a")
     write, read = wire.propose("b", "x"), wire.read("b")
@@ -407,7 +407,7 @@ def test_what_was_asked_over_a_link_is_asked_again_when_another_takes_its_place(
     assert isinstance(wire.ended[read], int)
 
 
-def test_an_acknowledgement_of_a_later_term_deposes_a_leader() -> None:
+def test_acknowledgement_from_a_later_term_deposes_the_leader() -> None:
     wire = Wire()
     wire.elect("a")
     a = wire["a"]
@@ -417,8 +417,8 @@ def test_an_acknowledgement_of_a_later_term_deposes_a_leader() -> None:
     assert a.core.term == later.term
 
 
-def test_leadership_is_handed_over_once_the_target_has_everything_and_nothing_is_proposed_meanwhile() -> None:
-    """Who lacks something would get no votes, and who is sent more and more would never have it all."""
+def test_transfer_pauses_proposals_until_the_target_catches_up() -> None:
+    """A lagging target would get no votes, and new entries could keep it from catching up."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("b")
@@ -436,8 +436,8 @@ def test_leadership_is_handed_over_once_the_target_has_everything_and_nothing_is
     assert wire.ended[write] == [request("y")]
 
 
-def test_leadership_goes_to_the_voter_that_has_most() -> None:
-    """Nothing is proposed until another has caught up."""
+def test_transfer_defaults_to_the_most_up_to_date_voter() -> None:
+    """Writes are paused until the target has caught up."""
     wire = Wire()
     wire.elect("a")
     wire.isolate("c")
@@ -448,7 +448,7 @@ def test_leadership_goes_to_the_voter_that_has_most() -> None:
     assert wire.ended[done] == "b"
 
 
-def test_a_deposed_leader_that_knows_no_successor_at_the_deadline_says_that_it_does_not_know() -> None:
+def test_transfer_without_a_known_successor_ends_with_outcome_unknown() -> None:
     wire = Wire()
     wire.elect("a")
     wire.isolate("a")

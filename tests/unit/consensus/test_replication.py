@@ -1,4 +1,4 @@
-"""What a leader sends: entries as they fit, heartbeats to those who take no more, and the news of commits."""
+"""What the leader sends: entries within the window, heartbeats, and the commit index."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.unit.consensus.wire import Wire
 
 
 def elected() -> Wire:
-    """A leads, and everybody knows all there is."""
+    """Return a cluster led by a in which all members are up to date."""
     wire = Wire()
     wire.elect("a")
     wire.delivered.clear()
@@ -17,18 +17,18 @@ def elected() -> Wire:
 
 
 def appends_to(wire: Wire, name: str) -> list[Append]:
-    """Those not delivered yet."""
+    """Return the undelivered appends addressed to member `name`."""
     return [frame.message for frame in wire.waiting(Append) if frame.receiver == name]  # type: ignore[misc]
 
 
 def watch(wire: Wire, name: str, *, watching: bool = True) -> None:
-    """Somebody at `name` waits for news; the leader hears of it with the next heartbeat's answer."""
+    """Set whether member `name` has watchers, and wait until a heartbeat response tells the leader."""
     wire[name].watching = watching
     wire.pass_time(0.15)
 
 
 def commit(wire: Wire, text: str = "x") -> None:
-    """Write through A, until the acknowledgements are with it, and no further."""
+    """Commit a write on leader a, without delivering the new commit index to the followers."""
     write = wire.propose("a", text)
     wire.deliver(lambda frame: isinstance(frame.message, Append) and bool(frame.message.entries))
     wire.deliver(lambda frame: isinstance(frame.message, Acknowledged))
@@ -39,8 +39,8 @@ def knows(wire: Wire, name: str) -> bool:
     return wire.members[name].applied_index == wire.members["a"].applied_index
 
 
-def test_news_of_a_commit_waits_for_the_next_entry() -> None:
-    """In a stream of lone writes it costs no message of its own."""
+def test_commit_index_is_piggybacked_on_the_next_entry() -> None:
+    """With sequential writes, announcing a commit needs no message of its own."""
     wire = elected()
     commit(wire)
     assert appends_to(wire, "b") == []
@@ -52,7 +52,7 @@ def test_news_of_a_commit_waits_for_the_next_entry() -> None:
     assert wire.members["b"].requests == wire.members["a"].requests[:1]
 
 
-def test_news_of_a_commit_goes_alone_after_a_while() -> None:
+def test_commit_index_is_sent_alone_after_a_delay() -> None:
     wire = elected()
     commit(wire)
     wire.now += 2 * NOTICE_S
@@ -63,8 +63,8 @@ def test_news_of_a_commit_goes_alone_after_a_while() -> None:
     assert knows(wire, "b")
 
 
-def test_news_of_a_commit_goes_along_with_whatever_is_sent_to_a_follower() -> None:
-    """The question of a read does not let the follower wait for what it is to see."""
+def test_commit_index_accompanies_any_message_to_a_follower() -> None:
+    """A follower that is sent a response does not have to wait for the commit index."""
     wire = elected()
     write = wire.propose("b", "x")
     wire.deliver()
@@ -73,7 +73,7 @@ def test_news_of_a_commit_goes_along_with_whatever_is_sent_to_a_follower() -> No
     assert not knows(wire, "c")
 
 
-def test_news_of_a_commit_goes_at_once_to_a_follower_with_watchers_and_to_no_other() -> None:
+def test_commit_index_is_sent_immediately_only_to_followers_with_watchers() -> None:
     wire = elected()
     watch(wire, "b")
     commit(wire)
@@ -84,7 +84,7 @@ def test_news_of_a_commit_goes_at_once_to_a_follower_with_watchers_and_to_no_oth
     assert not knows(wire, "c")
 
 
-def test_a_follower_whose_watchers_have_gone_waits_again() -> None:
+def test_commit_index_is_delayed_again_once_watchers_are_gone() -> None:
     wire = elected()
     watch(wire, "b")
     watch(wire, "b", watching=False)
@@ -92,8 +92,8 @@ def test_a_follower_whose_watchers_have_gone_waits_again() -> None:
     assert appends_to(wire, "b") == []
 
 
-def test_the_next_leader_learns_of_watchers_by_itself() -> None:
-    """It is said with every acknowledgement, so a change of leaders needs no word of its own."""
+def test_new_leader_learns_of_watchers_from_acknowledgements() -> None:
+    """Every acknowledgement carries the flag, so a leader change needs no extra message."""
     wire = elected()
     watch(wire, "b")
     wire.crash("a")
@@ -103,7 +103,7 @@ def test_the_next_leader_learns_of_watchers_by_itself() -> None:
     assert wire.members["b"].applied_index == wire.members["c"].applied_index
 
 
-def test_watching_ends_with_the_link_and_begins_again_with_the_next() -> None:
+def test_watching_flag_is_reset_with_the_link() -> None:
     wire = elected()
     watch(wire, "b")
     wire.unlink("a", "b")
@@ -118,7 +118,7 @@ def test_watching_ends_with_the_link_and_begins_again_with_the_next() -> None:
 
 
 def far_behind() -> Wire:
-    """B acknowledges nothing, and its window is full of entries."""
+    """Return a cluster in which b's acknowledgements are blocked and its window is full."""
     wire = Wire(timings=Timings(append_bytes=1_000))
     wire.elect("a")
     wire.cut.add(("b", "a"))
@@ -137,8 +137,8 @@ def sent_to_b(wire: Wire) -> list[Append]:
     ]
 
 
-def test_a_follower_with_a_full_window_hears_a_heartbeat_on_common_ground() -> None:
-    """Common is what it acknowledged; the commit index is not told further than that."""
+def test_follower_with_a_full_window_gets_heartbeats_at_its_match_index() -> None:
+    """The heartbeat's commit index does not exceed the match index either."""
     wire = far_behind()
     matched = wire["a"].replication.matched("b")
     for _ in range(4):
@@ -151,7 +151,7 @@ def test_a_follower_with_a_full_window_hears_a_heartbeat_on_common_ground() -> N
         assert heartbeat.commit_index <= matched
 
 
-def test_a_follower_with_room_again_is_sent_on_from_the_first_entry_it_was_not_sent() -> None:
+def test_replication_resumes_at_the_first_unsent_entry() -> None:
     wire = far_behind()
     end = wire["a"].replication.matched("c")
     wire.heal()
@@ -161,16 +161,16 @@ def test_a_follower_with_room_again_is_sent_on_from_the_first_entry_it_was_not_s
     assert wire["a"].replication.matched("b") == end
 
 
-def test_followers_that_lack_the_same_are_sent_the_same_append() -> None:
-    """It is built, and encoded, once."""
+def test_followers_at_the_same_index_share_one_append() -> None:
+    """The append is built and encoded only once."""
     wire = elected()
     wire.propose("a", "x")
     first, second = appends_to(wire, "b") + appends_to(wire, "c")
     assert first is second
 
 
-def test_the_last_acknowledgement_of_an_entry_asks_for_no_step() -> None:
-    """The first one committed it; a third of a leader's turns for a lone write would conclude nothing."""
+def test_redundant_acknowledgement_needs_no_step() -> None:
+    """The first acknowledgement committed the entry, so a step for the second would be wasted."""
     wire = elected()
     wire.propose("a", "x")
     wire.deliver(lambda frame: isinstance(frame.message, Append))
@@ -181,8 +181,8 @@ def test_the_last_acknowledgement_of_an_entry_asks_for_no_step() -> None:
     assert due == [True, False]
 
 
-def test_of_the_acknowledgements_that_wait_for_the_leaders_disk_the_furthest_counts() -> None:
-    """The answer to a heartbeat on common ground comes after the answer to an entry, and says less."""
+def test_highest_deferred_acknowledgement_counts() -> None:
+    """A heartbeat's response arrives after an entry's, and acknowledges a lower index."""
     wire = Wire(timings=Timings(append_bytes=1_000))
     wire.elect("a")
     wire.isolate("c")
@@ -199,8 +199,8 @@ def test_of_the_acknowledgements_that_wait_for_the_leaders_disk_the_furthest_cou
     assert write in wire.ended
 
 
-def test_a_full_window_does_not_outlive_its_link() -> None:
-    """The answers it waits for are lost with the link: waiting on, the follower would never be sent more."""
+def test_new_link_resets_a_full_window() -> None:
+    """The responses are lost with the old link, so the follower would never be sent more entries."""
     wire = far_behind()
     wire.unlink("a", "b")
     wire.heal()
@@ -209,7 +209,7 @@ def test_a_full_window_does_not_outlive_its_link() -> None:
     assert wire["a"].replication.matched("b") == wire["a"].core.journal.last_index
 
 
-def test_a_follower_that_had_no_room_for_the_news_hears_it_as_soon_as_it_answers() -> None:
+def test_follower_with_a_full_window_gets_the_commit_index_once_it_responds() -> None:
     wire = Wire(timings=Timings(append_bytes=1_000))
     wire.elect("a")
     wire.cut.add(("b", "a"))
@@ -224,15 +224,15 @@ def test_a_follower_that_had_no_room_for_the_news_hears_it_as_soon_as_it_answers
     assert knows(wire, "b")
 
 
-def test_an_answer_that_makes_room_for_more_asks_for_a_step() -> None:
-    """Nothing else would: the next look may be half a heartbeat away."""
+def test_acknowledgement_that_frees_the_window_needs_a_step() -> None:
+    """Otherwise the leader would wait for the next tick, up to half a heartbeat away."""
     wire = far_behind()
     answer = next(frame for frame in wire.waiting(Acknowledged) if frame.sender == "b")
     assert wire["a"].received(wire.now, "b", answer.generation, answer.message)
 
 
 def sync(wire: Wire, name: str) -> bool:
-    """End a write of a stuck disk; whether that asks for a step."""
+    """Complete one write on a stalled disk, and return whether the replica then needs a step."""
     member = wire.members[name]
     write = member.begin_write()
     member.journal.writer.write(write)
@@ -240,7 +240,7 @@ def sync(wire: Wire, name: str) -> bool:
     return member.replica.synced(wire.now)
 
 
-def test_a_sync_asks_for_a_step_where_answers_waited_for_it() -> None:
+def test_leader_sync_needs_a_step_if_acknowledgements_were_deferred() -> None:
     wire = elected()
     wire.members["a"].disk_stuck = True
     wire.propose("a", "x")
@@ -248,7 +248,7 @@ def test_a_sync_asks_for_a_step_where_answers_waited_for_it() -> None:
     assert sync(wire, "a")
 
 
-def test_a_sync_asks_for_a_step_where_a_committed_entry_waited_for_it_and_nowhere_else() -> None:
+def test_follower_sync_needs_a_step_only_if_a_committed_entry_waited() -> None:
     wire = elected()
     wire.members["b"].disk_stuck = True
     wire.propose("a", "x")
@@ -263,8 +263,8 @@ def test_a_sync_asks_for_a_step_where_a_committed_entry_waited_for_it_and_nowher
     assert sync(wire, "b")
 
 
-def test_the_sync_of_a_lone_voter_asks_for_a_step() -> None:
-    """It alone agrees on what it has written, and nobody's answer will come."""
+def test_sole_voters_sync_needs_a_step() -> None:
+    """The sync alone commits the entry, and no response will trigger a step."""
     wire = Wire(1)
     wire.until(lambda: bool(wire.leaders()))
     wire.members["a"].disk_stuck = True

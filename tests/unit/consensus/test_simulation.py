@@ -1,4 +1,4 @@
-"""The simulation itself: quiet where nothing is wrong, loud where a rule is missing, and always the same."""
+"""Tests of the simulation: it is deterministic, passes normally, and fails if a safeguard is disabled."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.simulation.world import World
 ROOT = Path(__file__).parents[3]
 pytestmark = pytest.mark.timeout(200)
 
-FOUND_AS_IT_GOES = {
+FOUND_DURING_RUN = {
     "whole_revisions": "has missed",
     "one_step_handover": "has missed",
     "notices_dropped": "has missed",
@@ -42,12 +42,12 @@ FOUND_AS_IT_GOES = {
     "syncs_snapshots": "cannot start: (the log begins after entry .* no snapshot covers the gap"
     "|the state cannot be restored: the snapshot is damaged)",
 }
-"""For each care of the simulation what is said when it is missing."""
+"""For each safeguard, a pattern for the violation reported during a run with it disabled."""
 
 FIRST_SEED = {"keeps_time": 20, "loads_snapshots": 10}
-"""Where not to begin with the first one, which does not meet what it takes."""
+"""The first seed to try, for safeguards whose failure the lowest seeds do not trigger."""
 
-FOUND_IN_THE_END = {
+FOUND_AFTER_RUN = {
     "proposes_due": "doing all that was due did not happen",
     "same_request_id": "posted twice|doubled",
     "expects_absence": "was taken by .* although .* holds it",
@@ -56,11 +56,11 @@ FOUND_IN_THE_END = {
     "keeps_the_newest": "should have ended as",
     "tables_alike": "keeps other rows in",
 }
-"""The same, for what is noticed when a seed is looked back on."""
+"""For each safeguard, a pattern for the violation reported by the final checks with it disabled."""
 
 
 def simulation(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[str]:
-    """Sets of nodes iterate in string-hash order (finding 28), so a run needs a process of its own."""
+    """Run the simulation in a subprocess, since node sets iterate in hash order (PySyncObj finding 28)."""
     return subprocess.run(
         [sys.executable, "-m", "tests.simulation", *arguments],
         cwd=ROOT,
@@ -74,7 +74,7 @@ def simulation(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedPro
 
 @pytest.mark.nightly
 def test_a_handful_of_seeds_shows_no_violation() -> None:
-    """Three members, and five; and the faults are counted."""
+    """Runs with three and with five members, and checks that the faults are counted."""
     for members in ("3", "5"):
         run = simulation("--start", "8", "--seeds", "2", "--members", members)
         assert run.returncode == 0, run.stdout
@@ -84,7 +84,7 @@ def test_a_handful_of_seeds_shows_no_violation() -> None:
 
 @pytest.mark.nightly
 def test_a_seed_has_one_trace_whoever_runs_it_and_how() -> None:
-    """However many processes run it, and whatever order strings are hashed to where it is asked for."""
+    """The trace depends neither on the number of processes nor on the caller's PYTHONHASHSEED."""
     runs = [
         simulation("--seeds", "3", "--jobs", jobs, hash_seed=hash_seed).stdout
         for jobs, hash_seed in (("1", "0"), ("2", "0"), ("1", "7"))
@@ -95,8 +95,8 @@ def test_a_seed_has_one_trace_whoever_runs_it_and_how() -> None:
 
 
 @pytest.mark.nightly
-def test_fresh_seeds_are_printed_and_can_be_run_again() -> None:
-    """The trace of a seed that nobody chose is the trace of that seed."""
+def test_random_seeds_are_printed_and_reproducible() -> None:
+    """Rerunning a printed random seed produces the same trace."""
     fresh = simulation("--fresh", "--seeds", "1")
     assert fresh.returncode == 0, fresh.stdout
     seed = re.search(r"fresh seeds: (\d+)", fresh.stdout)
@@ -105,7 +105,7 @@ def test_fresh_seeds_are_printed_and_can_be_run_again() -> None:
 
 
 @pytest.mark.nightly
-def test_a_violation_comes_with_the_command_that_shows_it_again() -> None:
+def test_violation_prints_a_command_that_reproduces_it() -> None:
     run = simulation("--seeds", "4", "--members", "3", "--without", "tells_alike")
     again = re.search(r"the same again: (.+)", run.stdout)
     assert again, run.stdout
@@ -117,13 +117,13 @@ def test_a_violation_comes_with_the_command_that_shows_it_again() -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("known", NAMED_SEEDS, ids=lambda known: known.name)
-def test_a_seed_that_found_something_finds_nothing_more(known: NamedSeed) -> None:
+def test_regression_seed_shows_no_violation(known: NamedSeed) -> None:
     run = simulation("--seed", str(known.seed), "--members", str(known.members))
     assert run.returncode == 0, run.stdout
 
 
 def test_seeds_differ_in_the_faults_that_they_use() -> None:
-    """Some have one kind, some all; each kind occurs; and a seed always has the same."""
+    """Plans range from one kind of fault to all kinds, and each seed always gets the same plan."""
     plans = [drawn(seed) for seed in range(300)]
     assert {len(plan.weights) for plan in plans} >= {1, len(USUAL_WEIGHTS)}
     assert {name for plan in plans for name in plan.weights} == USUAL_WEIGHTS.keys()
@@ -131,8 +131,8 @@ def test_seeds_differ_in_the_faults_that_they_use() -> None:
     assert plans == [drawn(seed) for seed in range(300)]
 
 
-def test_a_fault_that_finds_nothing_to_strike_does_not_count(tmp_path: Path) -> None:
-    """Where all members are down, only wall clocks can still do harm."""
+def test_fault_without_a_target_is_not_counted(tmp_path: Path) -> None:
+    """With all members down, only a wall clock fault can be injected."""
     world = World(1, tmp_path)
     try:
         for name in world.names:
@@ -148,8 +148,8 @@ def test_a_fault_that_finds_nothing_to_strike_does_not_count(tmp_path: Path) -> 
     assert struck == {"wall clock"}
 
 
-def test_a_snapshot_counts_as_spoilt_if_a_piece_of_it_was(tmp_path: Path) -> None:
-    """Not for as long as nothing travels."""
+def test_snapshot_corruption_counts_only_if_a_piece_was_corrupted(tmp_path: Path) -> None:
+    """The fault is not counted while no snapshot data is being sent."""
     world = World(1, tmp_path)
     try:
         strike = DiskFaults(world).all()["spoilt snapshot"]
@@ -163,8 +163,8 @@ def test_a_snapshot_counts_as_spoilt_if_a_piece_of_it_was(tmp_path: Path) -> Non
 
 
 @pytest.mark.nightly
-def test_each_directed_schedule_is_quiet_with_all_rules_and_finds_that_its_own_is_missing() -> None:
-    """And says what the rule or care that is missing prevents."""
+def test_directed_schedules_fail_only_without_their_rule() -> None:
+    """Each schedule also reports the failure that its rule or safeguard prevents."""
     run = simulation("--schedules")
     assert run.returncode == 0, run.stdout + run.stderr
     assert run.stdout.count("right  ") == len(SCHEDULES)
@@ -177,16 +177,16 @@ def test_every_rule_is_shown_to_be_needed() -> None:
 @pytest.mark.nightly
 @pytest.mark.parametrize(
     ("name", "said"),
-    [*FOUND_AS_IT_GOES.items(), *FOUND_IN_THE_END.items()],
+    [*FOUND_DURING_RUN.items(), *FOUND_AFTER_RUN.items()],
 )
-def test_a_care_that_is_missing_is_found_by_its_own_check(name: str, said: str) -> None:
-    """Events, chat and locks: each check is shown to be able to fail."""
+def test_disabled_safeguard_is_detected_by_its_check(name: str, said: str) -> None:
+    """Shows that each check of events, chat and locks is able to fail."""
     run = simulation("--start", str(FIRST_SEED.get(name, 0)), "--seeds", "24", "--without", name)
     assert run.returncode == 1, run.stdout + run.stderr
     assert re.search(said, run.stdout), run.stdout
 
 
-def test_every_care_is_shown_to_be_needed() -> None:
+def test_every_safeguard_is_shown_to_be_needed() -> None:
     directed = {schedule.about for schedule in SCHEDULES.values()} - {rule.name for rule in fields(Rules)}
-    found = directed | FOUND_AS_IT_GOES.keys() | FOUND_IN_THE_END.keys()
+    found = directed | FOUND_DURING_RUN.keys() | FOUND_AFTER_RUN.keys()
     assert {care.name for care in fields(Care)} == found

@@ -1,4 +1,4 @@
-"""Snapshot files: what was written comes back, and nothing else is ever taken for it."""
+"""The snapshot file format: valid files round-trip, and any corruption is detected."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftos.consensus.snapshots import (
     NewerSnapshot,
     SnapshotFailed,
     Summary,
-    format,  # noqa: A004 - the module is named for what it is
+    format,  # noqa: A004 - the module's name shadows a builtin
     pieces_of,
     read_header,
     verify,
@@ -56,7 +56,7 @@ RAW = Random(1).randbytes(130)
 
 
 class Dribble:
-    """A source that gives one to three bytes at a time, as sockets may."""
+    """A source that returns one to three bytes per read, as a socket may."""
 
     def __init__(self, content: bytes) -> None:
         self._file = io.BytesIO(content)
@@ -66,8 +66,8 @@ class Dribble:
         return self._file.read(min(size, self._random.randint(1, 3)))
 
 
-def test_what_was_written_comes_back(tmp_path: Path) -> None:
-    """Header, content and sizes, from a path, a stream and one that dribbles."""
+def test_snapshot_round_trips(tmp_path: Path) -> None:
+    """Reads from a path, a stream and a stream with short reads."""
     file = written(RAW)
     (tmp_path / "file").write_bytes(file)
     assert read_header(tmp_path / "file") == read_header(io.BytesIO(file)) == header_of(len(RAW))
@@ -82,7 +82,7 @@ def test_what_was_written_comes_back(tmp_path: Path) -> None:
 @given(st.lists(st.integers(0, 3_000_000), min_size=1, max_size=4).filter(any))
 @settings(max_examples=20, deadline=None)
 def test_pieces_may_have_any_size(sizes: list[int]) -> None:
-    """However the bytes are cut when they come, the file is the same, in chunks of 1 MiB."""
+    """However the input is split, the file is the same, with chunks of 1 MiB."""
     raw = Random(sum(sizes)).randbytes(9_000) * (sum(sizes) // 9_000 + 1)
     raw = raw[: sum(sizes)]
     ends = [sum(sizes[:at]) for at in range(len(sizes) + 1)]
@@ -94,8 +94,8 @@ def test_pieces_may_have_any_size(sizes: list[int]) -> None:
 
 
 @pytest.mark.usefixtures("small_chunks")
-def test_every_flipped_bit_is_found() -> None:
-    """In a file of four chunks, wherever it is; and it is refused by our own error."""
+def test_every_flipped_bit_is_detected() -> None:
+    """Every bit of a file with four chunks is flipped, and CorruptSnapshot is raised each time."""
     file = written(RAW)
     assert verify(io.BytesIO(file)).chunks == 4
     for bit in range(8 * len(file)):
@@ -106,8 +106,7 @@ def test_every_flipped_bit_is_found() -> None:
 
 
 @pytest.mark.usefixtures("small_chunks")
-def test_every_shortening_is_found() -> None:
-    """Cut at any byte, and also what goes on behind the trailer."""
+def test_truncation_and_trailing_data_are_detected() -> None:
     file = written(RAW)
     for size in range(len(file)):
         with pytest.raises(CorruptSnapshot, match="is truncated"):
@@ -117,7 +116,7 @@ def test_every_shortening_is_found() -> None:
 
 
 def parts_of(file: bytes) -> list[bytes]:
-    """The start of a file, then each record."""
+    """Split a snapshot file into its header and its records."""
     (length,) = struct.unpack_from("<I", file, 16)
     ends = [0, 24 + length]
     while ends[-1] < len(file):
@@ -141,8 +140,8 @@ REARRANGED: dict[str, Callable[[list[bytes], list[bytes]], Sequence[bytes]]] = {
 
 @pytest.mark.usefixtures("small_chunks")
 @pytest.mark.parametrize("how", REARRANGED)
-def test_whole_chunks_in_wrong_places_are_found(how: str) -> None:
-    """Each of them is in order by itself."""
+def test_misplaced_records_are_detected(how: str) -> None:
+    """Each record is valid on its own."""
     own, other = parts_of(written(RAW)), parts_of(written(RAW[::-1], index=8))
     assert len(own) == 6
     with pytest.raises(CorruptSnapshot):
@@ -150,7 +149,7 @@ def test_whole_chunks_in_wrong_places_are_found(how: str) -> None:
 
 
 def forged(kind: int, raw_bytes: int, packed: bytes) -> bytes:
-    """A file whose first record has right checksums, but is no honest chunk."""
+    """Build a file whose first record has valid checksums but the given, invalid contents."""
     start, seed = format._start(header_of(len(RAW)))
     return start + format._record(kind, 0, raw_bytes, packed, seed)
 
@@ -170,15 +169,15 @@ FORGED = {
 
 
 @pytest.mark.parametrize("what", FORGED)
-def test_a_record_that_lies_with_right_checksums_is_refused(what: str) -> None:
-    """A peer's bytes are never trusted for their checksums alone."""
+def test_invalid_record_with_valid_checksums_is_rejected(what: str) -> None:
+    """Valid checksums do not make a peer's data trustworthy."""
     kind, raw_bytes, packed, sentence = FORGED[what]
     with pytest.raises(CorruptSnapshot, match=sentence):
         verify(io.BytesIO(forged(kind, raw_bytes, packed)))
 
 
-def test_a_digest_is_compared() -> None:
-    """It is the last that stands between a wrong content and us, should a chunk be forged."""
+def test_digest_is_verified() -> None:
+    """The digest is the last defence against a forged chunk."""
     start, seed = format._start(header_of(len(RAW)))
     chunk = format._record(format.CHUNK, 0, 130, lz4.frame.compress(RAW[::-1]), seed)
     [*_, trailer] = parts_of(written(RAW))
@@ -187,8 +186,8 @@ def test_a_digest_is_compared() -> None:
 
 
 @pytest.mark.parametrize("header", [b"\xc1", b"\x93\x01\x02\x03", msgspec.msgpack.encode(header_of(0))])
-def test_a_header_that_is_none_is_refused(header: bytes) -> None:
-    """With right checksums even."""
+def test_invalid_header_is_rejected(header: bytes) -> None:
+    """The header's checksum is valid."""
     preamble = written(RAW)[:16]
     head = struct.pack("<I", len(header)) + header
     head += struct.pack("<I", crc32(head, crc32(preamble[:12])))
@@ -196,8 +195,7 @@ def test_a_header_that_is_none_is_refused(header: bytes) -> None:
         read_header(io.BytesIO(preamble + head))
 
 
-def test_a_header_may_have_more_fields_in_the_next_version() -> None:
-    """This version passes over them."""
+def test_unknown_trailing_header_fields_are_ignored() -> None:
     preamble = written(RAW)[:16]
     fields = [*msgspec.structs.astuple(header_of(130)), "new"]
     payload = msgspec.msgpack.encode(fields)
@@ -206,29 +204,27 @@ def test_a_header_may_have_more_fields_in_the_next_version() -> None:
     assert read_header(io.BytesIO(preamble + head)) == header_of(130)
 
 
-def test_a_newer_format_is_named() -> None:
-    """Nothing behind the preamble is read."""
+def test_newer_format_is_reported() -> None:
+    """Nothing after the preamble is read."""
     preamble = b"raftossn" + struct.pack("<I", 2)
     with pytest.raises(NewerSnapshot, match="has format 2, this version supports 1"):
         read_header(io.BytesIO(preamble + struct.pack("<I", crc32(preamble))))
 
 
 @pytest.mark.parametrize("content", [b"", b"SQLite format 3\0" * 9])
-def test_another_file_is_no_snapshot(content: bytes) -> None:
-    """An empty one, or a database."""
+def test_empty_file_or_database_is_rejected(content: bytes) -> None:
     with pytest.raises(CorruptSnapshot):
         read_header(io.BytesIO(content))
 
 
-def test_a_path_that_cannot_be_read_is_a_sentence(tmp_path: Path) -> None:
-    """No traceback for a wrong name."""
+def test_unreadable_path_raises_snapshot_failed(tmp_path: Path) -> None:
     with pytest.raises(SnapshotFailed, match=r"cannot read .*missing: No such file"):
         read_header(tmp_path / "missing")
 
 
 @pytest.mark.parametrize("raw_bytes", [129, 131])
-def test_a_state_of_another_size_than_announced_is_refused(raw_bytes: int) -> None:
-    """The header cannot be mended once it is written."""
+def test_state_of_another_size_than_declared_is_rejected(raw_bytes: int) -> None:
+    """The header cannot be corrected once it is written."""
     with pytest.raises(SnapshotFailed, match="declares"):
         write_to(io.BytesIO(), header_of(raw_bytes), [RAW])
 
@@ -236,14 +232,14 @@ def test_a_state_of_another_size_than_announced_is_refused(raw_bytes: int) -> No
 @pytest.mark.parametrize(
     "changes", [{"raw_bytes": 0}, {"raw_bytes": 2**36 + 1}, {"configuration": bytes(2**20)}]
 )
-def test_limits_hold_for_what_is_written(changes: dict[str, object]) -> None:
-    """Nothing is written that could not be read again."""
+def test_size_limits_apply_when_writing(changes: dict[str, object]) -> None:
+    """A file that could not be read back is never written."""
     with pytest.raises(SnapshotFailed, match="allowed are"):
         write_to(io.BytesIO(), msgspec.structs.replace(header_of(130), **changes), [RAW])
 
 
-def test_a_header_whose_text_is_none_is_damage() -> None:
-    """Its checksum is right: whoever wrote it wrote nonsense."""
+def test_header_with_invalid_utf8_is_rejected() -> None:
+    """The header's checksum is valid."""
     preamble, seed = format._checked(format._PREAMBLE.pack(format._MAGIC, format.FORMAT))
     payload = msgspec.msgpack.encode(header_of(40, version="abc")).replace(b"abc", b"\xff\xff\xff")
     head, _ = format._checked(len(payload).to_bytes(4, "little") + payload, seed)

@@ -1,4 +1,4 @@
-"""Bounding the log of a running member: when snapshots are made, what goes, and what if it fails."""
+"""The snapshot manager: creating and installing snapshots, compacting the log, and handling failures."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ KIB = 1024
 
 
 class Running:
-    """A cluster of one whose log may grow by 64 KiB."""
+    """A running single-member cluster that creates a snapshot after every 64 KiB of log."""
 
     def __init__(self, folder: Path, **settings: int) -> None:
         self.config: Config = msgspec.structs.replace(
@@ -45,7 +45,7 @@ class Running:
     async def __aenter__(self) -> Self:
         self.folder.mkdir(exist_ok=True)
         self.parts = opened(self.folder)
-        # Small segments, so that there is something to trim.
+        # Small segments, so that compaction has something to delete.
         self.parts.journal._segment_bytes = 16 * KIB
         self.driver = Driver(self.config, (bytes(32),), self.parts)
         await self.driver.start()
@@ -65,7 +65,7 @@ class Running:
 
     async def until(self, condition: Callable[[], object]) -> None:
         async with asyncio.timeout(10):
-            while not condition():  # noqa: ASYNC110 - nobody tells
+            while not condition():  # noqa: ASYNC110 - polling is simplest here
                 await asyncio.sleep(0.01)
 
 
@@ -73,7 +73,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(scenario)
 
 
-def test_a_grown_log_is_put_into_a_snapshot_and_trimmed(tmp_path: Path) -> None:
+def test_log_growth_triggers_a_snapshot_and_compaction(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:
             journal = member.parts.journal
@@ -83,11 +83,11 @@ def test_a_grown_log_is_put_into_a_snapshot_and_trimmed(tmp_path: Path) -> None:
             assert newest is not None
             assert journal.first_index <= newest.header.index + 1
             kept_bytes = journal.bytes_since(journal.first_index - 1)
-            assert kept_bytes >= 32 * KIB, "a tail stays for those that were away for a moment"
-            most_files = (32 + 64) // 16 + 2  # The tail, the allowed growth and two partial segments.
+            assert kept_bytes >= 32 * KIB, "a tail is retained for briefly offline followers"
+            max_files = (32 + 64) // 16 + 2  # The tail, the allowed growth and two partial segments.
             await member.write(300)
             await member.until(lambda: len(member.snapshots.all()) == 2)
-            await member.until(lambda: len(list((tmp_path / "journal").iterdir())) <= most_files)
+            await member.until(lambda: len(list((tmp_path / "journal").iterdir())) <= max_files)
         async with Running(tmp_path) as member:
             assert member.parts.machine.revision == 400
             await member.write(1)
@@ -95,7 +95,7 @@ def test_a_grown_log_is_put_into_a_snapshot_and_trimmed(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_calm_member_makes_no_snapshot(tmp_path: Path) -> None:
+def test_small_log_triggers_no_snapshot(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:
             await member.write(5)
@@ -105,7 +105,7 @@ def test_a_calm_member_makes_no_snapshot(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_scheduled_snapshot_is_made_only_of_something_new(tmp_path: Path) -> None:
+def test_periodic_snapshot_is_created_only_after_changes(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path, snapshot_interval_ms=100) as member:
             await member.write(5)
@@ -118,7 +118,7 @@ def test_a_scheduled_snapshot_is_made_only_of_something_new(tmp_path: Path) -> N
     run(scenario())
 
 
-def test_who_asks_for_a_snapshot_gets_one_of_all_that_is_applied(tmp_path: Path) -> None:
+def test_requested_snapshot_includes_all_applied_entries(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:
             await member.write(7)
@@ -135,7 +135,7 @@ def test_who_asks_for_a_snapshot_gets_one_of_all_that_is_applied(tmp_path: Path)
     run(scenario())
 
 
-def test_a_snapshot_that_takes_too_long_is_not_ready(tmp_path: Path) -> None:
+def test_snapshot_timeout_raises_not_ready(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:
             await member.write(1)
@@ -145,8 +145,8 @@ def test_a_snapshot_that_takes_too_long_is_not_ready(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_disk_without_space_for_a_snapshot_costs_no_write(tmp_path: Path) -> None:
-    """It is said, tried again later, and the log grows until then."""
+def test_failed_snapshot_does_not_block_writes(tmp_path: Path) -> None:
+    """The snapshot is retried later, and the log grows until then."""
 
     async def scenario() -> None:
         async with Running(tmp_path) as member:
@@ -168,11 +168,11 @@ def test_a_disk_without_space_for_a_snapshot_costs_no_write(tmp_path: Path) -> N
     run(scenario())
 
 
-def test_the_worker_brings_back_trouble_as_what_can_be_told_and_bugs_as_bugs() -> None:
+def test_worker_returns_disk_errors_and_reports_bugs_separately() -> None:
     async def scenario() -> None:
         bugs: list[Exception] = []
         worker = Worker(bugs.append)
-        told: list[object] = []
+        results: list[object] = []
 
         def fails(error: Exception) -> Callable[[], None]:
             def job() -> None:
@@ -181,22 +181,22 @@ def test_the_worker_brings_back_trouble_as_what_can_be_told_and_bugs_as_bugs() -
             return job
 
         for error in (CannotApply("full"), OSError("gone"), NotReady("later")):
-            worker.work(fails(error), told.append)
-        worker.work(fails(KeyError("bug")), told.append)
-        worker.work(lambda: 7, told.append)
+            worker.work(fails(error), results.append)
+        worker.work(fails(KeyError("bug")), results.append)
+        worker.work(lambda: 7, results.append)
         async with asyncio.timeout(5):
-            while len(told) < 4:  # noqa: ASYNC110 - nobody tells
+            while len(results) < 4:  # noqa: ASYNC110 - polling is simplest here
                 await asyncio.sleep(0.001)
-        assert [type(each) for each in told] == [NotReady, NotReady, NotReady, int]
+        assert [type(each) for each in results] == [NotReady, NotReady, NotReady, int]
         assert [type(bug) for bug in bugs] == [KeyError]
         await worker.stop()
-        worker.work(lambda: 8, told.append)
-        assert len(told) == 4
+        worker.work(lambda: 8, results.append)
+        assert len(results) == 4
 
     run(scenario())
 
 
-def test_a_snapshot_that_fails_after_its_caller_has_gone_stops_no_member(tmp_path: Path) -> None:
+def test_snapshot_failure_after_the_caller_timed_out_does_not_stop_the_member(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:
             failed: list[bool] = []
@@ -216,8 +216,8 @@ def test_a_snapshot_that_fails_after_its_caller_has_gone_stops_no_member(tmp_pat
     run(scenario())
 
 
-def test_a_member_that_is_not_trusted_makes_no_snapshot_even_if_asked(tmp_path: Path) -> None:
-    """It would be kept, restored elsewhere, and taken for the truth at the next start."""
+def test_member_with_corrupt_state_rejects_snapshot_requests(tmp_path: Path) -> None:
+    """The corrupt state would be retained, sent to other members and trusted at the next start."""
 
     async def scenario() -> None:
         async with Running(tmp_path) as member:
@@ -231,7 +231,7 @@ def test_a_member_that_is_not_trusted_makes_no_snapshot_even_if_asked(tmp_path: 
 
 
 def replica_of(journal: Journal, applied_index: int = 0) -> Replica:
-    """One of three."""
+    """Return the replica of member a in a cluster of three."""
     return Replica(
         member_id="a",
         configuration=Configuration.of("abc"),
@@ -244,8 +244,8 @@ def replica_of(journal: Journal, applied_index: int = 0) -> Replica:
     )
 
 
-class AtOnce:
-    """What a keeper needs done, done as it is asked for."""
+class SynchronousIo:
+    """A `SnapshotIo` that runs every job synchronously."""
 
     def __init__(self, machine: Machine, replica: Replica) -> None:
         self._machine, self._replica = machine, replica
@@ -272,7 +272,7 @@ class AtOnce:
         return 0.0
 
 
-def test_a_snapshot_begun_before_the_state_was_found_wrong_is_not_kept(tmp_path: Path) -> None:
+def test_snapshot_is_discarded_if_corruption_is_found_during_the_copy(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:
             await member.write(5)
@@ -287,14 +287,14 @@ def test_a_snapshot_begun_before_the_state_was_found_wrong_is_not_kept(tmp_path:
     run(scenario())
 
 
-def test_a_snapshot_being_written_while_the_state_is_found_wrong_is_not_kept(tmp_path: Path) -> None:
-    """Nor do the sound ones of before go for it."""
+def test_snapshot_is_discarded_if_corruption_is_found_during_the_write(tmp_path: Path) -> None:
+    """Earlier valid snapshots are not deleted to make room for it."""
 
     async def scenario() -> None:
         async with Running(tmp_path, snapshot_keep=1) as member:
             await member.write(5)
             (await member.driver.snapshot(time.monotonic() + 5)).__exit__(None, None, None)
-            sound = member.snapshots.newest
+            valid = member.snapshots.newest
             await member.write(5)
             write, is_writing, may_end = member.snapshots.write, threading.Event(), threading.Event()
 
@@ -310,17 +310,17 @@ def test_a_snapshot_being_written_while_the_state_is_found_wrong_is_not_kept(tmp
             may_end.set()
             with pytest.raises(NotReady, match="its state is wrong"):
                 await waiting
-            assert member.snapshots.all() == [sound]
+            assert member.snapshots.all() == [valid]
 
     run(scenario())
 
 
 @contextmanager
-def following(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, AtOnce]]:
-    """A member that follows, its keeper, and what is done for that."""
+def following(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, SynchronousIo]]:
+    """Yield a follower's data, its snapshot manager and its synchronous `SnapshotIo`."""
     with test_startup.opened(folder) as parts:
         replica = replica_of(parts.journal, parts.machine.applied_index)
-        world, policy = AtOnce(parts.machine, replica), Policy(keep=2)
+        world, policy = SynchronousIo(parts.machine, replica), Policy(keep=2)
         yield (
             parts,
             SnapshotManager(world, parts.snapshots, parts.journal, parts.machine, replica, policy),
@@ -329,65 +329,67 @@ def following(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, AtOnce]]:
 
 
 def received(parts: Opened, folder: Path, count: int) -> Stored:
-    """A snapshot of so many entries, made by another member."""
+    """Store a snapshot of `count` writes as if it had been downloaded from another member."""
     [file] = test_startup.giver(folder, count).iterdir()
     incoming = parts.snapshots.incoming(file.name, file.stat().st_size)
     incoming.write(0, file.read_bytes())
     return incoming.complete()
 
 
-def test_who_installs_again_and_again_keeps_no_more_snapshots_than_it_should(tmp_path: Path) -> None:
-    """It may never get as far as making one of its own, and its disk would fill up."""
-    with following(tmp_path / "a") as (parts, keeper, _):
+def test_repeated_installs_respect_the_retention_count(tmp_path: Path) -> None:
+    """The follower may never create a snapshot of its own, so its disk would otherwise fill up."""
+    with following(tmp_path / "a") as (parts, manager, _):
         for count in (10, 20, 30, 40):
-            keeper._arrived(received(parts, tmp_path / f"{count}", count))
+            manager._arrived(received(parts, tmp_path / f"{count}", count))
         assert parts.machine.applied_index == 41
         assert [stored.header.index for stored in parts.snapshots.all()] == [41, 31]
 
 
 @pytest.mark.parametrize("changes", test_startup.OTHER_VERSIONS)
-def test_a_snapshot_of_another_version_changes_nothing(tmp_path: Path, changes: dict[str, Any]) -> None:
-    """The state and the log go on as they are, and whatever the leader offers next may be fetched."""
+def test_snapshot_of_an_incompatible_version_is_not_installed(
+    tmp_path: Path, changes: dict[str, Any]
+) -> None:
+    """The state and the log are unchanged, and the leader's next offer can be downloaded."""
     with test_startup.opened(tmp_path / "a") as parts:
         replica = replica_of(parts.journal)
-        world = AtOnce(parts.machine, replica)
-        keeper = SnapshotManager(world, parts.snapshots, parts.journal, parts.machine, replica, Policy())
+        world = SynchronousIo(parts.machine, replica)
+        manager = SnapshotManager(world, parts.snapshots, parts.journal, parts.machine, replica, Policy())
         [file] = test_startup.giver(tmp_path / "b", **changes).iterdir()
         incoming = parts.snapshots.incoming(file.name, file.stat().st_size)
         incoming.write(0, file.read_bytes())
-        keeper._arrived(incoming.complete())
+        manager._arrived(incoming.complete())
         assert (parts.machine.applied_index, parts.journal.last_index) == (0, 1)
         assert not (parts.machine.folder / "incoming.sqlite3").exists()
-        assert keeper.snapshot_transfer._fetch is None
+        assert manager.snapshot_transfer._fetch is None
 
 
-def test_after_an_installation_the_whole_old_log_goes_once_the_journal_is_sure_of_it(tmp_path: Path) -> None:
-    """It would be read at every start until this member has made a snapshot of its own."""
+def test_old_log_is_deleted_once_the_install_is_durable(tmp_path: Path) -> None:
+    """Otherwise the old log would be replayed at every start until the next local snapshot."""
     with test_startup.opened(tmp_path / "a") as parts:
         parts.journal._segment_bytes = KIB
         for _ in range(4):
             test_startup.fill(parts, 8)
-    with following(tmp_path / "a") as (parts, keeper, world):
-        keeper._arrived(received(parts, tmp_path / "b", 50))
-        keeper.tick()
+    with following(tmp_path / "a") as (parts, manager, world):
+        manager._arrived(received(parts, tmp_path / "b", 50))
+        manager.tick()
         assert not world.removed, "a crash may yet bring the old log back"
         write = parts.journal.take()
         assert write is not None
         parts.journal.writer.write(write)
         parts.journal.finish(write)
-        keeper.tick()
+        manager.tick()
         assert len(world.removed) >= 3
         parts.journal.writer.remove(world.removed)
     with test_startup.opened(tmp_path / "a") as parts:
         assert (parts.journal.first_index, parts.machine.applied_index) == (52, 51)
 
 
-def test_an_extracted_state_that_is_not_wanted_any_more_goes(tmp_path: Path) -> None:
-    with following(tmp_path / "a") as (parts, keeper, _):
+def test_extracted_state_is_deleted_if_no_longer_needed(tmp_path: Path) -> None:
+    with following(tmp_path / "a") as (parts, manager, _):
         stored = received(parts, tmp_path / "b", 30)
-        path = keeper._extract(stored)
-        keeper._replica.core.engine.installed(stored.header.index)
-        keeper._extracted(stored, path)
+        path = manager._extract(stored)
+        manager._replica.core.engine.installed(stored.header.index)
+        manager._extracted(stored, path)
         assert not path.exists()
         assert parts.machine.applied_index == 0
 
@@ -399,35 +401,33 @@ def failing(error: RaftosError) -> Callable[..., Path]:
     return fail
 
 
-def test_a_snapshot_that_cannot_be_extracted_is_told_and_tried_again_later(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The disk has room for the file, and not for the state in it."""
-    with following(tmp_path / "a") as (parts, keeper, _):
+def test_failed_extraction_is_reported_and_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The disk has space for the snapshot file, but not for the extracted state."""
+    with following(tmp_path / "a") as (parts, manager, _):
         stored = received(parts, tmp_path / "b", 30)
         monkeypatch.setattr(
             "raftos.consensus.snapshots.manager.extract", failing(StartupError("free some space"))
         )
-        keeper._arrived(stored)
-        told = keeper.trouble
-        assert told == "the leader's snapshot cannot be installed: free some space"
-        assert keeper.snapshot_transfer._not_before == RETRY_S
+        manager._arrived(stored)
+        results = manager.trouble
+        assert results == "the leader's snapshot cannot be installed: free some space"
+        assert manager.snapshot_transfer._not_before == RETRY_S
         assert parts.snapshots.newest == stored
         monkeypatch.undo()
-        keeper._arrived(stored)
-        assert (keeper.trouble, parts.machine.applied_index) == (None, 31)
+        manager._arrived(stored)
+        assert (manager.trouble, parts.machine.applied_index) == (None, 31)
 
 
-def test_a_snapshot_that_was_damaged_since_it_came_is_fetched_again(
+def test_snapshot_damaged_after_download_is_discarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with following(tmp_path / "a") as (parts, keeper, _):
+    with following(tmp_path / "a") as (parts, manager, _):
         monkeypatch.setattr("raftos.consensus.snapshots.manager.extract", failing(CorruptSnapshot("damaged")))
-        keeper._arrived(received(parts, tmp_path / "b", 30))
+        manager._arrived(received(parts, tmp_path / "b", 30))
         assert parts.snapshots.newest is None
 
 
-def test_a_member_that_cannot_install_what_it_needs_says_so(tmp_path: Path) -> None:
+def test_failed_install_shows_in_status_and_rejects_reads(tmp_path: Path) -> None:
     async def scenario() -> None:
         parts = opened(tmp_path)
         driver = Driver(config(tmp_path, others=["m2"]), (bytes(32),), parts)
@@ -443,8 +443,8 @@ def test_a_member_that_cannot_install_what_it_needs_says_so(tmp_path: Path) -> N
     run(scenario())
 
 
-def test_a_member_that_joined_makes_no_snapshot_before_it_knows_the_others(tmp_path: Path) -> None:
-    """Whoever installed it would know no voters, as of an entry at which there were some."""
+def test_joined_member_creates_no_snapshot_without_a_configuration(tmp_path: Path) -> None:
+    """A follower that installed it would get a configuration without voters."""
 
     async def scenario() -> None:
         parts = opened(tmp_path)
@@ -472,8 +472,8 @@ def test_a_member_that_joined_makes_no_snapshot_before_it_knows_the_others(tmp_p
     run(scenario())
 
 
-def test_a_damaged_snapshot_is_replaced_at_once(tmp_path: Path) -> None:
-    """The log has not grown, so that otherwise none would be made for long."""
+def test_damaged_snapshot_is_replaced_immediately(tmp_path: Path) -> None:
+    """The log has not grown, so no snapshot would otherwise be due."""
 
     async def scenario() -> None:
         async with Running(tmp_path, snapshot_log_bytes=2**30) as member:
@@ -486,11 +486,11 @@ def test_a_damaged_snapshot_is_replaced_at_once(tmp_path: Path) -> None:
             file.write_bytes(content)
             newest = member.snapshots.newest
             assert newest is not None
-            wanted = SnapshotWanted(newest.header.index, newest.header.term, 0)
-            keeper = member.driver._snapshot_manager
-            keeper.received("b", 1, wanted)
-            await member.until(lambda: keeper.snapshot_transfer._serving["b"].is_sent)
-            keeper.received("b", 1, wanted)
+            request = SnapshotWanted(newest.header.index, newest.header.term, 0)
+            manager = member.driver._snapshot_manager
+            manager.received("b", 1, request)
+            await member.until(lambda: manager.snapshot_transfer._serving["b"].is_sent)
+            manager.received("b", 1, request)
             await member.until(lambda: member.snapshots.newest not in {None, newest})
             member.snapshots.check(file.name)
 
@@ -498,84 +498,84 @@ def test_a_damaged_snapshot_is_replaced_at_once(tmp_path: Path) -> None:
 
 
 @contextmanager
-def trimming(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, AtOnce]]:
-    """A member of whose log nothing stays that need not, in segments of a few entries."""
+def trimming(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, SynchronousIo]]:
+    """Like `following`, but with small segments and no log tail retained after compaction."""
     with test_startup.opened(folder) as parts:
         test_startup.fill(parts, 1)
-    with following(folder) as (parts, keeper, world):
+    with following(folder) as (parts, manager, world):
         parts.journal._segment_bytes = KIB
-        keeper._policy = Policy(log_bytes=0)
-        yield parts, keeper, world
+        manager._policy = Policy(log_bytes=0)
+        yield parts, manager, world
 
 
-def test_nothing_of_the_log_goes_before_the_state_is_durable(
+def test_log_is_not_compacted_before_the_state_is_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a power cut the state would lack what the log has no more."""
-    with trimming(tmp_path / "a") as (parts, keeper, world):
+    """Otherwise a power cut could lose state that the log no longer covers."""
+    with trimming(tmp_path / "a") as (parts, manager, world):
         for _ in range(4):
             test_startup.fill(parts, 8)
         with monkeypatch.context() as patched:
             patched.setattr(parts.machine, "sync", lambda: 1)
-            keeper._make()
+            manager._make()
             assert (parts.journal.first_index, world.removed) == (1, [])
-        keeper._forget()
+        manager._forget()
         assert parts.journal.first_index > 1
 
 
-def test_no_more_of_the_log_goes_than_the_newest_snapshot_holds(tmp_path: Path) -> None:
-    """However much of the state is durable: a follower would find a gap between the two."""
-    with trimming(tmp_path / "a") as (parts, keeper, _):
+def test_log_is_not_compacted_beyond_the_newest_snapshot(tmp_path: Path) -> None:
+    """Even if the state is durable further, followers need the log to continue from the snapshot."""
+    with trimming(tmp_path / "a") as (parts, manager, _):
         test_startup.fill(parts, 8)
-        keeper._make()
+        manager._make()
         made = parts.snapshots.newest
         assert made is not None
         for _ in range(4):
             test_startup.fill(parts, 8)
-        keeper._forget()
+        manager._forget()
         assert parts.journal.first_index <= made.header.index + 1
 
 
-def test_the_log_after_what_somebody_fetches_stays(tmp_path: Path) -> None:
-    """Who has installed it would lack the rest, and have to fetch another one."""
-    with trimming(tmp_path / "a") as (parts, keeper, _):
+def test_log_after_a_snapshot_being_served_is_retained(tmp_path: Path) -> None:
+    """Otherwise the follower would need another snapshot right after installing this one."""
+    with trimming(tmp_path / "a") as (parts, manager, _):
         test_startup.fill(parts, 8)
-        keeper._make()
+        manager._make()
         fetched = parts.snapshots.newest
         assert fetched is not None
-        keeper.received("b", 1, SnapshotWanted(fetched.header.index, fetched.header.term, 0))
+        manager.received("b", 1, SnapshotWanted(fetched.header.index, fetched.header.term, 0))
         for _ in range(4):
             test_startup.fill(parts, 8)
-        keeper._make()
+        manager._make()
         assert parts.snapshots.newest != fetched
         assert parts.journal.first_index <= fetched.header.index + 1
 
 
-def test_a_snapshot_says_what_was_so_as_of_its_index_and_not_what_came_after(tmp_path: Path) -> None:
-    """The log goes on in a later term, with a configuration that may never be agreed on."""
+def test_snapshot_records_term_and_configuration_at_its_index(tmp_path: Path) -> None:
+    """The log continues with an uncommitted configuration in a later term."""
     with test_startup.opened(tmp_path / "a") as parts:
         test_startup.fill(parts, 5, term=1)
-    with following(tmp_path / "a") as (parts, keeper, _):
+    with following(tmp_path / "a") as (parts, manager, _):
         parts.journal.append(encode(Configuration.of("abcd")), 7, 2)
-        keeper._make()
+        manager._make()
         newest = parts.snapshots.newest
         assert newest is not None
         assert (newest.header.index, newest.header.term, newest.header.configuration) == (6, 1, b"")
 
 
-def test_what_was_installed_is_what_others_are_offered(tmp_path: Path) -> None:
-    """The log begins after it, so that nothing else would be of use, should this member come to lead."""
-    with following(tmp_path / "a") as (parts, keeper, world):
+def test_installed_snapshot_is_offered_to_others(tmp_path: Path) -> None:
+    """If this member becomes leader, no older snapshot covers the start of its log."""
+    with following(tmp_path / "a") as (parts, manager, world):
         stored = received(parts, tmp_path / "b", 20)
-        keeper._arrived(stored)
+        manager._arrived(stored)
         assert world._replica.core.snapshot == (21, 1, stored.size_bytes)
 
 
-def test_a_log_without_its_beginning_is_reason_enough_for_a_snapshot(tmp_path: Path) -> None:
-    """However little it has grown: without one nobody who lacks that beginning could catch up."""
-    with following(tmp_path / "a") as (parts, keeper, _):
+def test_compacted_log_without_a_snapshot_triggers_one(tmp_path: Path) -> None:
+    """Without a snapshot, a follower that needs the compacted entries could not catch up."""
+    with following(tmp_path / "a") as (parts, manager, _):
         stored = received(parts, tmp_path / "b", 20)
-        keeper._arrived(stored)
+        manager._arrived(stored)
         parts.snapshots.discard(stored.name)
-        keeper.tick()
+        manager.tick()
         assert parts.snapshots.newest is not None

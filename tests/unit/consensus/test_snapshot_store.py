@@ -1,4 +1,4 @@
-"""The store: a snapshot is there whole, or not at all, whatever happened meanwhile."""
+"""The snapshot store: a snapshot is either complete or absent, after any error or power cut."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftos.consensus.snapshots import (
     SnapshotFailed,
     SnapshotStore,
     Stored,
-    format,  # noqa: A004 - the module is named for what it is
+    format,  # noqa: A004 - the module's name shadows a builtin
     snapshot_name,
 )
 from raftos.consensus.snapshots import (
@@ -33,7 +33,7 @@ RAW = Random(1).randbytes(300)
 
 @pytest.fixture(autouse=True)
 def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Several chunks, and several syncs, in a small file."""
+    """Shrink the limits, so that a small file has several chunks and several syncs."""
     monkeypatch.setattr(format, "MAX_CHUNK_BYTES", 100)
     monkeypatch.setattr(store_module, "SYNC_BYTES", 200)
 
@@ -63,7 +63,7 @@ def file_of(index: int, **changes: object) -> bytes:
     return b"".join(format.encoded(header_of(index, **changes), [RAW]))
 
 
-# What is kept.
+# Storing and deleting.
 
 
 @pytest.fixture(params=["files", "forgetful", "simulated"])
@@ -76,8 +76,8 @@ def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Storage:
     return kinds[request.param]()
 
 
-def test_a_snapshot_is_kept_and_found_again(storage: Storage) -> None:
-    """On every kind of storage, with its content, and read raw for a follower."""
+def test_snapshot_is_stored_and_found_after_reopening(storage: Storage) -> None:
+    """Reads both the decoded state and the raw file, on every kind of storage."""
     store = open_store(storage)
     assert not store.all()
     stored = put(store, 7)
@@ -89,8 +89,8 @@ def test_a_snapshot_is_kept_and_found_again(storage: Storage) -> None:
     assert storage.names() == [stored.name]
 
 
-def test_they_are_sorted_by_index_and_old_ones_go(storage: Storage) -> None:
-    """Never the newest, however few are wanted."""
+def test_snapshots_are_sorted_by_index_and_old_ones_are_deleted(storage: Storage) -> None:
+    """The newest snapshot is retained even with a count of 0."""
     store = open_store(storage)
     for index in (9, 100, 20):
         put(store, index)
@@ -100,8 +100,8 @@ def test_they_are_sorted_by_index_and_old_ones_go(storage: Storage) -> None:
     assert names(open_store(storage)) == names(store) == [100]
 
 
-def test_what_is_pinned_stays(storage: Storage) -> None:
-    """Until each pin is released; a pin released twice counts once."""
+def test_pinned_snapshot_is_not_deleted(storage: Storage) -> None:
+    """Every pin must be released, and releasing one twice counts once."""
     store = open_store(storage)
     for index in (1, 2, 3):
         put(store, index)
@@ -120,8 +120,7 @@ def test_what_is_pinned_stays(storage: Storage) -> None:
         store.read(snapshot_name(1, 2), 0, 1)
 
 
-def test_reading_the_content_pins_it(storage: Storage) -> None:
-    """From the first piece to the last, or until the reader gives up."""
+def test_reading_pins_the_snapshot_until_the_last_piece(storage: Storage) -> None:
     store = open_store(storage)
     put(store, 1)
     put(store, 2)
@@ -132,16 +131,16 @@ def test_reading_the_content_pins_it(storage: Storage) -> None:
     assert store.keep(1) == [snapshot_name(1, 2)]
 
 
-def test_the_same_index_again_is_the_one_that_is_there(storage: Storage) -> None:
-    """An index has one state: no piece is taken, nothing is written."""
+def test_writing_the_same_index_returns_the_existing_snapshot(storage: Storage) -> None:
+    """Snapshots at one index hold the same state, so nothing is written."""
     store = open_store(storage)
     stored = put(store, 1)
     assert store.write(header_of(1, created_ms=9), iter(())) == stored
     assert names(store) == [1]
 
 
-def test_a_damaged_header_is_named_and_passed_over() -> None:
-    """Others are used; the file stays until a newer snapshot has taken its place."""
+def test_file_with_a_damaged_header_is_reported_and_skipped() -> None:
+    """The other snapshots stay usable, and the damaged file is deleted once a newer one exists."""
     image = {snapshot_name(index, 2): file_of(index) for index in (1, 5, 9)}
     image[snapshot_name(9, 2)] = image[snapshot_name(9, 2)][:30]
     image[snapshot_name(5, 2)] = file_of(5, cluster_id="c2")
@@ -163,8 +162,8 @@ def test_a_damaged_header_is_named_and_passed_over() -> None:
     assert set(storage.names()) == {snapshot_name(index, 2) for index in (1, 7, 9)} | {"notes.txt"}
 
 
-def test_damage_behind_the_header_is_found_by_reading_and_can_be_discarded() -> None:
-    """Even if it is the newest: then another is taken, or received again."""
+def test_damaged_contents_are_detected_on_read_and_can_be_discarded() -> None:
+    """Even the newest snapshot can be discarded, after which the previous one is used."""
     damaged = bytearray(file_of(9))
     damaged[-50] ^= 1
     store = open_store(from_image({snapshot_name(9, 2): bytes(damaged), snapshot_name(1, 2): file_of(1)}))
@@ -176,8 +175,8 @@ def test_damage_behind_the_header_is_found_by_reading_and_can_be_discarded() -> 
     assert names(store) == [1]
 
 
-def test_another_clusters_state_is_never_written() -> None:
-    """That would be a mistake of ours."""
+def test_state_of_another_cluster_is_never_written() -> None:
+    """That would be a bug in the caller."""
     with pytest.raises(ValueError, match="c2"):
         open_store(ForgetfulStorage()).write(header_of(1, cluster_id="c2"), [RAW])
 
@@ -192,16 +191,15 @@ def receive(store: SnapshotStore, index: int, file: bytes, step: int = 64) -> St
     return incoming.complete()
 
 
-def test_a_received_snapshot_is_like_one_of_our_own(storage: Storage) -> None:
-    """Its bytes are the sender's."""
+def test_received_snapshot_is_stored(storage: Storage) -> None:
     store = open_store(storage)
     stored = receive(store, 7, file_of(7))
     assert stored == store.newest == open_store(storage).newest
     assert content(store, 7) == RAW
 
 
-def test_receiving_goes_on_after_an_interruption() -> None:
-    """Same name and size: what came stays, repetitions are passed over, and gaps."""
+def test_receiving_resumes_after_an_interruption() -> None:
+    """With the same name and size, received bytes are kept. Duplicates and gaps are ignored."""
     store, file = open_store(ForgetfulStorage()), file_of(7)
     store.incoming(snapshot_name(7, 2), len(file)).write(0, file[:50])
     again = store.incoming(snapshot_name(7, 2), len(file))
@@ -215,8 +213,8 @@ def test_receiving_goes_on_after_an_interruption() -> None:
     assert content(store, 7) == RAW
 
 
-def test_another_snapshot_takes_the_place_of_the_one_being_received() -> None:
-    """One at a time, so that interrupted ones do not fill the disk."""
+def test_new_incoming_snapshot_aborts_the_previous_one() -> None:
+    """Only one is received at a time, so that interrupted transfers do not fill the disk."""
     storage = ForgetfulStorage()
     store = open_store(storage)
     old = store.incoming(snapshot_name(7, 2), 500)
@@ -243,8 +241,7 @@ def test_another_snapshot_takes_the_place_of_the_one_being_received() -> None:
         (snapshot_name(7, 2), format.MAX_FILE_BYTES + 1),
     ],
 )
-def test_no_name_and_no_size_of_a_peer_is_trusted(name: str, size_bytes: int) -> None:
-    """Nothing is created for it."""
+def test_invalid_incoming_name_or_size_is_rejected(name: str, size_bytes: int) -> None:
     storage = ForgetfulStorage()
     with pytest.raises(CorruptSnapshot, match="cannot have the name"):
         open_store(storage).incoming(name, size_bytes)
@@ -262,8 +259,8 @@ REFUSED: dict[str, tuple[Callable[[], bytes], type[CorruptSnapshot], str]] = {
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_what_is_wrong_with_a_received_snapshot_is_found_before_it_counts(what: str) -> None:
-    """Nothing is left of it, and the one before stays."""
+def test_invalid_received_snapshot_is_rejected(what: str) -> None:
+    """Its partial file is deleted, and the existing snapshot remains."""
     make, kind, sentence = REFUSED[what]
     storage = ForgetfulStorage()
     store = open_store(storage)
@@ -275,8 +272,7 @@ def test_what_is_wrong_with_a_received_snapshot_is_found_before_it_counts(what: 
     assert receive(store, 7, file_of(7)).header.index == 7
 
 
-def test_every_byte_changed_on_the_way_is_found() -> None:
-    """Also by a peer that means well."""
+def test_every_byte_corrupted_in_transit_is_detected() -> None:
     file = file_of(7)
     store = open_store(ForgetfulStorage())
     for at in range(len(file)):
@@ -288,7 +284,7 @@ def test_every_byte_changed_on_the_way_is_found() -> None:
 
 
 def test_more_or_less_than_announced_is_refused() -> None:
-    """And receiving ends by it."""
+    """The error also aborts the transfer."""
     storage = ForgetfulStorage()
     store, file = open_store(storage), file_of(7)
     incoming = store.incoming(snapshot_name(7, 2), len(file))
@@ -301,8 +297,8 @@ def test_more_or_less_than_announced_is_refused() -> None:
     assert storage.names() == []
 
 
-def test_a_received_one_takes_the_place_of_ours_unless_somebody_reads_it() -> None:
-    """It was verified a moment ago; ours may be damaged."""
+def test_received_snapshot_replaces_the_local_one_unless_pinned() -> None:
+    """The received file has just been verified, whereas the local one may be damaged."""
     storage = ForgetfulStorage()
     store = open_store(storage)
     put(store, 7)
@@ -314,7 +310,7 @@ def test_a_received_one_takes_the_place_of_ours_unless_somebody_reads_it() -> No
     assert open_store(storage).newest == store.newest
 
 
-# Trouble with the disk, and power cuts.
+# Disk errors and power cuts.
 
 
 def write_one(store: SnapshotStore) -> None:
@@ -331,7 +327,7 @@ WAYS = {"write": write_one, "receive": receive_one}
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("before", [0, 1])
 def test_a_power_cut_leaves_all_or_nothing(way: str, before: int) -> None:
-    """At every operation of the disk, whatever of the unsynced it kept: what was durable stays."""
+    """The power is cut at every storage operation, and earlier snapshots always survive."""
     image = {snapshot_name(1, 2): file_of(1)} if before else {}
     choice = random.Random(3)
     for step in range(100):
@@ -358,8 +354,8 @@ def test_a_power_cut_leaves_all_or_nothing(way: str, before: int) -> None:
         assert names(open_store(storage.power_cut(choice)))[0] == 7
 
 
-def test_a_power_cut_while_one_takes_the_place_of_another_leaves_one_of_them() -> None:
-    """The name never leads to half of each."""
+def test_power_cut_during_replacement_leaves_one_complete_snapshot() -> None:
+    """The file is never a mix of the old and the new contents."""
     choice = random.Random(4)
     for step in range(100):
         storage = from_image({snapshot_name(7, 2): file_of(7)})
@@ -379,8 +375,8 @@ def test_a_power_cut_while_one_takes_the_place_of_another_leaves_one_of_them() -
     assert 5 < step < 99
 
 
-def test_the_simulations_disk_loses_a_name_that_was_not_synced() -> None:
-    """Renamed, and the machine stops: the old name or the new one, with what was synced."""
+def test_simulated_disk_can_lose_an_unsynced_rename() -> None:
+    """After a crash, the file has either its old or its new name, with at least its synced contents."""
     outcomes = set()
     for seed in range(20):
         storage = SimulatedStorage()
@@ -403,8 +399,8 @@ def test_the_simulations_disk_loses_a_name_that_was_not_synced() -> None:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_full_disk_is_a_sentence_and_leaves_nothing(way: str) -> None:
-    """However much of it fitted; with space again it works."""
+def test_full_disk_raises_snapshot_failed_and_leaves_no_file(way: str) -> None:
+    """The disk fills at various points, and a retry with more space succeeds."""
     whole = len(file_of(7))
     for room in range(0, whole, 30):
         storage = from_image({snapshot_name(1, 2): file_of(1)})
@@ -420,8 +416,7 @@ def test_a_full_disk_is_a_sentence_and_leaves_nothing(way: str) -> None:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_disk_that_does_not_sync_keeps_no_snapshot(way: str) -> None:
-    """What is not durable does not count."""
+def test_failed_file_sync_stores_no_snapshot(way: str) -> None:
     storage = ForgetfulStorage()
     store = open_store(storage)
     storage.sync_errno = errno.EIO
@@ -431,15 +426,15 @@ def test_a_disk_that_does_not_sync_keeps_no_snapshot(way: str) -> None:
 
 
 class UnsyncedFolder(ForgetfulStorage):
-    """A disk that syncs files, but no folder."""
+    """Storage on which syncing a file succeeds but syncing the directory fails."""
 
     def sync_directory(self) -> None:
         raise OSError(errno.EIO, "folder not synced")
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_folder_that_does_not_sync_keeps_no_snapshot(way: str) -> None:
-    """The name could be gone after a power cut."""
+def test_failed_directory_sync_stores_no_snapshot(way: str) -> None:
+    """The file's name could be lost in a power cut."""
     storage = UnsyncedFolder()
     store = open_store(storage)
     with pytest.raises(SnapshotFailed, match="folder not synced"):
@@ -447,8 +442,8 @@ def test_a_folder_that_does_not_sync_keeps_no_snapshot(way: str) -> None:
     assert (store.newest, storage.names()) == (None, [])
 
 
-def test_a_replacement_whose_folder_does_not_sync_leaves_a_whole_one() -> None:
-    """What was durable is not thrown away for what may not be."""
+def test_failed_directory_sync_during_replacement_leaves_a_complete_snapshot() -> None:
+    """The replaced snapshot was durable, so the failure must not delete the file."""
     storage = UnsyncedFolder(from_image({snapshot_name(7, 2): file_of(7)}).files)
     store = open_store(storage)
     with pytest.raises(SnapshotFailed):
@@ -457,8 +452,8 @@ def test_a_replacement_whose_folder_does_not_sync_leaves_a_whole_one() -> None:
     assert storage.names() == [snapshot_name(7, 2)]
 
 
-def test_a_state_that_cannot_be_read_while_writing_leaves_nothing() -> None:
-    """Whatever the source raises goes on to the caller."""
+def test_error_in_the_source_leaves_no_file() -> None:
+    """The source's exception propagates to the caller."""
     storage = ForgetfulStorage()
 
     def pieces() -> object:
@@ -471,7 +466,7 @@ def test_a_state_that_cannot_be_read_while_writing_leaves_nothing() -> None:
 
 
 def test_renaming_on_a_real_disk_keeps_descriptors_with_their_files(tmp_path: Path) -> None:
-    """Both files were open: reads under the new name see what was written under the old one."""
+    """Both files are open, and reads under the new name return the old file's contents."""
     storage = FileStorage(tmp_path / "files")
     for name in ("old", "new"):
         storage.create(name)

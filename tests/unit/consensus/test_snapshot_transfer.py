@@ -1,4 +1,4 @@
-"""A snapshot travels: whole, resumed where it stopped, and never a damaged one."""
+"""Snapshot transfer: downloading, resuming, rate limiting, and handling damaged files."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def header(index: int = 90, raw: bytes = RAW) -> Header:
 
 
 class End:
-    """One member's courier with its store; frames go to `sent` and jobs are done at once, or when told."""
+    """One member's `SnapshotTransfer` and store. Messages go to `sent`; jobs run unless `is_busy`."""
 
     def __init__(self) -> None:
         self.storage = SimulatedStorage()
@@ -72,7 +72,7 @@ class End:
 
 
 class Pair:
-    """A leader that has a snapshot, and a follower that was offered it."""
+    """A leader that has a snapshot, and a follower that it can be offered to."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -85,7 +85,7 @@ class Pair:
         self.follower.courier.offered(self.now, offer)
 
     def ask(self, count: int | None = None) -> list[Message]:
-        """Bring questions to the leader; its answers."""
+        """Deliver the follower's requests to the leader, and return the leader's responses."""
         for message in self.follower.taken()[:count]:
             assert isinstance(message, SnapshotWanted)
             self.leader.courier.wanted(self.now, "follower", 1, message)
@@ -97,7 +97,7 @@ class Pair:
             self.follower.courier.piece(self.now, peer, generation, piece)
 
     def carry(self) -> int:
-        """Go on until nobody says anything more; how many pieces travelled."""
+        """Exchange messages until none are left, and return the number of pieces transferred."""
         count = 0
         while pieces := self.ask():
             count += len(pieces)
@@ -106,7 +106,7 @@ class Pair:
 
 
 def lacking(_peer: str) -> int:
-    """What a leader knows of a follower that has not acknowledged anything yet."""
+    """The match index of a follower that has not acknowledged anything yet."""
     return 1
 
 
@@ -115,7 +115,7 @@ def pair() -> Pair:
     return Pair()
 
 
-def test_it_arrives_whole_and_durable(pair: Pair) -> None:
+def test_snapshot_arrives_complete_and_durable(pair: Pair) -> None:
     pair.offer()
     assert pair.carry() == -(-pair.stored.size_bytes // PIECE_BYTES)
     assert [stored.header for stored in pair.follower.arrived] == [header()]
@@ -125,15 +125,13 @@ def test_it_arrives_whole_and_durable(pair: Pair) -> None:
     assert b"".join(again.pieces(again.newest.name)) == RAW
 
 
-def test_few_pieces_are_under_way_at_a_time(pair: Pair) -> None:
+def test_pieces_in_flight_are_limited(pair: Pair) -> None:
     pair.offer()
     assert len(pair.follower.sent) == PIECES_UNDER_WAY
 
 
-def test_no_more_is_asked_for_than_leaves_room_for_others(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """However fast the pieces come: what was let pass is made up for only a little."""
+def test_download_is_rate_limited(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After an idle period, only a short burst is allowed."""
     monkeypatch.setattr(transfer, "FETCH_BYTES_PER_S", PIECE_BYTES / BURST_S)
     pair.offer()
     count = pair.carry()
@@ -148,13 +146,13 @@ def test_no_more_is_asked_for_than_leaves_room_for_others(
     assert pair.carry() == 2
 
 
-def test_an_offer_repeated_meanwhile_asks_for_nothing_twice(pair: Pair) -> None:
+def test_repeated_offer_requests_no_piece_twice(pair: Pair) -> None:
     pair.offer()
     pair.offer()
     assert len(pair.follower.sent) == PIECES_UNDER_WAY
 
 
-def test_over_a_new_link_it_goes_on_from_what_is_there(pair: Pair) -> None:
+def test_download_resumes_on_a_new_link(pair: Pair) -> None:
     pair.offer()
     pair.bring(pair.ask())
     pair.follower.taken()
@@ -171,8 +169,8 @@ def test_over_a_new_link_it_goes_on_from_what_is_there(pair: Pair) -> None:
     assert pair.follower.arrived
 
 
-def test_a_stalled_transfer_is_asked_for_again(pair: Pair) -> None:
-    """The leader restarted its process, say, and forgot the questions; the link may even be the same."""
+def test_stalled_download_is_resumed(pair: Pair) -> None:
+    """The leader may have lost the requests, even if the link is the same."""
     pair.offer()
     pair.follower.taken()
     pair.now += STALLED_S
@@ -181,8 +179,8 @@ def test_a_stalled_transfer_is_asked_for_again(pair: Pair) -> None:
     assert pair.follower.arrived
 
 
-def test_what_nobody_offers_any_more_is_given_up(pair: Pair) -> None:
-    """Its leader has gone, and the next one has the log that this member lacks."""
+def test_download_is_aborted_when_no_longer_offered(pair: Pair) -> None:
+    """The leader is gone, and its successor still has the entries that this follower needs."""
     pair.offer()
     pair.bring(pair.ask())
     follower = pair.follower
@@ -196,7 +194,7 @@ def test_what_nobody_offers_any_more_is_given_up(pair: Pair) -> None:
     assert follower.arrived
 
 
-def test_what_waits_for_the_own_disk_is_not_given_up(pair: Pair) -> None:
+def test_download_waiting_for_the_local_disk_is_not_aborted(pair: Pair) -> None:
     pair.offer()
     pieces = pair.ask()
     pair.follower.is_busy = True
@@ -220,8 +218,8 @@ def test_pieces_of_an_older_link_are_dropped(pair: Pair) -> None:
     assert pair.follower.courier._fetch.incoming.received == 0
 
 
-def test_another_leader_begins_from_the_beginning(pair: Pair) -> None:
-    """Its file may differ in bytes, though it is of the same index."""
+def test_offer_from_another_leader_restarts_the_download(pair: Pair) -> None:
+    """Another leader's file may have different bytes, although it has the same index."""
     pair.offer()
     pair.bring(pair.ask())
     pair.follower.taken()
@@ -231,8 +229,8 @@ def test_another_leader_begins_from_the_beginning(pair: Pair) -> None:
     assert first.offset == 0
 
 
-def test_a_newer_one_of_the_same_leader_waits_while_pieces_come(pair: Pair) -> None:
-    """It may make them faster than one is fetched, and nothing would ever be whole."""
+def test_newer_offer_is_ignored_while_the_download_progresses(pair: Pair) -> None:
+    """The leader may create snapshots faster than they download, so none would ever complete."""
     first = pair.stored
     pair.offer()
     pair.bring(pair.ask())
@@ -243,8 +241,8 @@ def test_a_newer_one_of_the_same_leader_waits_while_pieces_come(pair: Pair) -> N
     assert [stored.name for stored in pair.follower.arrived] == [first.name]
 
 
-def test_a_newer_one_of_the_same_leader_is_fetched_instead_where_no_piece_comes(pair: Pair) -> None:
-    """The leader may not have the older one any more."""
+def test_newer_offer_replaces_a_stalled_download(pair: Pair) -> None:
+    """The leader may have deleted the older snapshot."""
     pair.offer()
     pair.ask()
     pair.stored = pair.leader.store.write(header(index=95), [RAW])
@@ -254,7 +252,7 @@ def test_a_newer_one_of_the_same_leader_is_fetched_instead_where_no_piece_comes(
     assert [stored.name for stored in pair.follower.arrived] == [pair.stored.name]
 
 
-def test_a_flipped_bit_on_the_way_is_found_and_all_of_it_fetched_again(pair: Pair) -> None:
+def test_bit_flipped_in_transit_restarts_the_download(pair: Pair) -> None:
     pair.offer()
     pieces = pair.ask()
     spoilt = pieces[1]
@@ -270,8 +268,8 @@ def test_a_flipped_bit_on_the_way_is_found_and_all_of_it_fetched_again(pair: Pai
     assert pair.follower.arrived
 
 
-def test_one_that_is_damaged_at_the_leader_is_found_out_and_discarded(pair: Pair) -> None:
-    """When it is wanted again: it would be fetched in vain for ever, by everybody."""
+def test_leader_discards_its_damaged_snapshot(pair: Pair) -> None:
+    """The leader verifies it on the second download, or followers would retry forever."""
     pair.leader.flip_bit(pair.stored.name, pair.stored.size_bytes // 2)
     pair.offer()
     assert pair.carry() > 1
@@ -286,7 +284,7 @@ def test_one_that_is_damaged_at_the_leader_is_found_out_and_discarded(pair: Pair
     assert pair.follower.arrived
 
 
-def test_a_sound_one_that_is_wanted_again_is_sent_again(pair: Pair) -> None:
+def test_valid_snapshot_can_be_downloaded_repeatedly(pair: Pair) -> None:
     for _ in range(3):
         pair.offer()
         pair.carry()
@@ -295,7 +293,7 @@ def test_a_sound_one_that_is_wanted_again_is_sent_again(pair: Pair) -> None:
     assert (len(pair.follower.arrived), pair.leader.lost) == (3, 0)
 
 
-def test_what_could_not_be_installed_is_not_fetched_again_but_tried_again_after_a_while(pair: Pair) -> None:
+def test_failed_install_is_retried_later_without_a_new_download(pair: Pair) -> None:
     pair.offer()
     pair.carry()
     pair.follower.courier.not_installed(pair.now + 5)
@@ -309,8 +307,8 @@ def test_what_could_not_be_installed_is_not_fetched_again_but_tried_again_after_
     assert not pair.follower.sent
 
 
-def test_the_file_of_another_member_is_fetched_although_one_of_that_name_is_here(pair: Pair) -> None:
-    """The state in the first one may not be what its header says."""
+def test_same_snapshot_from_another_member_is_downloaded_again(pair: Pair) -> None:
+    """The state in the first file may not match its header."""
     pair.offer()
     pair.carry()
     pair.follower.courier.not_installed(pair.now)
@@ -321,7 +319,7 @@ def test_the_file_of_another_member_is_fetched_although_one_of_that_name_is_here
     assert len(pair.follower.arrived) == 2
 
 
-def test_a_damaged_one_that_somebody_holds_stays_until_it_is_wanted_later(pair: Pair) -> None:
+def test_pinned_damaged_snapshot_is_discarded_after_release(pair: Pair) -> None:
     pair.leader.flip_bit(pair.stored.name, pair.stored.size_bytes // 2)
     with pair.leader.store.pin(pair.stored.name):
         for _ in range(2):
@@ -338,7 +336,7 @@ def unreadable(name: str, offset: int, size: int) -> bytes:
     raise OSError(5, "Input/output error")
 
 
-def test_a_disk_that_fails_for_a_moment_costs_no_snapshot(pair: Pair) -> None:
+def test_transient_read_error_does_not_discard_the_snapshot(pair: Pair) -> None:
     read = pair.leader.storage.read
     for _ in range(2):
         pair.offer()
@@ -354,7 +352,7 @@ def test_a_disk_that_fails_for_a_moment_costs_no_snapshot(pair: Pair) -> None:
     assert (len(pair.follower.arrived), pair.leader.lost) == (1, 0)
 
 
-def test_one_that_the_disk_cannot_read_again_and_again_is_discarded(pair: Pair) -> None:
+def test_repeated_read_errors_discard_the_snapshot(pair: Pair) -> None:
     pair.leader.storage.read = unreadable  # type: ignore[method-assign]
     for _ in range(2):
         pair.offer()
@@ -362,7 +360,7 @@ def test_one_that_the_disk_cannot_read_again_and_again_is_discarded(pair: Pair) 
     assert (pair.leader.lost, pair.leader.store.newest) == (1, None)
 
 
-def test_a_piece_of_one_that_is_gone_by_now_costs_no_other(pair: Pair) -> None:
+def test_reading_a_deleted_snapshot_does_not_discard_another(pair: Pair) -> None:
     pair.offer()
     pair.leader.is_busy = True
     pair.ask()
@@ -374,7 +372,7 @@ def test_a_piece_of_one_that_is_gone_by_now_costs_no_other(pair: Pair) -> None:
     assert (pair.leader.lost, pair.leader.store.newest) == (0, newer)
 
 
-def test_a_full_disk_ends_it_until_the_next_offer(pair: Pair) -> None:
+def test_full_disk_aborts_the_download_until_the_next_offer(pair: Pair) -> None:
     pair.offer()
     pieces = pair.ask()
 
@@ -390,7 +388,7 @@ def test_a_full_disk_ends_it_until_the_next_offer(pair: Pair) -> None:
     assert pair.follower.arrived
 
 
-def test_what_the_leader_does_not_have_any_more_ends_it(pair: Pair) -> None:
+def test_download_is_aborted_if_the_leader_deleted_the_snapshot(pair: Pair) -> None:
     pair.offer()
     newer = pair.leader.store.write(header(95), [RAW])
     pair.leader.store.keep(1)
@@ -402,7 +400,7 @@ def test_what_the_leader_does_not_have_any_more_ends_it(pair: Pair) -> None:
     assert pair.follower.arrived
 
 
-def test_what_is_being_fetched_stays_and_so_does_the_log_after_it(pair: Pair) -> None:
+def test_served_snapshot_and_the_log_after_it_are_retained(pair: Pair) -> None:
     pair.offer()
     pair.bring(pair.ask())
     pair.leader.store.write(header(95), [RAW])
@@ -415,10 +413,10 @@ def test_what_is_being_fetched_stays_and_so_does_the_log_after_it(pair: Pair) ->
     assert pair.leader.store.keep(1)
 
 
-def test_it_stays_for_as_long_as_a_follower_may_take_to_install_it_and_a_while_longer(
+def test_snapshot_is_retained_during_and_shortly_after_the_install(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the log that was written meanwhile, the follower would have to fetch another one."""
+    """Without the entries written in the meantime, the follower would need another snapshot."""
     monkeypatch.setattr("raftos.consensus.snapshots.transfer.INSTALLED_BYTES_PER_S", len(RAW) / 600)
     pair.offer()
     pair.carry()
@@ -431,7 +429,7 @@ def test_it_stays_for_as_long_as_a_follower_may_take_to_install_it_and_a_while_l
     assert leader.needed_index() is None
 
 
-def test_a_follower_that_is_never_done_with_it_is_not_waited_for_for_ever(
+def test_snapshot_is_released_if_the_follower_never_installs_it(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftos.consensus.snapshots.transfer.INSTALLED_BYTES_PER_S", len(RAW) / 600)
@@ -441,7 +439,7 @@ def test_a_follower_that_is_never_done_with_it_is_not_waited_for_for_ever(
     assert pair.leader.courier.needed_index() is None
 
 
-def test_it_stays_while_a_piece_waits_for_this_members_own_disk(pair: Pair) -> None:
+def test_snapshot_is_retained_while_the_leaders_disk_is_busy(pair: Pair) -> None:
     pair.offer()
     pair.leader.is_busy = True
     pair.ask()
@@ -450,7 +448,7 @@ def test_it_stays_while_a_piece_waits_for_this_members_own_disk(pair: Pair) -> N
     assert pair.leader.courier.needed_index() == 90
 
 
-def test_while_one_is_being_installed_no_other_is_fetched(pair: Pair) -> None:
+def test_no_download_starts_during_an_install(pair: Pair) -> None:
     pair.offer()
     pair.carry()
     pair.stored = pair.leader.store.write(header(95), [RAW])
@@ -462,8 +460,8 @@ def test_while_one_is_being_installed_no_other_is_fetched(pair: Pair) -> None:
     assert len(pair.follower.arrived) == 2
 
 
-def test_another_offer_while_the_disk_is_busy_leaves_nothing_open(pair: Pair) -> None:
-    """The first transfer is given up before its file was even made."""
+def test_second_offer_while_the_disk_is_busy_replaces_the_first(pair: Pair) -> None:
+    """The first download is abandoned before its file has been created."""
     pair.follower.is_busy = True
     pair.offer()
     pair.offer("other")
@@ -475,8 +473,8 @@ def test_another_offer_while_the_disk_is_busy_leaves_nothing_open(pair: Pair) ->
     assert len(pair.follower.arrived) == 1
 
 
-def test_while_the_own_disk_is_busy_nothing_is_asked_for_again(pair: Pair) -> None:
-    """The thread may make a snapshot for a minute, and all that came meanwhile would be kept in memory."""
+def test_pieces_are_not_requested_again_while_the_local_disk_is_busy(pair: Pair) -> None:
+    """The thread may be busy for a minute, and all pieces received meanwhile would stay in memory."""
     pair.offer()
     pieces = pair.ask()
     pair.follower.is_busy = True
@@ -490,8 +488,8 @@ def test_while_the_own_disk_is_busy_nothing_is_asked_for_again(pair: Pair) -> No
     assert pair.follower.arrived
 
 
-def test_what_a_busy_leader_is_asked_for_again_is_sent_once(pair: Pair) -> None:
-    """All of it at once would overflow the link, and that is closed then."""
+def test_busy_leader_serves_repeated_requests_once(pair: Pair) -> None:
+    """Sending all the duplicates would overflow the link, which would then be closed."""
     pair.offer()
     pair.leader.is_busy = True
     pair.ask()
@@ -508,7 +506,7 @@ def test_what_a_busy_leader_is_asked_for_again_is_sent_once(pair: Pair) -> None:
     assert pair.follower.arrived
 
 
-def test_of_all_that_is_being_fetched_the_oldest_says_what_of_the_log_stays(pair: Pair) -> None:
+def test_oldest_served_snapshot_limits_compaction(pair: Pair) -> None:
     pair.offer()
     pair.bring(pair.ask())
     pair.leader.store.write(header(95), [RAW])

@@ -1,4 +1,4 @@
-"""A member's parts are brought into agreement, wherever the machine stopped between two of them."""
+"""Startup reconciles the journal, snapshots and state after a crash at any point; also quorum recovery."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def fill(parts: Opened, count: int, *, term: int = 1) -> None:
 
 
 def snapshot(parts: Opened, folder: Path, *, term: int = 1, **changes: Any) -> Stored:
-    """A snapshot of all that is applied, whose header may say something else."""
+    """Write a snapshot of the current state, with the header fields in `changes` overridden."""
     copied = parts.machine.copy_to(folder / "copy.sqlite3")
     header = Header(
         "cluster",
@@ -101,22 +101,22 @@ def value(machine: Machine) -> bytes:
 
 
 def giver(folder: Path, count: int = 30, *, term: int = 1, **changes: Any) -> Path:
-    """The snapshots of a member that has applied so much."""
+    """Create another member with a snapshot of `count` writes, and return its snapshot directory."""
     with opened(folder) as parts:
         fill(parts, count, term=term)
         snapshot(parts, folder, term=term, **changes)
     return folder / "snapshots"
 
 
-def test_an_empty_directory_is_a_new_member(tmp_path: Path) -> None:
+def test_empty_directory_starts_a_new_member(tmp_path: Path) -> None:
     with opened(tmp_path / "a") as parts:
         assert parts.journal.last_index == parts.machine.applied_index == 0
         assert parts.snapshots.newest is None
 
 
 @pytest.mark.parametrize("left", [["journal", "state"], ["state"], ["snapshots"], []], ids="+".join)
-def test_a_journal_that_is_gone_is_no_new_one(tmp_path: Path, left: list[str]) -> None:
-    """Even of a member that has promised nothing yet there is a file, so that none is one that was lost."""
+def test_missing_journal_fails_startup(tmp_path: Path, left: list[str]) -> None:
+    """Even a member that has never voted has a journal file, so a missing one means data loss."""
     with opened(tmp_path / "b") as parts:
         fill(parts, 3)
         snapshot(parts, tmp_path / "b")
@@ -135,43 +135,46 @@ def test_a_journal_that_is_gone_is_no_new_one(tmp_path: Path, left: list[str]) -
 
 
 class Interrupted(Machine):
-    """The power fails just when its state would be exchanged."""
+    """A state machine that simulates a power cut when its state is about to be replaced."""
 
     def replace(self, incoming: Path) -> None:
         raise PowerCut
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_the_journal_gives_way_only_to_a_snapshot_with_a_durable_name(tmp_path: Path, seed: int) -> None:
-    """One process was killed between renaming it and syncing the folder; the power failed in the next one."""
+def test_log_is_reset_only_after_the_snapshot_name_is_durable(tmp_path: Path, seed: int) -> None:
+    """A process is killed between the rename and the directory sync, and the next one loses power."""
     with opened(tmp_path / "b") as parts:
         fill(parts, 30)
         stored = snapshot(parts, tmp_path / "b")
         content = parts.snapshots.read(stored.name, 0, stored.size_bytes)
-    disk, shelf = ForgetfulStorage(), ForgetfulStorage()
-    with from_storages(disk, shelf, tmp_path / "a") as parts:
+    disk, snapshot_disk = ForgetfulStorage(), ForgetfulStorage()
+    with from_storages(disk, snapshot_disk, tmp_path / "a") as parts:
         fill(parts, 5)
         incoming = parts.snapshots.incoming(stored.name, len(content))
         incoming.write(0, content)
-        shelf.cut_after = 2
+        snapshot_disk.cut_after = 2
         with pytest.raises(PowerCut):
             incoming.complete()
-    shelf.cut_after = None
-    assert stored.name in shelf.files
-    with pytest.raises(PowerCut), from_storages(disk, shelf, tmp_path / "a", Interrupted):
+    snapshot_disk.cut_after = None
+    assert stored.name in snapshot_disk.files
+    with pytest.raises(PowerCut), from_storages(disk, snapshot_disk, tmp_path / "a", Interrupted):
         pass
     choice = random.Random(seed)
-    with from_storages(disk.power_cut(choice), shelf.power_cut(choice), tmp_path / "a") as parts:
+    with from_storages(disk.power_cut(choice), snapshot_disk.power_cut(choice), tmp_path / "a") as parts:
         assert parts.machine.applied_index == 31
 
 
 @contextmanager
 def from_storages(
-    disk: ForgetfulStorage, shelf: ForgetfulStorage, state: Path, kind: type[Machine] = Machine
+    disk: ForgetfulStorage, snapshot_disk: ForgetfulStorage, state: Path, kind: type[Machine] = Machine
 ) -> Iterator[Opened]:
     journal = Journal.open(disk, Identity("cluster", "a"))
     parts = open_member(
-        journal, SnapshotStore(shelf, "cluster"), state, lambda folder: kind(folder, cluster_id="cluster")
+        journal,
+        SnapshotStore(snapshot_disk, "cluster"),
+        state,
+        lambda folder: kind(folder, cluster_id="cluster"),
     )
     try:
         yield parts
@@ -179,8 +182,7 @@ def from_storages(
         parts.machine.close()
 
 
-def test_a_snapshot_that_arrived_but_was_not_installed_is_installed_now(tmp_path: Path) -> None:
-    """The machine stopped between the two."""
+def test_downloaded_snapshot_is_installed_at_startup(tmp_path: Path) -> None:
     with opened(tmp_path / "a") as parts:
         fill(parts, 5)
     shutil.copytree(giver(tmp_path / "b"), tmp_path / "a" / "snapshots", dirs_exist_ok=True)
@@ -195,7 +197,7 @@ def test_a_snapshot_that_arrived_but_was_not_installed_is_installed_now(tmp_path
             assert value(parts.machine) == b"31"
 
 
-def test_a_state_that_lacks_one_entry_of_what_a_log_begins_after_is_made_anew(tmp_path: Path) -> None:
+def test_state_one_entry_behind_the_log_start_is_restored(tmp_path: Path) -> None:
     with opened(tmp_path / "a") as parts:
         fill(parts, 29)
     shutil.copytree(giver(tmp_path / "b", 30), tmp_path / "a" / "snapshots", dirs_exist_ok=True)
@@ -203,8 +205,8 @@ def test_a_state_that_lacks_one_entry_of_what_a_log_begins_after_is_made_anew(tm
         assert parts.machine.applied_index == parts.journal.first_index - 1 == 31
 
 
-def test_entries_beside_a_snapshot_give_way_to_it(tmp_path: Path) -> None:
-    """They are of an earlier term and were never agreed on; they even reach further."""
+def test_conflicting_entries_are_replaced_by_the_snapshot(tmp_path: Path) -> None:
+    """The entries are uncommitted and from an earlier term, although they extend past the snapshot."""
     with opened(tmp_path / "a") as parts:
         fill(parts, 5)
         for index in range(7, 40):
@@ -218,8 +220,8 @@ def test_entries_beside_a_snapshot_give_way_to_it(tmp_path: Path) -> None:
         assert parts.journal.term == 2
 
 
-def test_a_restored_snapshot_begins_an_empty_member(tmp_path: Path) -> None:
-    """`raftos snapshot restore` puts nothing but this file there."""
+def test_empty_member_starts_from_a_restored_snapshot(tmp_path: Path) -> None:
+    """`raftos snapshot restore` puts only this file into the data directory."""
     (tmp_path / "a").mkdir()
     shutil.copytree(giver(tmp_path / "b", term=7), tmp_path / "a" / "snapshots")
     with opened(tmp_path / "a") as parts:
@@ -254,7 +256,7 @@ def trimmed(folder: Path, snapshots: Path | None = None) -> None:
         fill(parts, 3)
 
 
-def test_a_lost_state_is_made_anew_from_the_snapshot_and_the_log(tmp_path: Path) -> None:
+def test_lost_state_is_restored_from_the_snapshot(tmp_path: Path) -> None:
     trimmed(tmp_path / "a")
     lose_state(tmp_path / "a")
     with opened(tmp_path / "a") as parts:
@@ -263,8 +265,7 @@ def test_a_lost_state_is_made_anew_from_the_snapshot_and_the_log(tmp_path: Path)
         assert value(parts.machine) == b"31"
 
 
-def test_a_damaged_state_that_came_from_a_snapshot_is_made_anew(tmp_path: Path) -> None:
-    """Whatever of it the start meets first."""
+def test_damaged_state_that_came_from_a_snapshot_is_restored(tmp_path: Path) -> None:
     trimmed(tmp_path / "a")
     overwrite(tmp_path / "a" / "state" / "state-1.sqlite3", "requests")
     with opened(tmp_path / "a") as parts:
@@ -273,10 +274,10 @@ def test_a_damaged_state_that_came_from_a_snapshot_is_made_anew(tmp_path: Path) 
         assert value(parts.machine) == b"31"
 
 
-def test_a_snapshot_of_a_level_to_come_never_becomes_the_state(
+def test_snapshot_of_a_newer_feature_level_is_not_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The member runs an older version now: each start says so, and the right version goes on from it."""
+    """Every start of the older version fails with an error, and the newer version then recovers."""
     with opened(tmp_path / "b") as parts:
         enabled(parts.machine)
     trimmed(tmp_path / "a", giver(tmp_path / "b"))
@@ -298,9 +299,7 @@ def lose_state_and_all_but_an_older_snapshot(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("lose", [lose_state_and_snapshots, lose_state_and_all_but_an_older_snapshot])
-def test_what_cannot_be_made_whole_is_refused_with_what_to_do(
-    tmp_path: Path, lose: Callable[[Path], None]
-) -> None:
+def test_gap_between_state_and_log_fails_startup(tmp_path: Path, lose: Callable[[Path], None]) -> None:
     trimmed(tmp_path / "a")
     lose(tmp_path / "a")
     with pytest.raises(StartupError, match="rejoin under a new id"), opened(tmp_path / "a"):
@@ -315,7 +314,7 @@ def test_a_state_beyond_the_journal_is_refused(tmp_path: Path) -> None:
         pass
 
 
-# Going on after a majority was lost.
+# Quorum recovery.
 
 
 def config(folder: Path) -> Config:
@@ -348,8 +347,8 @@ def test_a_sole_voter_keeps_its_log_and_remembers_whom_it_dropped(tmp_path: Path
         assert alone.removed == ("b", "c")
 
 
-def test_a_sole_voter_remembers_who_was_removed_before(tmp_path: Path) -> None:
-    """They could come back under their ids, and would not be told."""
+def test_quorum_recovery_retains_previously_removed_ids(tmp_path: Path) -> None:
+    """Otherwise they could rejoin under their ids, and would not be notified of their removal."""
     folder = tmp_path / "a"
     with opened(folder) as parts:
         fill(parts, 5)
@@ -361,13 +360,13 @@ def test_a_sole_voter_remembers_who_was_removed_before(tmp_path: Path) -> None:
         assert decode(parts.journal.mark.payload).removed == ("x", "b", "c")
 
 
-def test_a_member_without_a_log_can_be_a_sole_voter_too(tmp_path: Path) -> None:
+def test_quorum_recovery_works_with_an_empty_log(tmp_path: Path) -> None:
     folder = tmp_path / "a"
     folder.mkdir()
     assert make_sole_voter(folder, config(folder)).index == 3
 
 
-def test_asked_twice_it_drops_nobody_more(tmp_path: Path) -> None:
+def test_repeated_quorum_recovery_removes_no_more_members(tmp_path: Path) -> None:
     folder = tmp_path / "a"
     folder.mkdir()
     make_sole_voter(folder, config(folder))
@@ -375,7 +374,7 @@ def test_asked_twice_it_drops_nobody_more(tmp_path: Path) -> None:
 
 
 def test_a_removed_member_cannot_be_the_sole_voter(tmp_path: Path) -> None:
-    """It would be told of its removal by its own log, and stop."""
+    """The member would find its removal in its own log, and stop."""
     folder = tmp_path / "a"
     removed = encode(Configuration(Configuration.of("bc").peers, ("a",)))
     with opened(folder) as parts:
@@ -390,7 +389,7 @@ def test_a_removed_member_cannot_be_the_sole_voter(tmp_path: Path) -> None:
         assert (parts.journal.last_index, parts.journal.term) == (7, 1)
 
 
-def test_the_journal_does_not_give_way_to_a_damaged_snapshot(tmp_path: Path) -> None:
+def test_log_is_not_reset_to_a_damaged_snapshot(tmp_path: Path) -> None:
     with opened(tmp_path / "a") as parts:
         fill(parts, 5)
     shutil.copytree(giver(tmp_path / "b"), tmp_path / "a" / "snapshots", dirs_exist_ok=True)
@@ -411,14 +410,14 @@ OTHER_VERSIONS: list[dict[str, Any]] = [
     {"configuration": encode(Configuration.of("abc")).replace(b"voter", b"ghost")},
     {"configuration": b"\x10\x92\x91\x93\xa1\xff"},
 ]
-"""What the header of a snapshot says that another version of raftos made."""
+"""Overrides of header fields that make a snapshot look like one from an incompatible version."""
 
 
 @pytest.mark.parametrize("changes", OTHER_VERSIONS)
-def test_the_journal_does_not_give_way_to_a_snapshot_of_another_version(
+def test_log_is_not_reset_to_a_snapshot_of_an_incompatible_version(
     tmp_path: Path, changes: dict[str, Any]
 ) -> None:
-    """In an upgrade a newer leader may have sent it; the journal is all the older one can go on from."""
+    """A newer leader may send one during an upgrade, and the older version needs its journal to continue."""
     with opened(tmp_path / "a") as parts:
         fill(parts, 5)
     shutil.copytree(giver(tmp_path / "b", **changes), tmp_path / "a" / "snapshots", dirs_exist_ok=True)
@@ -430,7 +429,7 @@ def test_the_journal_does_not_give_way_to_a_snapshot_of_another_version(
         assert parts.journal.last_index == parts.machine.applied_index == 6
 
 
-def test_a_log_whose_members_cannot_be_read_is_refused_with_what_to_do(tmp_path: Path) -> None:
+def test_unreadable_configuration_fails_startup(tmp_path: Path) -> None:
     with opened(tmp_path / "a") as parts:
         fill(parts, 5)
         parts.journal.append(b"\x10garbage", 7, 1)
@@ -439,14 +438,14 @@ def test_a_log_whose_members_cannot_be_read_is_refused_with_what_to_do(tmp_path:
         pass
 
 
-# Disks that do not do what they are asked for.
+# Disk errors.
 
 
 @pytest.mark.parametrize("call", ["_put", "_sync"])
-def test_a_disk_that_does_not_take_the_beginning_of_the_journal_is_told_in_a_sentence(
+def test_full_disk_during_the_log_reset_raises_startup_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """It may have become full just while the snapshot was being installed; with space, all goes on."""
+    """The disk may fill up during the install. Startup succeeds once there is space again."""
     with opened(tmp_path / "a") as parts:
         fill(parts, 5)
     shutil.copytree(giver(tmp_path / "b"), tmp_path / "a" / "snapshots", dirs_exist_ok=True)
@@ -458,7 +457,7 @@ def test_a_disk_that_does_not_take_the_beginning_of_the_journal_is_told_in_a_sen
         assert parts.machine.applied_index == parts.journal.last_index == 31
 
 
-def test_a_sole_voter_that_cannot_be_written_down_is_told_in_a_sentence(
+def test_full_disk_during_quorum_recovery_raises_startup_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Writer, "_put", _full)
@@ -473,7 +472,7 @@ def damage_state(folder: Path) -> None:
     file.write_bytes(b"")
 
 
-def test_a_damaged_state_that_cannot_be_replaced_is_told_in_a_sentence(
+def test_full_disk_while_restoring_the_state_raises_startup_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trimmed(tmp_path / "a")
@@ -486,7 +485,7 @@ def test_a_damaged_state_that_cannot_be_replaced_is_told_in_a_sentence(
         assert parts.machine.applied_index == 31
 
 
-def test_a_damaged_state_and_a_damaged_snapshot_are_told_in_a_sentence(tmp_path: Path) -> None:
+def test_damaged_state_and_snapshot_raise_startup_error(tmp_path: Path) -> None:
     trimmed(tmp_path / "a")
     damage_state(tmp_path / "a")
     [file] = (tmp_path / "a" / "snapshots").iterdir()

@@ -1,4 +1,4 @@
-"""Cluster time: never back, never faster than a leader's clock, and not slower under load either."""
+"""Cluster time never goes back, and advances at the rate of the leader's clock even under load."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def stamps(wire: Wire, name: str) -> list[int]:
 
 
 def test_cluster_time_keeps_pace_with_the_leaders_clock_under_load() -> None:
-    """With two entries always under way each is stamped before the one before it is applied."""
+    """With two entries in flight, each is timestamped before the previous one is applied."""
     wire = Wire()
     wire.elect("a")
     began, began_ms = wire.now, wire["a"].cluster_time_ms(wire.now)
@@ -33,7 +33,7 @@ def test_cluster_time_keeps_pace_with_the_leaders_clock_under_load() -> None:
     assert stamps(wire, "a") == sorted(stamps(wire, "a"))
 
 
-def test_a_member_with_a_wrong_wall_clock_takes_the_time_from_the_first_entry_it_applies() -> None:
+def test_member_with_a_wrong_wall_clock_adopts_the_first_applied_timestamp() -> None:
     wire = Wire(walls_ms={"c": EPOCH_MS + HOUR_MS})
     wire.elect("a")
     wire.propose("a", "x")
@@ -42,7 +42,7 @@ def test_a_member_with_a_wrong_wall_clock_takes_the_time_from_the_first_entry_it
 
 
 def test_a_new_leader_that_has_applied_nothing_does_not_stamp_by_its_wall_clock() -> None:
-    """It holds stamped entries, but does not know yet that they are committed."""
+    """The leader's log has timestamped entries that it does not yet know to be committed."""
     wire = Wire(walls_ms={"c": EPOCH_MS + HOUR_MS})
     wire.members["c"].apply_stuck = True
     wire.elect("a")
@@ -65,7 +65,7 @@ def test_the_wall_clock_of_the_first_leader_starts_cluster_time() -> None:
     assert 0 <= stamps(wire, "b")[0] - EPOCH_MS - HOUR_MS < 1_000
 
 
-def test_cluster_time_goes_on_from_the_last_stamp_after_all_members_were_down() -> None:
+def test_cluster_time_resumes_from_the_last_timestamp_after_an_outage() -> None:
     wire = Wire()
     wire.elect("a")
     wire.propose("a", "x")
@@ -83,8 +83,8 @@ def test_cluster_time_goes_on_from_the_last_stamp_after_all_members_were_down() 
     assert 0 <= stamps(wire, "b")[-1] - last < 2_000
 
 
-def test_a_leader_goes_on_from_a_stamp_that_is_later_than_its_own_time() -> None:
-    """Its predecessor's entries may tell it that more time has passed than it knew."""
+def test_leader_adopts_a_timestamp_ahead_of_its_clock() -> None:
+    """A previous leader's entries may show that more time has passed than this leader measured."""
     wire = Wire()
     wire.elect("a")
     wire.propose("a", "x")
@@ -95,7 +95,7 @@ def test_a_leader_goes_on_from_a_stamp_that_is_later_than_its_own_time() -> None
     assert a.cluster_time_ms(wire.now) == later_ms
 
 
-def test_a_snapshot_brings_its_cluster_time_along() -> None:
+def test_installing_a_snapshot_adopts_its_cluster_time() -> None:
     wire = Wire()
     wire.elect("a")
     wire.propose("a", "x")

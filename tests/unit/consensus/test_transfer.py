@@ -1,4 +1,4 @@
-"""Handing leadership over, on the simulated network: the shipped replicas, virtual time."""
+"""Leadership transfer between real replicas, on the simulated network with virtual time."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ TRANSFER_S = 3.0
 
 
 def transfer(world: World, source: str, target: str) -> object:
-    """Ask `source` to hand over to `target`; what it said in the end."""
-    told: list[object] = []
+    """Transfer leadership from `source` to `target`, and return the new leader's id or the error."""
+    results: list[object] = []
     token = object()
-    world.turns.calls[token] = told.append
+    world.turns.calls[token] = results.append
     node = world.nodes[source]
     node.replica.transfer(world.now, token, target, world.now + TRANSFER_S)
     node.kick()
-    world.run_until(lambda: bool(told), ELECTED_S, "the end of the transfer")
-    return told[0]
+    world.run_until(lambda: bool(results), ELECTED_S, "the end of the transfer")
+    return results[0]
 
 
-def test_a_heartbeat_between_the_order_and_the_votes_does_not_undo_a_transfer(tmp_path: Path) -> None:
-    """The order to campaign and the leader's next heartbeat often travel together."""
+def test_heartbeat_after_timeout_now_does_not_cancel_the_transfer(tmp_path: Path) -> None:
+    """`TimeoutNow` and the leader's next heartbeat often arrive together."""
     world = World(1, tmp_path)
     try:
         world.run_until(lambda: world.leader() is not None, ELECTED_S, "an election")
@@ -33,16 +33,15 @@ def test_a_heartbeat_between_the_order_and_the_votes_does_not_undo_a_transfer(tm
             source = world.leader()
             assert source is not None
             target = next(name for name in world.names if name != source)
-            said = transfer(world, source, target)
-            assert not isinstance(said, RaftosError), said
-            assert said == target
+            result = transfer(world, source, target)
+            assert not isinstance(result, RaftosError), result
+            assert result == target
             world.run(world.random.random())
     finally:
         world.stop()
 
 
-def test_the_leader_may_be_asked_to_lead(tmp_path: Path) -> None:
-    """A transfer to the member that leads already is done before it begins."""
+def test_transfer_to_the_current_leader_succeeds_immediately(tmp_path: Path) -> None:
     world = World(1, tmp_path)
     try:
         world.run_until(lambda: world.leader() is not None, ELECTED_S, "an election")
@@ -54,22 +53,22 @@ def test_the_leader_may_be_asked_to_lead(tmp_path: Path) -> None:
         world.stop()
 
 
-def test_a_deposed_leader_does_not_call_itself_the_new_one(tmp_path: Path) -> None:
-    """Between stepping down and hearing of the successor it does not know yet who leads."""
+def test_deposed_leader_does_not_report_itself_as_the_new_leader(tmp_path: Path) -> None:
+    """After stepping down, the member does not know the leader until its successor contacts it."""
     world = World(1, tmp_path)
     try:
         world.run_until(lambda: world.leader() is not None, ELECTED_S, "an election")
         source = world.leader()
         assert source is not None
-        told: list[object] = []
+        results: list[object] = []
         token = object()
-        world.turns.calls[token] = told.append
+        world.turns.calls[token] = results.append
         node = world.nodes[source]
         node.replica.transfer(world.now, token, None, world.now + TRANSFER_S)
         node.replica.core.engine.observe_term(world.now, node.replica.core.term + 1)
         node.replica.tick(world.now)
         world.turns.take(node)
-        assert source not in told
-        world.run_until(lambda: bool(told), ELECTED_S, "the end of the transfer")
+        assert source not in results
+        world.run_until(lambda: bool(results), ELECTED_S, "the end of the transfer")
     finally:
         world.stop()

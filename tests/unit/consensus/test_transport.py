@@ -1,4 +1,4 @@
-"""Links between members on real sockets: when they stand, what becomes of frames, how faults end."""
+"""Peer links on real sockets: connecting, frame delivery, keepalive and failures."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.unit.consensus.peers import (
 
 
 def test_two_members_are_linked_and_exchange_frames(run: Run) -> None:
-    """Both ends are told the same generation once, and frames pass both ways in order."""
+    """Both ends report the same generation once, and frames arrive in order in both directions."""
 
     async def scenario() -> None:
         async with linked_pair() as (a, b):
@@ -45,7 +45,7 @@ def test_two_members_are_linked_and_exchange_frames(run: Run) -> None:
 
 
 def test_the_largest_frame_passes(run: Run) -> None:
-    """16 MiB is allowed, and arrives between its neighbours."""
+    """A 16 MiB frame arrives in order between two small ones."""
 
     async def scenario() -> None:
         async with linked_pair() as (a, b):
@@ -58,7 +58,7 @@ def test_the_largest_frame_passes(run: Run) -> None:
 
 
 def test_three_members_are_linked_pairwise(run: Run) -> None:
-    """One link for each pair, whatever the order of starting."""
+    """Each pair gets one link, regardless of the start order."""
 
     async def scenario() -> None:
         ids = ("c", "a", "b")
@@ -81,7 +81,7 @@ def free_port() -> int:
 
 
 def test_a_lost_link_returns_with_a_higher_generation(run: Run) -> None:
-    """A member that restarts is linked again by itself; the old generation no longer sends."""
+    """A restarted member is reconnected automatically, and the old generation can no longer send."""
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -107,7 +107,7 @@ def test_a_lost_link_returns_with_a_higher_generation(run: Run) -> None:
 
 
 def test_a_newer_link_replaces_the_older_in_order(run: Run) -> None:
-    """The listener hears the end of the old link before the beginning of the new."""
+    """The listener gets `unlinked` for the old link before `linked` for the new one."""
 
     async def scenario() -> None:
         async with acceptor() as b, stranger_at(b) as first, stranger_at(b) as second:
@@ -123,8 +123,8 @@ def test_a_newer_link_replaces_the_older_in_order(run: Run) -> None:
     run(scenario())
 
 
-def test_a_silent_peer_is_found(run: Run) -> None:
-    """A half-open link, where nothing ever arrives, is closed although sending into it succeeds."""
+def test_unresponsive_peer_is_disconnected(run: Run) -> None:
+    """A half-open link is closed, although sending on it succeeds."""
 
     async def scenario() -> None:
         settings = Settings(ping_after_s=0.05, silent_after_s=0.3)
@@ -141,8 +141,7 @@ def test_a_silent_peer_is_found(run: Run) -> None:
     run(scenario())
 
 
-def test_an_idle_link_stands_and_pings_are_not_heard(run: Run) -> None:
-    """Far longer than silence is allowed, pings keep an idle link, and no listener sees one."""
+def test_pings_keep_an_idle_link_open_and_are_not_delivered(run: Run) -> None:
 
     async def scenario() -> None:
         settings = Settings(ping_after_s=0.05, silent_after_s=0.5)
@@ -154,22 +153,21 @@ def test_an_idle_link_stands_and_pings_are_not_heard(run: Run) -> None:
     run(scenario())
 
 
-def test_a_pause_of_ones_own_is_no_silence_of_the_peer(run: Run) -> None:
-    """A process that did not run for longer than silence is allowed goes on with the links it had."""
+def test_stall_of_the_local_process_does_not_close_links(run: Run) -> None:
 
     async def scenario() -> None:
         settings = Settings(ping_after_s=0.05, silent_after_s=0.3)
         async with linked_pair(settings) as (a, b):
             for _ in range(2):
-                time.sleep(0.5)  # noqa: ASYNC251 - the pause of both
+                time.sleep(0.5)  # noqa: ASYNC251 - stalls both members
                 await asyncio.sleep(0.2)
             assert len(a.links) == len(b.links) == 1
 
     run(scenario())
 
 
-def test_a_peer_that_does_not_read_is_cut_off(run: Run) -> None:
-    """Above the limit of waiting bytes the link is closed; the listener is told later, not within send."""
+def test_peer_that_does_not_read_is_disconnected(run: Run) -> None:
+    """The listener is notified later, not from within `send`."""
 
     async def scenario() -> None:
         settings = Settings(overflow_bytes=2**20)
@@ -191,7 +189,7 @@ def test_a_peer_that_does_not_read_is_cut_off(run: Run) -> None:
 
 
 def test_a_peer_may_change_its_address(run: Run) -> None:
-    """set_peer dials the new address; the link that stands is used until it is replaced."""
+    """`set_peer` dials the new address, and the existing link is used until it is replaced."""
 
     async def scenario() -> None:
         async with linked_pair() as (a, b):
@@ -210,7 +208,7 @@ def test_a_peer_may_change_its_address(run: Run) -> None:
 
 
 def test_a_peer_can_be_added_and_dropped(run: Run) -> None:
-    """A dropped peer's link is closed and it is not dialled until set again; if it dials, it is a guest."""
+    """A dropped peer is disconnected and no longer dialled. If it dials, it is accepted as a guest."""
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -234,7 +232,7 @@ def test_a_peer_can_be_added_and_dropped(run: Run) -> None:
 
 
 def test_no_callback_runs_after_stop(run: Run) -> None:
-    """Whatever is under way when stop is called, the listener hears no more of it."""
+    """Frames that are in flight when `stop` is called are not delivered."""
 
     async def scenario() -> None:
         async with linked_pair() as (a, b):
@@ -253,8 +251,8 @@ def test_no_callback_runs_after_stop(run: Run) -> None:
     run(scenario())
 
 
-def test_stop_ends_whatever_moment_of_dialling_it_meets(run: Run) -> None:
-    """A connection whose making is cancelled half way neither lingers nor keeps stop waiting."""
+def test_stop_completes_at_any_stage_of_dialling(run: Run) -> None:
+    """A connection that is cancelled while being established neither leaks nor blocks `stop`."""
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -269,8 +267,8 @@ def test_stop_ends_whatever_moment_of_dialling_it_meets(run: Run) -> None:
     run(scenario())
 
 
-class Clumsy(Member):
-    """A listener with a bug in the callback that `fails` names."""
+class FailingMember(Member):
+    """A listener that raises once, in the callback that `fails` names."""
 
     fails = ""
 
@@ -294,10 +292,10 @@ class Clumsy(Member):
 
 @pytest.mark.parametrize("callback", ["linked", "received", "unlinked"])
 def test_a_failing_listener_is_logged_and_loses_the_link(run: Run, callback: str) -> None:
-    """A bug above is loud and costs one link, which comes back; the transport goes on."""
+    """The link is then re-established, and the transport keeps running."""
 
     async def scenario() -> None:
-        b = Clumsy("b", {"a": NOWHERE})
+        b = FailingMember("b", {"a": NOWHERE})
         b.fails = callback
         async with started(b):
             a = Member("a", {"b": b.transport.address})
@@ -321,8 +319,7 @@ def test_a_failing_listener_is_logged_and_loses_the_link(run: Run, callback: str
 @pytest.mark.parametrize(
     ("taken", "reason"), [(True, "is in use"), (False, "is not an address of this machine")]
 )
-def test_an_address_that_cannot_be_listened_on_is_one_sentence(run: Run, taken: bool, reason: str) -> None:
-    """The daemon refuses to start and says what to change."""
+def test_unusable_listen_address_raises_startup_error(run: Run, taken: bool, reason: str) -> None:
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -335,8 +332,8 @@ def test_an_address_that_cannot_be_listened_on_is_one_sentence(run: Run, taken: 
     run(scenario())
 
 
-def test_an_address_that_is_none_is_refused() -> None:
-    """A peer without a port is found before anything is opened, as is what no peer would accept."""
+def test_invalid_settings_raise_startup_error() -> None:
+    """Invalid addresses, ids and levels are rejected before any socket is opened."""
 
     async def scenario() -> None:
         with pytest.raises(StartupError, match="is not host:port"):
@@ -355,7 +352,7 @@ def test_an_address_that_is_none_is_refused() -> None:
 
 
 def test_the_bytes_of_a_link_are_counted_at_both_ends(run: Run) -> None:
-    """What one end has sent the other has received, handshake and pings included; a new link counts anew."""
+    """Both ends agree on the counts, which include the handshake and pings."""
 
     async def scenario() -> None:
         async with linked_pair(Settings()) as (a, b):
@@ -371,7 +368,7 @@ def test_the_bytes_of_a_link_are_counted_at_both_ends(run: Run) -> None:
 
 
 def test_small_frames_are_not_delayed_by_the_kernel(run: Run) -> None:
-    """Nagle's algorithm is off on both ends: an acknowledgement never waits for company."""
+    """TCP_NODELAY is set at both ends, so Nagle's algorithm never delays an acknowledgement."""
 
     async def scenario() -> None:
         async with linked_pair() as (a, b):

@@ -1,4 +1,4 @@
-"""Members that come, go and move: who finds whom, whoever dials, and on which one link both end."""
+"""Peer links when members join, leave and change address, and when both sides dial."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.unit.consensus.peers import (
     stranger_at,
 )
 
-EAGER = msgspec.structs.replace(QUICK, reverse_after_s=0.0)
+EAGER_REDIAL = msgspec.structs.replace(QUICK, reverse_after_s=0.0)
 
 
 def agree(a: Member, b: Member) -> bool:
@@ -36,7 +36,7 @@ def agree(a: Member, b: Member) -> bool:
 
 
 async def until_settled(a: Member, b: Member, *, calm_s: float = 0.2) -> None:
-    """Wait for one link at both ends that stands for a while; only a paused machine may need it twice."""
+    """Wait until both ends have the same link for `calm_s`. Retries in case the host stalls."""
     for _ in range(3):
         settled = (
             asyncio.create_task(a.until(lambda: agree(a, b))),
@@ -59,8 +59,8 @@ def dialled_by_the_lower(member: Member) -> bool:
 # Addresses.
 
 
-def test_each_side_tells_where_it_is_to_be_dialled(run: Run) -> None:
-    """What the peer tells replaces what was known, on both sides, and is told before the link is."""
+def test_each_side_advertises_its_address(run: Run) -> None:
+    """The advertised address replaces the known one, and is reported before the link."""
 
     async def scenario() -> None:
         async with linked_pair() as (a, b):
@@ -71,8 +71,8 @@ def test_each_side_tells_where_it_is_to_be_dialled(run: Run) -> None:
     run(scenario())
 
 
-def test_an_address_of_ones_own_choice_is_told(run: Run) -> None:
-    """Behind a forwarded port a member tells the address others see; where it listens everywhere, none."""
+def test_advertised_address_can_differ_from_the_listen_address(run: Run) -> None:
+    """A member can advertise a forwarded address. One that listens on 0.0.0.0 advertises none."""
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -91,7 +91,7 @@ def test_an_address_of_ones_own_choice_is_told(run: Run) -> None:
 
 @pytest.mark.parametrize("mover", ["a", "b"])
 def test_a_member_that_came_back_elsewhere_is_found(run: Run, mover: str) -> None:
-    """Whichever of the pair moves while it is down, it dials, and the other learns where it is now."""
+    """Whichever member moved dials the other, which then learns the new address."""
 
     async def scenario() -> None:
         stayer_id = "b" if mover == "a" else "a"
@@ -112,8 +112,8 @@ def test_a_member_that_came_back_elsewhere_is_found(run: Run, mover: str) -> Non
     run(scenario())
 
 
-def test_what_was_learned_is_dialled(run: Run) -> None:
-    """The lower id, which knew a dead address, dials the one it was told once the link has fallen."""
+def test_learned_address_is_dialled(run: Run) -> None:
+    """After the link closes, the lower id dials the advertised address rather than the dead one."""
 
     async def scenario() -> None:
         a = Member("a", {"b": NOWHERE})
@@ -130,8 +130,7 @@ def test_what_was_learned_is_dialled(run: Run) -> None:
     run(scenario())
 
 
-def test_a_set_address_that_the_peer_told_changes_nothing(run: Run) -> None:
-    """The configuration catches up with what is known already: the link stands."""
+def test_setting_the_advertised_address_keeps_the_link(run: Run) -> None:
 
     async def scenario() -> None:
         async with linked_pair() as (a, b):
@@ -148,7 +147,7 @@ def test_a_set_address_that_the_peer_told_changes_nothing(run: Run) -> None:
 
 
 def test_normally_the_lower_id_dials(run: Run) -> None:
-    """The other waits for its turn, and has none once the link stands."""
+    """The higher id does not dial while a link is up."""
 
     async def scenario() -> None:
         async with linked_pair() as (a, b):
@@ -159,8 +158,7 @@ def test_normally_the_lower_id_dials(run: Run) -> None:
     run(scenario())
 
 
-def test_the_higher_id_dials_no_sooner_than_it_has_to(run: Run) -> None:
-    """Without a link it waits `reverse_after_s`, and then does not wait much longer."""
+def test_higher_id_dials_only_after_the_fallback_delay(run: Run) -> None:
 
     async def scenario() -> None:
         settings = msgspec.structs.replace(QUICK, reverse_after_s=0.3)
@@ -180,7 +178,7 @@ def test_the_higher_id_dials_no_sooner_than_it_has_to(run: Run) -> None:
 async def wired_pair(
     settings: Settings, *, known: bool = True
 ) -> AsyncIterator[tuple[Member, Member, Cable, Cable]]:
-    """Two members, each behind the cable the other dials it through."""
+    """Yield two members that dial each other through proxies, and the two proxies."""
     async with cables(2) as (to_a, to_b):
         peers = {"a": to_a.address, "b": to_b.address} if known else {}
         a = Member("a", peers, settings=settings, advertise_address=to_a.address)
@@ -190,12 +188,12 @@ async def wired_pair(
             yield a, b, to_a, to_b
 
 
-def test_when_both_dial_at_once_there_is_one_link(run: Run) -> None:
-    """Many times, both at once, over a wire so slow that the handshakes cross: one link, then calm."""
+def test_simultaneous_dials_result_in_one_link(run: Run) -> None:
+    """The proxies are slow enough for the handshakes to cross, and one stable link must result."""
 
     async def scenario() -> None:
         crossed = 0
-        async with wired_pair(EAGER, known=False) as (a, b, to_a, to_b):
+        async with wired_pair(EAGER_REDIAL, known=False) as (a, b, to_a, to_b):
             to_a.bytes_per_s = to_b.bytes_per_s = 50_000
             for _ in range(25):
                 before = len(a.links) + len(b.links)
@@ -215,12 +213,12 @@ def test_when_both_dial_at_once_there_is_one_link(run: Run) -> None:
     with structlog.testing.capture_logs() as logs:
         run(scenario())
     reasons = {entry["reason"] for entry in logs if entry["event"] == "no link with peer"}
-    # The end of the handshake that gave way may overtake the welcome of the other, on a wire of its own.
+    # The aborted handshake's close can arrive before the other connection's welcome.
     assert reasons <= {CLOSED_EARLY}, "giving way is no fault"
 
 
-def test_members_cut_off_from_each_other_meet_again(run: Run) -> None:
-    """Both directions are cut until both ends know, both dial in vain, then both cables heal at once."""
+def test_partitioned_members_reconnect_after_healing(run: Run) -> None:
+    """Both directions are cut until both ends notice, and are then healed together."""
 
     async def scenario() -> None:
         settings = msgspec.structs.replace(QUICK, silent_after_s=0.6)
@@ -244,8 +242,8 @@ def test_members_cut_off_from_each_other_meet_again(run: Run) -> None:
 
 
 @pytest.mark.parametrize("dead_for", ["a", "b"])
-def test_one_way_to_each_other_is_enough(run: Run, dead_for: str) -> None:
-    """One of them cannot be dialled at all: the other direction makes the link, and makes it again."""
+def test_one_reachable_direction_is_enough(run: Run, dead_for: str) -> None:
+    """One member cannot be dialled, so the other direction establishes and re-establishes the link."""
 
     async def scenario() -> None:
         async with wired_pair(QUICK) as (a, b, to_a, to_b):
@@ -264,8 +262,8 @@ def test_one_way_to_each_other_is_enough(run: Run, dead_for: str) -> None:
 # Guests.
 
 
-def test_a_member_nobody_has_heard_of_is_linked(run: Run) -> None:
-    """It proves the secret: frames pass both ways, its address is told on, but it is not dialled."""
+def test_unknown_authenticated_member_is_linked_as_a_guest(run: Run) -> None:
+    """The guest can exchange frames and its address is reported, but it is not dialled."""
 
     async def scenario() -> None:
         async with acceptor(PATIENT) as b:
@@ -292,8 +290,8 @@ def test_a_member_nobody_has_heard_of_is_linked(run: Run) -> None:
 # Levels.
 
 
-def test_both_sides_know_what_the_others_software_can_do(run: Run) -> None:
-    """The level is told with the link, and known together with the build while it stands."""
+def test_both_sides_learn_the_peers_feature_level(run: Run) -> None:
+    """The level is sent in the handshake, and is known while the link is up."""
 
     async def scenario() -> None:
         b = Member("b", {}, level=9, build="raftos 9.0")
@@ -316,8 +314,8 @@ def test_both_sides_know_what_the_others_software_can_do(run: Run) -> None:
 # Slow links.
 
 
-def test_a_long_frame_on_a_slow_link_is_a_sign_of_life(run: Run) -> None:
-    """While it arrives the listener hears of it, at most every 50 ms; frames stay whole and in order."""
+def test_large_frame_on_a_slow_link_reports_progress(run: Run) -> None:
+    """Progress is reported at most every 50 ms, and the frames arrive complete and in order."""
 
     async def scenario() -> None:
         async with wired_pair(QUICK) as (a, b, to_a, to_b):
@@ -340,8 +338,8 @@ def test_a_long_frame_on_a_slow_link_is_a_sign_of_life(run: Run) -> None:
     run(scenario())
 
 
-def test_a_replayed_move_moves_nobody(run: Run) -> None:
-    """Who only claims to be a peer, and proves nothing, cannot lead others to its own address."""
+def test_unauthenticated_address_is_ignored(run: Run) -> None:
+    """A client that fails authentication cannot redirect a peer's traffic to its own address."""
 
     async def scenario() -> None:
         async with acceptor(PATIENT) as b, stranger_at(b) as thief:

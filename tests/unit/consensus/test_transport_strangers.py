@@ -1,4 +1,4 @@
-"""Whoever does not belong: nothing a stranger sends makes a link, and little of it costs anything."""
+"""Unauthenticated clients and guests: the former are never linked, and both use bounded resources."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from tests.unit.consensus.peers import NOWHERE, PATIENT, SECRET, Member, Run, ac
     ],
     ids=["wrong secret", "wrong cluster", "unknown id with a wrong secret"],
 )
-def test_who_does_not_belong_is_never_linked(
+def test_wrong_secret_or_cluster_is_never_linked(
     run: Run, secret: bytes, cluster_id: str, member_id: str, reason: str
 ) -> None:
-    """Neither side hears of a link; the reason is logged once, not at every redial, and no secret with it."""
+    """The reason is logged once rather than on every redial, and without the secret."""
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -41,14 +41,14 @@ def test_who_does_not_belong_is_never_linked(
     with structlog.testing.capture_logs() as logs:
         run(scenario())
     assert [entry["reason"] for entry in logs].count(reason) == 1
-    # Two for the refusal, one for each side; a third where stopping cuts a handshake short.
+    # One rejection per side, and a third entry if stopping interrupts a handshake.
     assert len(logs) <= 3
     assert "wrong" not in str(logs).replace(reason, "")
     assert SECRET.decode() not in str(logs)
 
 
-def test_strangers_who_claim_ids_are_all_unknown(run: Run) -> None:
-    """A hundred ids nobody has proved make one line in the log, and nothing to remember."""
+def test_unauthenticated_ids_are_logged_as_unknown(run: Run) -> None:
+    """A hundred unauthenticated ids produce one log entry, and no state is retained for them."""
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -64,8 +64,8 @@ def test_strangers_who_claim_ids_are_all_unknown(run: Run) -> None:
     assert [entry["peer"] for entry in logs] == ["unknown"]
 
 
-def test_guests_are_few(run: Run) -> None:
-    """64 members nobody has heard of are linked, one more is refused with a reason; peers still get in."""
+def test_guest_count_is_limited(run: Run) -> None:
+    """The 65th guest is rejected with a reason, while known peers can still connect."""
 
     async def scenario() -> None:
         async with acceptor() as b, AsyncExitStack() as guests:
@@ -88,8 +88,8 @@ def test_guests_are_few(run: Run) -> None:
     assert reasons == ["its id is not among the peers, and the limit of such links is reached"]
 
 
-def test_of_two_handshakes_for_the_last_room_one_is_refused(run: Run) -> None:
-    """Room at the hello is not enough: it counts at the end."""
+def test_concurrent_handshakes_respect_the_guest_limit(run: Run) -> None:
+    """The limit is checked again when each handshake ends, not only at the hello."""
 
     async def scenario() -> None:
         async with acceptor() as b, AsyncExitStack() as guests:
@@ -103,8 +103,8 @@ def test_of_two_handshakes_for_the_last_room_one_is_refused(run: Run) -> None:
     run(scenario())
 
 
-def test_what_is_kept_of_guests_does_not_grow(run: Run) -> None:
-    """Of those who left only the highest generation is known, and whoever comes rises above it."""
+def test_departed_guests_leave_no_state(run: Run) -> None:
+    """Only the highest generation of departed guests is retained, and new links exceed it."""
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -120,8 +120,7 @@ def test_what_is_kept_of_guests_does_not_grow(run: Run) -> None:
     run(scenario())
 
 
-def test_nobody_is_linked_under_this_members_own_id(run: Run) -> None:
-    """Two members started with one id are told apart from a link: the second is refused."""
+def test_peer_with_this_members_own_id_is_rejected(run: Run) -> None:
 
     async def scenario() -> None:
         async with acceptor() as b, stranger_at(b) as twin:
@@ -133,7 +132,7 @@ def test_nobody_is_linked_under_this_members_own_id(run: Run) -> None:
 
 
 def test_an_impostor_on_a_members_port_gets_nothing(run: Run) -> None:
-    """A dialler that meets someone without the secret is not linked and sends no frame."""
+    """The dialler establishes no link with a listener that lacks the secret, and sends it no frames."""
 
     async def scenario() -> None:
         impostor = Member("b", {"a": NOWHERE}, secrets=(b"guess" * 8,))
@@ -159,8 +158,8 @@ def test_an_impostor_on_a_members_port_gets_nothing(run: Run) -> None:
     ],
     ids=["oversize", "http", "not msgpack", "pickle", "bad utf-8", "noise"],
 )
-def test_garbage_is_cut_off_at_once(run: Run, bytes_sent: bytes) -> None:
-    """The connection ends long before the handshake's time is up, and members still get in."""
+def test_garbage_closes_the_connection_immediately(run: Run, bytes_sent: bytes) -> None:
+    """The connection closes long before the handshake timeout, and members can still connect."""
 
     async def scenario() -> None:
         settings = Settings(handshake_s=60)
@@ -175,8 +174,7 @@ def test_garbage_is_cut_off_at_once(run: Run, bytes_sent: bytes) -> None:
     run(scenario())
 
 
-def test_a_recorded_session_replayed_is_refused(run: Run) -> None:
-    """The very bytes that let a member in yesterday let nobody in today."""
+def test_replayed_handshake_is_rejected(run: Run) -> None:
 
     async def scenario() -> None:
         async with acceptor() as b:
@@ -194,8 +192,8 @@ def test_a_recorded_session_replayed_is_refused(run: Run) -> None:
     run(scenario())
 
 
-def test_a_slow_handshake_is_cut_off(run: Run) -> None:
-    """Dripping bytes does not extend the handshake's time, nor does saying nothing."""
+def test_slow_handshake_times_out(run: Run) -> None:
+    """Neither trickling bytes nor sending nothing extends the handshake timeout."""
 
     async def scenario() -> None:
         settings = msgspec.structs.replace(PATIENT, handshake_s=0.3)
@@ -211,8 +209,8 @@ def test_a_slow_handshake_is_cut_off(run: Run) -> None:
     run(scenario())
 
 
-def test_strangers_neither_use_up_descriptors_nor_keep_members_out(run: Run) -> None:
-    """Beyond the limit of unfinished handshakes the oldest is closed, and who proves the secret gets in."""
+def test_unauthenticated_connections_are_limited_and_do_not_lock_out_members(run: Run) -> None:
+    """Beyond the limit, the oldest unfinished handshake is closed, so members can still connect."""
 
     async def scenario() -> None:
         async with acceptor(Settings(handshake_s=60)) as b, AsyncExitStack() as strangers:
@@ -227,7 +225,7 @@ def test_strangers_neither_use_up_descriptors_nor_keep_members_out(run: Run) -> 
 
 
 def test_an_oversize_frame_closes_an_authenticated_link(run: Run) -> None:
-    """A member is trusted, but not with memory."""
+    """The frame size limit applies to authenticated members too."""
 
     async def scenario() -> None:
         async with acceptor() as b, stranger_at(b) as member:

@@ -1,4 +1,4 @@
-"""Links within TLS: who is kept out although the handshake inside would let it in, and who is not."""
+"""Peer links over TLS: certificate checks, encryption, secret rotation and certificate renewal."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def member(
 
 @asynccontextmanager
 async def meeting(b: Member, a_tls: Links | None, through: str = "") -> AsyncIterator[Member]:
-    """Member a, which dials b, directly or at the address of whoever stands between them."""
+    """Start b, and yield a member a that dials it, directly or at the address `through`."""
     async with started(b):
         a = member("a", {"b": through or b.transport.address}, a_tls)
         async with started(a):
@@ -38,14 +38,14 @@ async def meeting(b: Member, a_tls: Links | None, through: str = "") -> AsyncIte
 
 
 def careless(links: Links) -> Links:
-    """The same without the one defence that is under test."""
+    """Disable certificate verification on the TLS contexts, and return them."""
     for context in links:
         context.verify_mode = ssl.CERT_NONE
     return links
 
 
 class Eavesdropper:
-    """Speaks TLS with both ends, with certificates of its own, and passes on what they say."""
+    """A man in the middle that terminates TLS with its own certificates, and relays and records the data."""
 
     def __init__(self, leads_to: str) -> None:
         self.leads_to = leads_to
@@ -71,8 +71,8 @@ class Eavesdropper:
 
 
 @pytest.mark.parametrize("defended", [True, False])
-def test_who_stands_between_two_members_reads_nothing(run: Run, defended: bool) -> None:
-    """Passing the handshake on is enough to read every frame, were it not for the certificates."""
+def test_man_in_the_middle_reads_nothing(run: Run, defended: bool) -> None:
+    """Without certificate verification, relaying the handshake would expose every frame."""
 
     async def scenario() -> None:
         links = Certificates([SECRET]).links if defended else careless(Certificates([SECRET]).links)
@@ -103,8 +103,8 @@ def test_who_stands_between_two_members_reads_nothing(run: Run, defended: bool) 
 
 
 @pytest.mark.parametrize("encrypted", [True, False])
-def test_what_crosses_the_wire_shows_no_frame(run: Run, encrypted: bool) -> None:
-    """Without TLS it does, as the same cable proves."""
+def test_frames_are_encrypted_on_the_wire(run: Run, encrypted: bool) -> None:
+    """As a control, the same proxy does see the frame without TLS."""
 
     async def scenario() -> None:
         links = OWN.links if encrypted else None
@@ -132,10 +132,10 @@ def test_what_crosses_the_wire_shows_no_frame(run: Run, encrypted: bool) -> None
     ],
     ids=["another cluster's", "none", "plain at TLS", "TLS at plain"],
 )
-def test_who_knows_the_secret_but_shows_no_certificate_of_it_is_refused(
+def test_secret_without_a_valid_certificate_is_rejected(
     run: Run, dialler: Links | None, acceptor: Links | None, reason: str
 ) -> None:
-    """One sentence says why, once, on whichever side sees it."""
+    """The reason is logged once, by the side that detects it."""
 
     async def scenario() -> None:
         async with meeting(member("b", {"a": NOWHERE}, acceptor), dialler) as a:
@@ -144,14 +144,14 @@ def test_who_knows_the_secret_but_shows_no_certificate_of_it_is_refused(
 
     with structlog.testing.capture_logs() as logs:
         run(scenario())
-    said = [entry["reason"] for entry in logs]
-    assert any(reason in each for each in said), said
-    assert len(said) == len(set(said))
+    reasons = [entry["reason"] for entry in logs]
+    assert any(reason in each for each in reasons), reasons
+    assert len(reasons) == len(set(reasons))
 
 
 @pytest.mark.parametrize("off", [timedelta(days=-500), timedelta(days=500)], ids=["behind", "ahead"])
-def test_a_wrong_clock_cuts_no_link(run: Run, off: timedelta) -> None:
-    """The certificate of a member whose clock is far off has expired, or begins next year."""
+def test_wrong_clock_does_not_prevent_links(run: Run, off: timedelta) -> None:
+    """With a clock that is far off, a member's certificate is expired or not yet valid."""
     wrong = Certificates([SECRET], clock=lambda: datetime.now(UTC) + off)
 
     async def scenario() -> None:
@@ -163,8 +163,8 @@ def test_a_wrong_clock_cuts_no_link(run: Run, off: timedelta) -> None:
     run(scenario())
 
 
-def test_the_secret_changes_in_three_rounds(run: Run) -> None:
-    """Members one round apart are linked, whoever dials; the first round and the last are not."""
+def test_secret_is_rotated_in_three_rounds(run: Run) -> None:
+    """Members one round apart can link in both directions; those in the first and last rounds cannot."""
     old, new = SECRET, b"new" * 11
     rounds = [(old,), (old, new), (new, old), (new,)]
     links = {secrets: Certificates(secrets).links for secrets in rounds}
@@ -189,8 +189,8 @@ def test_the_secret_changes_in_three_rounds(run: Run) -> None:
     run(scenario())
 
 
-def test_a_renewed_certificate_serves_the_next_link(run: Run) -> None:
-    """Links that stand go on with the old one."""
+def test_existing_link_survives_certificate_renewal(run: Run) -> None:
+    """Existing links continue with the old certificate."""
     own = Certificates([SECRET])
 
     async def scenario() -> None:

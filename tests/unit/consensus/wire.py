@@ -1,9 +1,8 @@
-"""Replicas in memory on a wire driven by hand: nothing moves unless a test says so.
+"""A test harness of in-memory replicas on a network that the test drives step by step.
 
-The replicas and journals are the shipped ones, on a disk in memory. Where the simulation draws
-delays from a seed, here a test delivers frames, completes syncs and lets time pass itself, and so can
-stop the world in any one state. Instead of SQLite each member keeps the list of what it applied;
-the result of a request is the request.
+The replicas and journals are the real ones, on in-memory storage. Unlike in the simulation, the test itself
+delivers messages, completes syncs and advances time, so it can stop the cluster in any state. The state
+machine is a list of applied entries, and each request is its own result.
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ class Frame(NamedTuple):
 
 
 def request(text: str) -> bytes:
-    """What the tests propose; it comes back as its own result."""
+    """Encode `text` as a request. The fake state machine returns it unchanged as the result."""
     return msgspec.msgpack.encode(text)
 
 
 def requests_of(payload: bytes) -> tuple[int, list[bytes]]:
-    """The stamp and the requests of an entry's payload."""
+    """Decode an entry's payload into its timestamp and requests."""
     if not payload:
         return 0, []
     _, time_ms, _, requests = msgspec.msgpack.decode(payload, type=tuple[int, int, int, list[msgspec.Raw]])
@@ -50,11 +49,11 @@ def requests_of(payload: bytes) -> tuple[int, list[bytes]]:
 
 @dataclass
 class Member:
-    """One member: a disk that outlives it, and what it has applied so far."""
+    """One member of the test cluster. Its storage and applied entries survive restarts."""
 
     name: str
     first: Configuration
-    """The configuration it knows when its log is empty: none if it joined later."""
+    """The member's initial configuration; empty if it joined later."""
     storage: SimulatedStorage = field(default_factory=SimulatedStorage)
     applied: list[tuple[int, bytes]] = field(default_factory=list)
     time_ms: int = 0
@@ -71,7 +70,7 @@ class Member:
         return self.applied[-1][0] if self.applied else 0
 
     def begin_write(self) -> Write:
-        """Give a stuck disk what waits; `Wire.finish_write` ends it."""
+        """Start a write of the buffered records on a stalled disk. `Wire.finish_write` completes it."""
         write = self.journal.take()
         assert write is not None
         return write
@@ -82,7 +81,7 @@ class Member:
 
 
 class Wire:
-    """Members, the frames between them, and time."""
+    """A test cluster: its members, the messages in flight between them, and a virtual clock."""
 
     def __init__(
         self,
@@ -106,7 +105,7 @@ class Wire:
         self.delivered: list[Frame] = []
         self.ended: dict[object, Any] = {}
         self.cut: set[tuple[str, str]] = set()
-        """Directions (sender, receiver) in which frames wait."""
+        """The (sender, receiver) directions in which messages are held back."""
         self._generation = 0
         for name in self.names:
             self.start(name)
@@ -117,7 +116,7 @@ class Wire:
     # Members.
 
     def start(self, name: str) -> None:
-        """Start a member and link it with all that run."""
+        """Start a member and connect it to all running members."""
         member = self.members[name]
         member.journal = Journal.open(
             member.storage,
@@ -144,13 +143,13 @@ class Wire:
                 self.link(name, other)
 
     def join(self, name: str) -> None:
-        """Start a member that no configuration names yet, and link it with all that run."""
+        """Start a member that is not in any configuration yet, and connect it to all running members."""
         self.members[name] = Member(name, Configuration(()))
         self.names.append(name)
         self.start(name)
 
     def crash(self, name: str) -> None:
-        """Only what was synced stays. The others learn of it at once."""
+        """Crash a member, losing its unsynced writes. Its links close immediately."""
         member = self.members[name]
         member.up, member.handed_over = False, []
         member.storage.crash(Random(0))
@@ -169,7 +168,7 @@ class Wire:
             self.step(name)
 
     def unlink(self, one: str, other: str) -> None:
-        """The link closes; frames on it are lost."""
+        """Close the link between two members, dropping the messages in flight on it."""
         self.frames = [frame for frame in self.frames if {frame.sender, frame.receiver} != {one, other}]
         for name, peer in ((one, other), (other, one)):
             if self.members[name].up:
@@ -177,17 +176,17 @@ class Wire:
                 self.step(name)
 
     def isolate(self, name: str) -> None:
-        """Frames to and from a member wait, as on a link nobody has yet seen to be dead."""
+        """Hold back all messages to and from a member, without closing its links."""
         for other in self.names:
             self.cut |= {(name, other), (other, name)}
 
     def heal(self) -> None:
         self.cut.clear()
 
-    # What happens.
+    # Driving the cluster.
 
     def step(self, name: str) -> None:
-        """Conclude the inputs of one member, as the driver does."""
+        """Process one member's inputs and output, as the driver does."""
         member = self.members[name]
         member.replica.step(self.now)
         self.sync(name)
@@ -202,7 +201,7 @@ class Wire:
             self.sync(name)
 
     def sync(self, name: str) -> None:
-        """Complete a write, unless the disk is stuck."""
+        """Write and sync a member's buffered records, unless its disk is stalled."""
         member = self.members[name]
         while not member.disk_stuck and (write := member.journal.take()) is not None:
             self._finish_write(member, write)
@@ -233,7 +232,7 @@ class Wire:
         member.replica.step(self.now)
 
     def trim(self, name: str) -> int:
-        """A member has a snapshot of all it applied, and its log forgets that; the snapshot's index."""
+        """Record a snapshot at a member's applied index, compact its log, and return that index."""
         member = self.members[name]
         index, term = member.applied_index, member.journal.term_at(member.applied_index)
         assert term is not None
@@ -243,7 +242,7 @@ class Wire:
         return index
 
     def install(self, name: str, giver: str) -> None:
-        """A member takes over the state that its last offer is about."""
+        """Install the snapshot last offered to member `name`, copying the state from `giver`."""
         member, offer = self.members[name], self.members[name].offers[-1]
         assert member.replica.wants_snapshot(offer.index)
         given = self.members[giver]
@@ -261,7 +260,7 @@ class Wire:
         self.step(name)
 
     def deliver(self, only: Callable[[Frame], bool] = lambda _: True) -> None:
-        """Deliver frames, and those they cause, until none is left that may travel."""
+        """Deliver the messages that match `only`, and those they cause, until none is deliverable."""
         for _ in range(10_000):
             ready = next((f for f in self.frames if (f.sender, f.receiver) not in self.cut and only(f)), None)
             if ready is None:
@@ -271,20 +270,20 @@ class Wire:
         raise AssertionError("the members never stop talking: " + str(self.delivered[-6:]))
 
     def give(self, frame: Frame) -> None:
-        """Hand one frame to its receiver."""
+        """Deliver one message to its receiver."""
         self.delivered.append(frame)
         if self.members[frame.receiver].up:
             self[frame.receiver].received(self.now, frame.sender, frame.generation, frame.message)
             self.step(frame.receiver)
 
     def tick(self, name: str, *, after_s: float = 0.0) -> None:
-        """Tell one member alone that time passed; nothing is delivered."""
+        """Advance the clock by `after_s` and tick only this member, without delivering messages."""
         self.now += after_s
         self[name].tick(self.now)
         self.step(name)
 
     def pass_time(self, duration_s: float) -> None:
-        """Tick every member every 25 ms and deliver what may travel."""
+        """Advance the clock, ticking every member and delivering messages every 25 ms."""
         end = self.now + duration_s
         while self.now < end - 1e-9:
             self.now += TICK_S
@@ -294,14 +293,14 @@ class Wire:
             self.deliver()
 
     def until(self, condition: Callable[[], bool], limit_s: float = 5.0) -> float:
-        """Let time pass until a condition holds; how long it took."""
+        """Advance the clock until `condition` holds, and return the elapsed seconds."""
         began = self.now
         while not condition():
             assert self.now - began < limit_s, "it did not happen in time"
             self.pass_time(TICK_S)
         return self.now - began
 
-    # What users do.
+    # Client operations.
 
     def elect(self, name: str) -> None:
         """Make `name` the leader, with its first entry committed and known everywhere."""
