@@ -1,12 +1,12 @@
-"""All that `tox` has no time for, in parts: `tox -e nightly` runs them one after another.
+"""Runs the tests that are too slow for `tox`, in named parts: `tox -e nightly` runs all of them.
 
-    tox -e nightly -- --list            the parts, and what is in them
-    tox -e nightly -- faults networks   these two
-    tox -e nightly -- --due             the part whose turn it is: every commit brings the next one
+    tox -e nightly -- --list            list the parts and their contents
+    tox -e nightly -- faults networks   run these two parts
+    tox -e nightly -- --due             run this commit's part; each commit rotates to the next
 
-A test with the marker `nightly` belongs to the part that names its file, and to `daemons` if none does. A
-part takes at most ten minutes on two cores, so that continuous integration can run one after each `tox`; one
-that took longer says so, and is to be divided.
+A test marked `nightly` belongs to the part that lists its file, or else to `daemons`. Each part should take
+at most ten minutes on two cores, so that CI can run one after every `tox`. A part that takes longer is
+reported, and should be split.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ TESTS = ("pytest", "-m", "nightly", "--dist", "loadfile", "--no-loadscope-reorde
 
 @dataclass(frozen=True)
 class Part:
-    """Files and folders with nightly tests, modules to run after them, and Debian packages that both need.
+    """One part: its test paths, the modules to run afterwards, and the Debian packages that it needs.
 
-    Each worker has a network of its own (`conftest.py`). Images are made without any, as that takes mirrors.
+    Each worker has an isolated network (`conftest.py`), so parts that download anything use `workers=0`.
     """
 
     about: str
@@ -52,7 +52,7 @@ CONTAINERS = (
 PARTS = {
     REST: Part(
         "clusters of real daemons, and every nightly test that no other part names",
-        # Its environment alone has s3fs, which wants a botocore of its own.
+        # Only the s3 environment has s3fs, which needs its own version of botocore.
         modules=(("tox", "run", "-e", "s3", "--", "tests/cluster/files/test_s3.py", "-k", "fsspec"),),
         packages=("fuse3", "rclone", "restic", "s3cmd"),
     ),
@@ -161,7 +161,7 @@ PARTS = {
         packages=("gcc", "libc6-dev"),
     ),
     "networks": Part(
-        "partitions between members, lines that are slow, narrow or cut, and software that wants etcd",
+        "network partitions, slow, throttled or broken connections, and etcd clients",
         ("tests/cluster/consensus/test_lines.py", "tests/network", "tests/etcd"),
         packages=("iproute2", "nftables", "etcd-server"),
     ),
@@ -196,7 +196,7 @@ PARTS = {
         (("tests.simulation", "--seeds", "200"),),
     ),
     "seeds": Part(
-        "500 seeds of the simulation that nobody has run yet",
+        "500 new random seeds of the simulation",
         modules=(("tests.simulation", "--seeds", "500", "--fresh"),),
     ),
     "terminal": Part(
@@ -207,7 +207,7 @@ PARTS = {
     "deploy": Part(
         "the image, a cluster of containers, systemd's, Prometheus' and Kubernetes' view of `deploy/`",
         ("tests/deploy",),
-        # Its environment alone has what judges the manifests.
+        # Only the deploy environment has the manifest validators.
         (
             (
                 "tox",
@@ -223,8 +223,8 @@ PARTS = {
         workers=0,
     ),
     "roles": Part(
-        "the API against its own description, asked at random with each role",
-        # Its environment alone has the program that asks.
+        "the API fuzzed against its OpenAPI description, with each role",
+        # Only the security environment has schemathesis.
         modules=(
             ("tox", "run", "-e", "security", "--", "-n", "2", "tests/unit/security/test_schemathesis.py"),
         ),
@@ -248,12 +248,12 @@ def main() -> int:
         print(*(package for name in names for package in PARTS[name].packages))
         return 0
     ended = [run(name, arguments.seconds) for name in names]
-    print("", *(sentence for sentence, _ in ended), sep="\n")
+    print("", *(summary for summary, _ in ended), sep="\n")
     return 0 if all(is_green for _, is_green in ended) else 1
 
 
 def due() -> str:
-    """The part of this commit, by the number of commits before it."""
+    """Return the part to run for this commit, chosen round-robin by the commit count."""
     counted = subprocess.run(
         ["git", "rev-list", "--count", "HEAD"], cwd=ROOT, check=False, capture_output=True, text=True
     )
@@ -261,7 +261,7 @@ def due() -> str:
 
 
 def run(name: str, seconds: float) -> tuple[str, bool]:
-    """Run one part to its end, whatever fails; a sentence about it, and whether all of it was green."""
+    """Run all commands of one part, even after a failure. Returns a summary line and whether all passed."""
     print(f"\n{name}: {PARTS[name].about}", flush=True)
     began, is_green = time.monotonic(), True
     for command in commands(name):
@@ -276,7 +276,7 @@ def run(name: str, seconds: float) -> tuple[str, bool]:
 
 
 def commands(name: str) -> list[tuple[str, ...]]:
-    """The modules of a part with their arguments, its tests first."""
+    """Return a part's commands as arguments for `python -m`, with pytest first."""
     part = PARTS[name]
     paths = ("tests",) if name == REST else part.paths
     others = [path for other in PARTS.values() if other is not part for path in other.paths]
@@ -288,12 +288,15 @@ def commands(name: str) -> list[tuple[str, ...]]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="tox -e nightly --", description=__doc__.splitlines()[0])
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; all if none is named")
-    parser.add_argument("--due", action="store_true", help="the part whose turn it is")
+    parser.add_argument("--due", action="store_true", help="run the part assigned to this commit")
     parser.add_argument(
-        "--seconds", type=float, default=math.inf, help="begin nothing more in a part after so long"
+        "--seconds",
+        type=float,
+        default=math.inf,
+        help="start no more tests in a part after this many seconds",
     )
-    parser.add_argument("--list", action="store_true", help="only say what the parts are")
-    parser.add_argument("--packages", action="store_true", help="only say what Debian packages they need")
+    parser.add_argument("--list", action="store_true", help="list the parts and exit")
+    parser.add_argument("--packages", action="store_true", help="list the required Debian packages and exit")
     return parser
 
 

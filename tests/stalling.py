@@ -1,14 +1,13 @@
-"""`python -m tests.stalling [--seed N] [--longest S] -- PYTEST-ARGUMENTS`: tests on a machine that pauses.
+"""`python -m tests.stalling [--seed N] [--longest S] -- PYTEST-ARGUMENTS`: runs tests with random stalls.
 
-Every now and then one of the processes of the tests is stopped for a moment, as a busy machine does: pytest
-itself, one of its workers, or a daemon that they have started. A test that fails then counts on how quick the
-machine is, and will fail some day where nobody stops anything.
+At random intervals it briefly suspends pytest, a worker or a daemon, as a busy host would. A test that fails
+as a result depends on timing, and will be flaky elsewhere.
 
     python -m tests.stalling -- -n 2 --dist loadfile tests/unit
     python -m tests.stalling --longest 0.4 -- tests --ignore tests/unit
 
-It is for people, not for continuous integration: whether a pause of a second is too much to ask is a
-question of judgement.
+This is for manual use rather than CI, because how long a stall a test should tolerate is a matter of
+judgement.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ import psutil
 
 SHORTEST_S = 0.05
 PAUSES = 1.5
-"""How much longer, on average, nothing is stopped than something is."""
+"""The average ratio of the time between stalls to the duration of a stall."""
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.stalling", description="Run tests, with pauses.")
-    parser.add_argument("--seed", type=int, default=1, help="which pauses (%(default)s)")
-    parser.add_argument("--longest", type=float, default=1.2, metavar="S", help="of a pause (%(default)s)")
+    parser.add_argument("--seed", type=int, default=1, help="random seed (%(default)s)")
+    parser.add_argument("--longest", type=float, default=1.2, metavar="S", help="longest pause (%(default)s)")
     parser.add_argument("arguments", nargs="*", metavar="PYTEST-ARGUMENTS")
     chosen = parser.parse_args()
     choice = random.Random(chosen.seed)
@@ -47,12 +46,12 @@ def main() -> int:
 
 
 def stall(tests: psutil.Process, choice: random.Random, longest_s: float) -> bool:
-    """Stop one process of theirs for a moment; False where there is none that runs."""
+    """Briefly suspend one random Python process of the test run. Returns False if it was not running."""
     with suppress(psutil.NoSuchProcess):
         family = [tests, *tests.children(recursive=True)]
         victim = choice.choice([each for each in family if "python" in each.name()])
         if victim.status() in {psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE}:
-            return False  # A test has stopped it, or waits for its end.
+            return False  # A test has suspended the process, or it has exited.
         victim.suspend()
         try:
             time.sleep(choice.uniform(SHORTEST_S, longest_s))

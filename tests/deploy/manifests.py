@@ -1,4 +1,4 @@
-"""The Kubernetes manifests as Python values: the base as it stands, overlays and chart as rendered."""
+"""Loads the Kubernetes manifests as Python values: the base files, rendered overlays and the chart."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ _REFERENCE = re.compile(r"\$\(([A-Z_]+)\)")
 
 
 def parsed(text: str) -> list[Object]:
-    """All objects of a stream of YAML documents, by kind and name."""
+    """Parse a stream of YAML documents into objects, sorted by kind and name."""
     found = [each for each in yaml.safe_load_all(text) if each]
     return sorted(found, key=lambda each: (each["kind"], each["metadata"]["name"]))
 
 
 def base() -> list[Object]:
-    """The members before any overlay: complete, and read without a program of Kubernetes."""
+    """Load the base manifests directly, without overlays and without needing `kubectl`."""
     files = yaml.safe_load((KUBERNETES / "base" / "kustomization.yaml").read_text())["resources"]
     return parsed("\n---\n".join((KUBERNETES / "base" / file).read_text() for file in files))
 
@@ -55,7 +55,7 @@ def container(workload: Object) -> Object:
 
 
 def environment(workload: Object, fields: dict[str, str]) -> dict[str, str]:
-    """The variables of a pod, whose own fields are `fields` (`metadata.name`), with `$(NAME)` filled in."""
+    """Resolve a pod's environment, expanding `$(NAME)`. `fields` has values for `metadata.name` and so on."""
     found: dict[str, str] = {}
     for each in container(workload)["env"]:
         value = each.get("value")
@@ -66,7 +66,7 @@ def environment(workload: Object, fields: dict[str, str]) -> dict[str, str]:
 
 
 def selectors(objects: Iterable[Object]) -> Iterator[tuple[str, dict[str, str]]]:
-    """Everything in the objects that chooses pods by labels, with a name for people."""
+    """Yield every label selector in the objects, with a description of where it is."""
 
     def within(value: Any, place: str) -> Iterator[tuple[str, dict[str, str]]]:
         if isinstance(value, list):

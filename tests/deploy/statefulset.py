@@ -1,12 +1,12 @@
-"""A StatefulSet without Kubernetes: pods are processes, started, probed and deleted as the manifest says.
+"""Simulates a StatefulSet without Kubernetes: pods are processes, started and probed per the manifest.
 
-What Kubernetes does and raftos has to live with is done here as well: each new pod has another address and
-uid and the same volume; names follow the pods, in a hosts file that only they see; containers that end are
-started again; probes come by address. The client's service leads to pods that are ready.
+It reproduces the behaviour that raftos must tolerate. A replaced pod gets a new address and uid but the same
+volume, DNS names follow the pods (through a private hosts file), exited containers are restarted, and probes
+connect by address. The client service resolves to the ready pods.
 
-Pods share one network, so each listens on an address of its own in 127.0.0.0/8, and all on another port than
-the manifest's. Seconds of the manifest take PACE of one here, but for those a member has to stop in.
-Without root this takes user namespaces.
+Pods share one network, so each listens on its own address in 127.0.0.0/8, on a random port instead of the
+manifest's. The manifest's durations are multiplied by PACE, except for the termination grace period. Requires
+root or user namespaces.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ PACE = 0.1
 TICK_S = 0.02
 LIMIT_S = 60.0
 RESTART_S, LONGEST_RESTART_S = 10.0, 300.0
-"""The pause before a container is started again, in seconds of the manifest; it doubles each time."""
+"""The initial and maximum container restart backoff, in seconds before scaling by PACE."""
 NAMESPACE = "default"
 PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 ROOT = Path(__file__).parents[2]
 RAFTOS = Path(sys.executable).parent / "raftos"
 UNSHARE = ("unshare", "-m") if os.geteuid() == 0 else ("unshare", "-Urm")
-_ANYBODY = tls.believing_anybody()
-"""Kubelets look at no certificate."""
+_UNVERIFIED_TLS = tls.believing_anybody()
+"""A TLS context that verifies no certificate, like a kubelet's probes."""
 _NAMES = 'mount --bind "$0" /etc/hosts'
 
 
 def wait_until(what: str, condition: Callable[[], object], limit_s: float = LIMIT_S) -> float:
-    """Return as soon as the condition holds, with the seconds it took; fail with `what` if it never does."""
+    """Wait until `condition` holds and return the elapsed seconds. Fails with `what` after `limit_s`."""
     began_s = time.monotonic()
     while not condition():
         assert time.monotonic() - began_s < limit_s, f"not within {limit_s:g} s: {what}"
@@ -57,9 +57,9 @@ def wait_until(what: str, condition: Callable[[], object], limit_s: float = LIMI
 
 
 class Pod:
-    """One pod with its kubelet, a thread that keeps its container running until the pod is deleted.
+    """One pod, with a kubelet thread that restarts its container until the pod is deleted.
 
-    `mounts` are commands of a shell, run before the container as its volumes would be mounted.
+    `mounts` is a shell command that runs before the container, to simulate volume mounts.
     """
 
     def __init__(self, owner: StatefulSet, number: int, mounts: str = "") -> None:
@@ -72,20 +72,20 @@ class Pod:
         self.is_ready = False
         self.is_deleted = False
         self.exit_codes: list[int] = []
-        """Of its container, each time that it ended."""
+        """The exit code of each run of the pod's container."""
         self._owner = owner
         self._mounts = mounts
         self._process: subprocess.Popen[bytes]
-        self._kubelet = threading.Thread(target=self._keep, name=self.name)
+        self._kubelet = threading.Thread(target=self._supervise, name=self.name)
 
     def start(self) -> None:
         self.volume.mkdir(exist_ok=True)
-        self._begin()
+        self._start_container()
         self._kubelet.start()
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables of the container, with paths of this machine for those of its mounts."""
+        """The container's environment, with mount paths replaced by their paths on this host."""
         owner = self._owner
         fields = {
             "metadata.name": self.name,
@@ -101,11 +101,11 @@ class Pod:
                 found = {key: value.replace(mount["mountPath"], there) for key, value in found.items()}
         return {"PATH": os.environ["PATH"], "RAFTOS_LISTEN": f"{self.address}:{owner.port}", **found}
 
-    def _keep(self) -> None:
+    def _supervise(self) -> None:
         pause_s = self._owner.restart_s
         while True:
-            self._probe_until_it_ends(self._process)
-            self._tell_ready(is_ready=False)
+            self._probe_until_exit(self._process)
+            self._set_ready(is_ready=False)
             self.exit_codes.append(self._process.wait())
             until_s = time.monotonic() + pause_s * PACE
             while not self.is_deleted and time.monotonic() < until_s:
@@ -113,16 +113,16 @@ class Pod:
             if self.is_deleted:
                 return
             pause_s = min(2 * pause_s, LONGEST_RESTART_S)
-            self._begin()
+            self._start_container()
 
-    def _begin(self) -> None:
+    def _start_container(self) -> None:
         words = container(self._owner.workload)["args"]
         command = self._owner.inside(RAFTOS, *words, first=self._mounts)
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(command, env=self.environment, stdout=log, stderr=log)
 
-    def _probe_until_it_ends(self, process: subprocess.Popen[bytes]) -> None:
-        """Ask as a kubelet does; a container that fails to live is killed."""
+    def _probe_until_exit(self, process: subprocess.Popen[bytes]) -> None:
+        """Run the probes as a kubelet does, killing the container if its startup or liveness probe fails."""
         probes = {kind: container(self._owner.workload)[kind] for kind in PROBES}
         failures, due_s, started = dict.fromkeys(PROBES, 0), dict.fromkeys(PROBES, 0.0), False
         while process.poll() is None:
@@ -138,12 +138,12 @@ class Pod:
                 failures[kind] = 0 if answered else failures[kind] + 1
                 given_up = failures[kind] >= probe["failureThreshold"]
                 if kind == "readinessProbe":
-                    self._tell_ready(is_ready=answered or (self.is_ready and not given_up))
+                    self._set_ready(is_ready=answered or (self.is_ready and not given_up))
                 elif given_up:
                     process.kill()
                 started = started or (kind == "startupProbe" and answered)
 
-    def _tell_ready(self, *, is_ready: bool) -> None:
+    def _set_ready(self, *, is_ready: bool) -> None:
         is_ready = is_ready and not self.is_deleted
         if is_ready != self.is_ready:
             self.is_ready = is_ready
@@ -152,7 +152,7 @@ class Pod:
             self._owner.publish()
 
     def delete(self) -> None:
-        """As `kubectl delete pod` does; returns once it has ended. Fails if it had to be killed."""
+        """Stop the pod gracefully, like `kubectl delete pod`. Fails if it exceeds the grace period."""
         self.is_deleted, self.is_ready = True, False
         self._owner.publish()
         time.sleep(container(self._owner.workload)["lifecycle"]["preStop"]["sleep"]["seconds"] * PACE)
@@ -162,32 +162,34 @@ class Pod:
         assert not self._kubelet.is_alive(), f"{self.name} did not end within {grace_s} s"
 
     def kill(self) -> None:
-        """End at once, as with its machine."""
+        """Kill the pod immediately, as if its node had lost power."""
         self.is_deleted = True
         self._process.kill()
         self._kubelet.join()
 
     def crash_at(self, file: str) -> None:
-        """End the container as soon as it has written a file; its kubelet starts another."""
+        """Kill the container as soon as it has created `file`. The kubelet then restarts it."""
         self.await_file(file)
         self._process.kill()
         self._process.wait()
 
     def await_file(self, file: str) -> None:
-        """Return as soon as the member has written a file."""
+        """Wait until the member has created `file`."""
         while not (self.volume / "member" / file).exists():
             time.sleep(TICK_S / 100)
 
     def pause(self, seconds: float) -> None:
-        """Keep the container from running for a while, as anything that takes long in one go does."""
+        """Suspend the container for `seconds`, to simulate a long blocking operation."""
         self._process.send_signal(signal.SIGSTOP)
         time.sleep(seconds)
         self._process.send_signal(signal.SIGCONT)
 
     def ask(self, method: str, path: str, body: Any = None, *, timeout_s: float = 5.0) -> tuple[int, Any]:
-        """Status and JSON of one request, by address; 0 and a reason if there is no answer."""
+        """Send a request to the pod's address. Returns (status, JSON body), or (0, error) without a
+        response.
+        """
         connection = http.client.HTTPSConnection(
-            self.address, self._owner.port, timeout=timeout_s, context=_ANYBODY
+            self.address, self._owner.port, timeout=timeout_s, context=_UNVERIFIED_TLS
         )
         try:
             connection.request(method, path, None if body is None else json.dumps(body), self._owner.headers)
@@ -200,29 +202,29 @@ class Pod:
 
     @property
     def reason(self) -> str:
-        """Why it is not ready, as it says itself; empty if it is, or does not answer."""
+        """The error that `/readyz` reports; empty if the pod is ready or does not respond."""
         status, answer = self.ask("GET", "/readyz")
         return str(answer["error"]["message"]) if status == 503 else ""
 
     @property
     def last_words(self) -> str:
-        """The last line of its log, which `kubectl describe pod` shows."""
+        """The last line of the pod's log, which `kubectl describe pod` would show."""
         return (self.log_file.read_text().splitlines() or [""])[-1]
 
     @property
     def cluster_id(self) -> str:
-        """The cluster that it belongs to, by its volume; empty if it belongs to none."""
+        """The cluster id recorded on the pod's volume; empty if there is none."""
         files = list(self.volume.rglob("member.json"))
         return str(json.loads(files[0].read_bytes())["cluster_id"]) if files else ""
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """A command in the container: `kubectl exec POD -- raftos ...`."""
+        """Run a CLI command in the container, like `kubectl exec POD -- raftos ...`."""
         command = self._owner.inside(RAFTOS, *words)
         return subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False)
 
 
 class StatefulSet:
-    """The pods of a manifest. `with StatefulSet(folder) as pods:` starts none; `scale` does."""
+    """A simulated StatefulSet and context manager. No pod runs until `scale` or `start` is called."""
 
     def __init__(self, folder: Path, objects: Sequence[Object] = ()) -> None:
         objects = objects or base()
@@ -234,7 +236,7 @@ class StatefulSet:
         self.addresses = (f"{network}.{number}" for number in itertools.count(1))
         self.pods: dict[int, Pod] = {}
         self.cluster_ids: set[str] = set()
-        """Of all pods that were ever ready."""
+        """The cluster ids of all pods that were ever ready."""
         self.names_are_known = True
         self.restart_s = RESTART_S
         self._service = named(objects, "Service", self.workload["spec"]["serviceName"])["metadata"]["name"]
@@ -247,7 +249,7 @@ class StatefulSet:
         self.publish()
 
     def write_secret(self, content: str) -> None:
-        """Make the secret that pods started from now on are given."""
+        """Write the cluster secret that pods started from now on will use."""
         file = self.folder / "secret" / "secret"
         file.parent.mkdir(exist_ok=True)
         file.write_text(content)
@@ -260,7 +262,7 @@ class StatefulSet:
         for pod in self.pods.values():
             pod.kill()
 
-    # What its controller does.
+    # The StatefulSet controller.
 
     @property
     def replicas(self) -> int:
@@ -268,7 +270,7 @@ class StatefulSet:
         return int(self.workload["spec"]["replicas"])
 
     def scale(self, replicas: int) -> None:
-        """Start or delete the pods of the highest numbers, all at once: `podManagementPolicy: Parallel`."""
+        """Start or delete pods concurrently to reach `replicas`, as with `podManagementPolicy: Parallel`."""
         together([pod.delete for number, pod in self.pods.items() if number >= replicas])
         self.pods = {number: pod for number, pod in self.pods.items() if number < replicas}
         for number in range(replicas):
@@ -277,33 +279,33 @@ class StatefulSet:
         self.publish()
 
     def start(self, number: int, mounts: str = "") -> Pod:
-        """A new pod with the volume of that number."""
+        """Start a new pod on the volume with that number."""
         pod = self.pods[number] = Pod(self, number, mounts)
         self.publish()
         pod.start()
         return pod
 
     def replace(self, *numbers: int) -> None:
-        """Delete pods, all at once, and start new ones in their places."""
+        """Delete the pods concurrently, and start replacements for them."""
         together([self.pods[number].delete for number in numbers])
         for number in numbers:
             self.start(number)
 
     def roll(self) -> None:
-        """A rolling update: from the last pod to the first, each once the one before has been ready."""
+        """Do a rolling update: replace the pods from last to first, waiting for each to be ready."""
         for number in reversed(range(len(self.pods))):
             self.replace(number)
             self.wait_ready(number)
             time.sleep(self.workload["spec"]["minReadySeconds"] * PACE)
 
     def lose_volume(self, number: int) -> None:
-        """Delete a volume whose pod does not run."""
+        """Delete the volume of a stopped pod."""
         shutil.rmtree(self.pods[number].volume)
 
-    # What the cluster's names do.
+    # DNS.
 
     def publish(self) -> None:
-        """Give the pods that there are their names; in place, as who mounted the file sees no other one."""
+        """Rewrite the pods' hosts file in place, because a bind mount would not follow a rename."""
         service = f"{self._service}.{NAMESPACE}.svc"
         lines = ["127.0.0.1 localhost"]
         with self._publishing:
@@ -316,7 +318,7 @@ class StatefulSet:
 
     @contextmanager
     def unknown_names(self, seconds: float) -> Iterator[None]:
-        """Nobody finds anybody by name for so long, from the beginning of the block on."""
+        """Make all DNS names unresolvable for `seconds`, starting when the block is entered."""
         self.names_are_known = False
         self.publish()
         ends = threading.Timer(seconds, self._know_names)
@@ -331,14 +333,14 @@ class StatefulSet:
         self.publish()
 
     def inside(self, *command: str | Path, first: str = "") -> list[str]:
-        """A command that finds pods by their names."""
+        """Wrap a command so that it runs with the pods' hosts file."""
         script = " && ".join(filter(None, (_NAMES, first, 'exec "$@"')))
         return [*UNSHARE, "sh", "-c", script, str(self._hosts), *map(str, command)]
 
-    # What somebody sees of it.
+    # Client operations.
 
     def writers(self, in_flight: int) -> Writers:
-        """Somebody who has that many writes under way, through the service of clients."""
+        """Return a load generator that keeps `in_flight` writes going through the client service."""
         access = {"RAFTOS_ENDPOINTS": f"https://{self.name}:{self.port}", "RAFTOS_TOKEN": self.token}
         python = {"PYTHONPATH": str(ROOT), "PATH": os.environ["PATH"], "RAFTOS_HOME": str(self.folder)}
         command = self.inside(sys.executable, "-m", "tests.deploy.writing", str(in_flight))
@@ -348,27 +350,28 @@ class StatefulSet:
         self.cluster_ids.add(pod.cluster_id)
 
     def wait_ready(self, *numbers: int, limit_s: float = LIMIT_S) -> float:
-        """Wait for these pods, or for all; the seconds it took."""
-        wanted = numbers or tuple(self.pods)
+        """Wait until the given pods, or all, are ready, and return the elapsed seconds."""
+        selected = numbers or tuple(self.pods)
         try:
-            return wait_until("ready", lambda: all(self.pods[each].is_ready for each in wanted), limit_s)
+            return wait_until("ready", lambda: all(self.pods[each].is_ready for each in selected), limit_s)
         except AssertionError:
-            said = {
-                self.pods[each].name: self.pods[each].reason or self.pods[each].last_words for each in wanted
+            reasons = {
+                self.pods[each].name: self.pods[each].reason or self.pods[each].last_words
+                for each in selected
             }
-            raise AssertionError(f"not ready within {limit_s} s: {said}") from None
+            raise AssertionError(f"not ready within {limit_s} s: {reasons}") from None
 
     def write(self, key: str, value: str, limit_s: float = LIMIT_S) -> float:
-        """Write a key through whichever pod takes it; the seconds until it was acknowledged."""
-        wanted = {"key": key, "value": value}
+        """Write a key through any pod, retrying, and return the seconds until it was acknowledged."""
+        body = {"key": key, "value": value}
         return wait_until(
             f"{key} is written",
-            lambda: any(pod.ask("POST", "/v1/kv/put", wanted)[0] == 200 for pod in list(self.pods.values())),
+            lambda: any(pod.ask("POST", "/v1/kv/put", body)[0] == 200 for pod in list(self.pods.values())),
             limit_s,
         )
 
     def read(self, key: str) -> str | None:
-        """The value of a key, as any of the pods says that can."""
+        """Read a key from the first pod that returns it; None if none does."""
         for pod in self.pods.values():
             status, answer = pod.ask("GET", f"/v1/kv/get?key={key}")
             if status == 200:
@@ -376,7 +379,7 @@ class StatefulSet:
         return None
 
     def voters(self) -> list[str]:
-        """The names of those who vote, in order."""
+        """Return the names of the voters, as listed by the first pod that responds."""
         for pod in self.pods.values():
             status, answer = pod.ask("GET", "/v1/cluster/members")
             if status == 200:
@@ -385,10 +388,7 @@ class StatefulSet:
 
 
 class Writers:
-    """A program of users in the same cluster: `with Writers(command, environment) as writers:`, then `found`.
-
-    The command runs `tests/deploy/writing.py`.
-    """
+    """Runs `tests/deploy/writing.py` for the duration of a `with` block. Its report is then in `found`."""
 
     def __init__(self, command: Sequence[str | Path], environment: Mapping[str, str]) -> None:
         self._command = command
@@ -406,14 +406,14 @@ class Writers:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is not None:
             self._process.kill()
-        said = self._process.communicate(timeout=LIMIT_S)[0]
+        report = self._process.communicate(timeout=LIMIT_S)[0]
         if kind is None:
-            self.found = json.loads(said)
+            self.found = json.loads(report)
             assert self.found["lost"] == []
 
 
 def together(actions: Sequence[Callable[[], None]]) -> None:
-    """Run all at the same time, and return once all are done."""
+    """Run the actions concurrently on threads, and wait for all of them."""
     threads = [threading.Thread(target=action) for action in actions]
     for thread in threads:
         thread.start()

@@ -1,4 +1,4 @@
-"""Agents of a DaemonSet keep a folder on their machine, which outlives the cluster they were made for."""
+"""A DaemonSet agent's data directory stays on its node, and can outlive the cluster that it joined."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.cluster.harness.daemons import Cluster, running_cluster
 
 
 def started(cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch) -> AgentConfig:
-    """The agent's configuration after a start that has a token of this cluster in its environment."""
+    """Prepare an agent with a new token of `cluster`, and return the agent's configuration."""
     token = cluster.cli("token", "create", "--role", "agent").stdout.strip()
     endpoint = cluster.members[0].endpoint
     with monkeypatch.context() as patch:
@@ -24,10 +24,8 @@ def started(cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.nightly
-def test_an_agent_follows_the_token_it_is_given_to_another_cluster(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A cluster that was installed again; a new token of the same one changes nothing."""
+def test_agent_switches_to_the_cluster_of_its_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This is a reinstalled cluster. A new token of the same cluster changes nothing."""
     monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
     folder = tmp_path / "agent"
     with running_cluster(tmp_path / "first", 1) as first, running_cluster(tmp_path / "second", 1) as second:

@@ -1,4 +1,4 @@
-"""What Prometheus makes of a cluster: the alerts by `promtool`, and the scrape by Prometheus itself."""
+"""Prometheus integration: the alert rules under `promtool`, and a real scrape of a cluster."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def rules() -> list[dict[str, Any]]:
 
 
 def fired(alarm: str, members: dict[str, int]) -> dict[str, Any]:
-    """A test for `promtool`: twenty minutes in which members say 1 or 0 of an alarm, and the alert for it."""
+    """Build a `promtool` test in which members report `alarm` as 1 or 0 for 20 minutes, and it alerts."""
     rule = next((rule for rule in rules() if f'"{alarm}"' in rule["expr"]), None)
     assert rule is not None, f"deploy/prometheus/alerts.yml has no alert for {alarm}"
     series = [
@@ -51,7 +51,7 @@ def fired(alarm: str, members: dict[str, int]) -> dict[str, Any]:
 
 @pytest.mark.nightly
 def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
-    """One for the cluster, though the leader and the member itself both say so."""
+    """There is one alert per cluster, even if several members report the alarm."""
     tests = [fired(alarm, {"a": 1, "b": 1}) for alarm in alarms.NAMES]
     tests += [fired(alarm, {"a": 1, "b": 0}) for alarm in alarms.NAMES if alarm != alarms.NO_QUORUM]
     file = tmp_path / "tests.yml"
@@ -60,8 +60,8 @@ def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
 
 
 def test_each_alert_links_to_its_remedy() -> None:
-    help_is = (ROOT / "docs" / "operations" / "alarms.md").read_text()
-    headings = re.findall(r"^#+ (.+)$", help_is, re.MULTILINE)
+    runbook = (ROOT / "docs" / "operations" / "alarms.md").read_text()
+    headings = re.findall(r"^#+ (.+)$", runbook, re.MULTILINE)
     anchors = {heading.lower().replace(" ", "-") for heading in headings}
     for rule in rules():
         page, _, heading = rule["annotations"]["runbook"].partition("#")
@@ -135,7 +135,7 @@ def query(url, expression):
 
 
 def expect(url, expression, *values):
-    """Wait for these values, or for any."""
+    """Wait until a query returns `values`, or any result if none are given."""
     wait_until(
         expression, lambda: (found := query(url, expression)) and (not values or found == list(values)), 60
     )

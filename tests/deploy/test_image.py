@@ -1,4 +1,4 @@
-"""The image and the compose file, as real containers. As root, with Debian's podman (`containers.py`)."""
+"""The image and the compose file, in real containers. Needs root and Debian's podman (`containers.py`)."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ MOST_BYTES = 150_000_000
 COMPOSE = ("-f", str(DEPLOY / "compose.yaml"))
 CONFIG = "/var/lib/raftos/member/member.json"
 NETWORK = "deploy_default"
-"""podman-compose names it after the folder."""
+"""The network that podman-compose creates, named after the compose file's directory."""
 
 
 @pytest.fixture(scope="module")
 def containers(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Engine]:
-    """An engine that has the image."""
+    """A container engine in which the raftos image has been built."""
     kept = request.config.cache.mkdir("debian")
     with engine(tmp_path_factory.mktemp("containers"), kept) as made:
         yield made
@@ -44,12 +44,12 @@ def member(name: str) -> str:
 
 
 def raftos(containers: Engine, name: str, *arguments: str) -> str:
-    """A command in the container of a member, without a login."""
+    """Run a CLI command in a member's container, without logging in, and return its output."""
     return containers.podman("exec", member(name), "raftos", *arguments)
 
 
-def test_the_image_is_small_and_is_not_root(containers: Engine) -> None:
-    """Compressed, as it travels; and its user is the one that the manifests name."""
+def test_image_is_small_and_does_not_run_as_root(containers: Engine) -> None:
+    """The limit is on the compressed size, and the image's user must match the manifests."""
     target = containers.folder / "pushed"
     containers.run("buildah", "push", IMAGE, f"dir:{target}")
     assert sum(file.stat().st_size for file in target.iterdir()) < MOST_BYTES
@@ -58,8 +58,8 @@ def test_the_image_is_small_and_is_not_root(containers: Engine) -> None:
     assert described["Config"]["User"] == f"{pod['runAsUser']}:{pod['runAsGroup']}"
 
 
-def test_a_cluster_of_compose_goes_on_while_a_container_is_killed(cluster: Engine) -> None:
-    """The leader's. It comes back with its data, under another address."""
+def test_compose_cluster_survives_a_killed_container(cluster: Engine) -> None:
+    """The leader's container is killed, and returns with its data at a new address."""
     raftos(cluster, "n1", "kv", "put", "before", "1")
     leader = json.loads(raftos(cluster, "n1", "status", "-o", "json"))["leader"]
     other = "n1" if leader != "n1" else "n2"
@@ -71,8 +71,8 @@ def test_a_cluster_of_compose_goes_on_while_a_container_is_killed(cluster: Engin
     raftos(cluster, leader, "status", "--check")
 
 
-def test_an_agent_runs_tasks_that_can_read_neither_its_token_nor_its_folder(cluster: Engine) -> None:
-    """With the rights that the DaemonSet gives it, and none more."""
+def test_tasks_cannot_read_the_agents_token_or_data(cluster: Engine) -> None:
+    """The agent runs with exactly the capabilities that the DaemonSet grants."""
     [agent] = parsed((KUBERNETES / "agents" / "agents.yaml").read_text())
     rights = container(agent)["securityContext"]["capabilities"]["add"]
     token = cluster.folder / "token"
@@ -92,8 +92,8 @@ def test_an_agent_runs_tasks_that_can_read_neither_its_token_nor_its_folder(clus
     cluster.podman("rm", "--force", "--time=0", "agent")
 
 
-def test_one_member_goes_on_alone_as_the_page_for_operators_says(cluster: Engine) -> None:
-    """Two volumes are lost; the commands are those of docs/operations/disaster-recovery.md."""
+def test_documented_quorum_recovery_works_with_compose(cluster: Engine) -> None:
+    """Two volumes are lost, and the commands are those of docs/operations/disaster-recovery.md."""
     raftos(cluster, "n1", "kv", "put", "kept", "3")
     cluster.run("podman-compose", *COMPOSE, "stop")
     volumes = ("--volume=deploy_n1:/var/lib/raftos", "--volume=deploy_secret:/etc/raftos:ro")

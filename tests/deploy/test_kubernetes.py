@@ -1,6 +1,6 @@
-"""Kubernetes itself (`kubernetes.py`), and `docs/operations/` followed word for word.
+"""Runs the procedures of `docs/operations/` verbatim on a real Kubernetes cluster (`kubernetes.py`).
 
-Somebody writes all the time, and is told of no error; all that was acknowledged is there afterwards.
+A client writes continuously. It must see no errors, and no acknowledged write may be lost.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def machines(
     with engine(tmp_path_factory.mktemp("containers"), request.config.cache.mkdir("debian")) as containers:
         containers.save(images)
     shutil.copytree(ROOT / "deploy", folder / "deploy")
-    # All machines are this one, and have its processors.
+    # All nodes share this host's CPUs, so request less.
     for file in (folder / "deploy").rglob("members.yaml"):
         file.write_text(file.read_text().replace('cpu: "1"', "cpu: 50m"))
     with kubernetes(folder, images, VERSIONS) as made:
@@ -84,7 +84,7 @@ def empty(machines: Kubernetes) -> Iterator[Kubernetes]:
 
 @pytest.fixture
 def writers(cluster: Kubernetes) -> Iterator[Writers]:
-    """A program in a pod of its own, which reaches the members by their service."""
+    """A load generator in its own pod, which writes through the members' service."""
     token = follow(cluster, None, "raftos token create --role user --name writers").strip()
     cluster.run(f"kubectl run writers --image={VERSIONS[0]} --command -- sleep infinity")
     cluster.run("kubectl wait --for=condition=Ready pod/writers --timeout=60s")
@@ -101,14 +101,14 @@ def writers(cluster: Kubernetes) -> Iterator[Writers]:
 def follow(
     cluster: Kubernetes, text: str | None, more: str = "", *, without: str = "", stdin: str = ""
 ) -> str:
-    """Type what the page says, as who has its alias, in the folder of the project."""
+    """Run the documented shell block that contains `text`, then `more`, with the `raftos` alias set."""
     lines = said(text).splitlines() if text else []
     kept = "\n".join(line for line in lines if not without or not line.startswith(without))
     return cluster.run(f"{ALIAS}\n{kept}\n{more}", cluster.folder, stdin=stdin)
 
 
-def test_what_is_done_while_the_cluster_serves(cluster: Kubernetes, writers: Writers) -> None:
-    """Agents, an upgrade, more members and fewer, a lost volume."""
+def test_maintenance_procedures_fail_no_writes(cluster: Kubernetes, writers: Writers) -> None:
+    """Adds agents, upgrades, scales up and down, and replaces a lost volume."""
     follow(
         cluster,
         "apply -k deploy/kubernetes/agents",
@@ -123,8 +123,8 @@ def test_what_is_done_while_the_cluster_serves(cluster: Kubernetes, writers: Wri
     cluster.wait(f"{ALIAS}\nraftos status --check")
 
 
-def test_a_machine_without_power(cluster: Kubernetes, writers: Writers) -> None:
-    """The leader's: writes go on elsewhere, and its member is there again once the machine is."""
+def test_power_failure_of_the_leaders_node(cluster: Kubernetes, writers: Writers) -> None:
+    """Writes continue, and the member returns once its node is restarted."""
     here = cluster.run("kubectl get pod writers -o jsonpath={.spec.nodeName}")
     elsewhere = f"kubectl get pods -o name -l {MEMBERS} --field-selector=spec.nodeName!={here}"
     leader = cluster.run(elsewhere).split()[0].removeprefix("pod/")
@@ -136,7 +136,7 @@ def test_a_machine_without_power(cluster: Kubernetes, writers: Writers) -> None:
     follow(cluster, None, READY)
 
 
-def test_the_secret_changes_while_the_cluster_serves(cluster: Kubernetes, writers: Writers) -> None:
+def test_secret_rotation_fails_no_writes(cluster: Kubernetes, writers: Writers) -> None:
     follow(cluster, "old=$(kubectl get secret raftos")
     follow(cluster, None, "raftos node ls")
 

@@ -1,6 +1,7 @@
-"""What `kubernetes-validate` does not see: whether the parts of the manifests fit each other.
+"""Checks that the parts of the manifests are consistent, which `kubernetes-validate` does not.
 
-The base is read everywhere; overlays and the chart where `kubectl` and `helm` are (`tox -e deploy`).
+The base is always checked; overlays and the chart only if `kubectl` and `helm` are installed (`tox -e
+deploy`).
 """
 
 from __future__ import annotations
@@ -52,30 +53,30 @@ def members(objects: list[Object]) -> Object:
 WITH_MEMBERS = pytest.mark.parametrize("objects", sorted(SOURCES.keys() - {"agents"}), indirect=True)
 
 
-def test_each_selector_chooses_the_pods_of_one_workload(objects: list[Object]) -> None:
-    """A service that also chose agents would send them requests of clients."""
+def test_each_selector_matches_exactly_one_workload(objects: list[Object]) -> None:
+    """A service that also selected agents would send client requests to them."""
     pods = [each["spec"]["template"]["metadata"]["labels"] for each in workloads(objects)]
     for place, labels in selectors(objects):
         assert sum(labels.items() <= pod.items() for pod in pods) == 1, place
 
 
-def test_each_port_that_is_named_exists(objects: list[Object]) -> None:
-    """Kubernetes takes any name for a port, and a service with a wrong one leads nowhere."""
+def test_every_named_port_exists(objects: list[Object]) -> None:
+    """Kubernetes accepts any port name, and a service with a wrong one routes nothing."""
     for workload in workloads(objects):
-        there = {port["name"] for port in container(workload).get("ports", [])}
+        ports_defined = {port["name"] for port in container(workload).get("ports", [])}
         probes = [value for key, value in container(workload).items() if key.endswith("Probe")]
-        assert {probe["httpGet"]["port"] for probe in probes} <= there
+        assert {probe["httpGet"]["port"] for probe in probes} <= ports_defined
         if workload["kind"] == "StatefulSet":
             services = [each["spec"]["ports"] for each in objects if each["kind"] == "Service"]
-            assert {port["targetPort"] for ports in services for port in ports} <= there
+            assert {port["targetPort"] for ports in services for port in ports} <= ports_defined
             policies = [each["spec"]["ingress"] for each in objects if each["kind"] == "NetworkPolicy"]
             rules = [rule for ingress in policies for rule in ingress]
-            assert {port["port"] for rule in rules for port in rule["ports"]} <= there
+            assert {port["port"] for rule in rules for port in rule["ports"]} <= ports_defined
 
 
 @WITH_MEMBERS
 def test_the_seeds_are_the_first_replicas(objects: list[Object]) -> None:
-    """Each pod finds itself among the seeds, under the name that the headless service gives it."""
+    """Each pod is among the seeds, under the name that the headless service gives it."""
     workload = members(objects)
     name, service = workload["metadata"]["name"], workload["spec"]["serviceName"]
     headless = named(objects, "Service", service)["spec"]
@@ -85,9 +86,9 @@ def test_the_seeds_are_the_first_replicas(objects: list[Object]) -> None:
     for number in range(workload["spec"]["replicas"]):
         fields = {"metadata.name": f"{name}-{number}", "metadata.namespace": "here", "metadata.uid": "1"}
         pods.append(environment(workload, fields))
-    told = [pod["RAFTOS_ADVERTISE"] for pod in pods]
-    assert told == [f"{name}-{number}.{service}.here.svc" for number in range(len(pods))]
-    assert {pod["RAFTOS_SEEDS"] for pod in pods} == {",".join(told)}
+    advertised = [pod["RAFTOS_ADVERTISE"] for pod in pods]
+    assert advertised == [f"{name}-{number}.{service}.here.svc" for number in range(len(pods))]
+    assert {pod["RAFTOS_SEEDS"] for pod in pods} == {",".join(advertised)}
     assert {pod["RAFTOS_SERVICE"] for pod in pods} == {f"{service}.here.svc"}
 
 
@@ -99,7 +100,7 @@ def test_members_run_no_tasks_and_keep_their_volumes(objects: list[Object]) -> N
     assert kept == {"whenDeleted": "Retain", "whenScaled": "Retain"}
 
 
-def test_no_secret_is_in_the_files_and_the_image_is_that_of_this_version(objects: list[Object]) -> None:
+def test_manifests_contain_no_secret_and_use_this_versions_image(objects: list[Object]) -> None:
     assert "Secret" not in {each["kind"] for each in objects}
     assert {container(each)["image"] for each in workloads(objects)} <= {
         f"raftos:{version('raftos-cluster')}"
@@ -107,26 +108,26 @@ def test_no_secret_is_in_the_files_and_the_image_is_that_of_this_version(objects
 
 
 @pytest.mark.parametrize("kubernetes", VERSIONS)
-def test_kubernetes_knows_every_field(kubernetes: str, tmp_path: Path) -> None:
-    """Two years of versions, so that an upgrade of Kubernetes brings no surprise."""
-    judge = program("kubernetes-validate")
+def test_manifests_pass_strict_schema_validation(kubernetes: str, tmp_path: Path) -> None:
+    """The manifests are validated against both an older and a newer Kubernetes version."""
+    validator = program("kubernetes-validate")
     texts = {name: rendered(f"overlays/{name}") for name in ("dev", "production")}
     for name, text in {**texts, "agents": rendered("agents"), "chart": chart("agents=true")}.items():
         file = tmp_path / f"{name}.yaml"
         file.write_text(text)
-        output(judge, "--strict", "-k", kubernetes, file)
+        output(validator, "--strict", "-k", kubernetes, file)
 
 
-def test_the_chart_makes_what_the_overlay_makes() -> None:
-    """So whatever was tried with one of them holds for the other."""
+def test_chart_renders_the_same_objects_as_the_overlays() -> None:
+    """Test results for either one therefore apply to the other."""
     assert parsed(chart()) == parsed(rendered("overlays/production"))
     both = parsed(rendered("overlays/production") + "---\n" + rendered("agents"))
     assert parsed(chart("agents=true")) == both
 
 
 @pytest.mark.parametrize(("replicas", "seeds"), [(0, 1), (1, 1), (3, 3), (5, 3)])
-def test_scaling_the_chart_up_leaves_its_seeds(replicas: int, seeds: int) -> None:
-    """Another list would restart every member, and begin another cluster with another number of voters."""
+def test_scaling_the_chart_up_keeps_its_seeds(replicas: int, seeds: int) -> None:
+    """Changing the seeds would restart every member, and bootstrap with a different number of voters."""
     workload: Any = members(parsed(chart(f"replicas={replicas}")))
     assert workload["spec"]["replicas"] == replicas
     listed = environment(
@@ -135,8 +136,8 @@ def test_scaling_the_chart_up_leaves_its_seeds(replicas: int, seeds: int) -> Non
     assert len(listed["RAFTOS_SEEDS"].split(",")) == seeds
 
 
-def test_agents_of_two_clusters_have_folders_of_their_own() -> None:
-    """A machine has one identity in each; a second agent in the folder of another would not start."""
+def test_agents_of_different_clusters_use_separate_directories() -> None:
+    """A node has one agent identity per cluster, and an agent cannot start in another's directory."""
     for objects in (SOURCES["agents"](), SOURCES["chart"]()):
         agents = next(each for each in objects if each["kind"] == "DaemonSet")
         (data,) = (each for each in container(agents)["volumeMounts"] if each["name"] == "data")

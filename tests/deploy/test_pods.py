@@ -1,6 +1,6 @@
-"""Members under a StatefulSet, whatever Kubernetes does to their pods.
+"""Members in a simulated StatefulSet, while pods are replaced and scaled and volumes are lost.
 
-In the end nothing that was acknowledged is lost, and all that ever served belong to one cluster.
+No acknowledged write may be lost, and all pods that were ever ready must belong to one cluster.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ IN_FLIGHT = 64
 
 @pytest.fixture
 def running(pods: StatefulSet) -> StatefulSet:
-    """The same, with all its pods ready and something to lose."""
+    """The StatefulSet with all pods ready, and with the key `kept` written."""
     pods.scale(pods.replicas)
     pods.wait_ready()
     pods.write("kept", "1")
@@ -29,7 +29,7 @@ def running(pods: StatefulSet) -> StatefulSet:
 
 @pytest.fixture
 def pods(tmp_path: Path) -> Iterator[StatefulSet]:
-    """The StatefulSet of the manifest, without any pod."""
+    """The StatefulSet from the manifest, with no pods started."""
     if subprocess.run([*UNSHARE, "true"], check=False, capture_output=True).returncode:
         pytest.skip("needs root, or namespaces of users")
     with StatefulSet(tmp_path) as made:
@@ -37,8 +37,8 @@ def pods(tmp_path: Path) -> Iterator[StatefulSet]:
     assert len(made.cluster_ids) <= 1
 
 
-def test_pods_begin_a_cluster_and_come_back_under_new_addresses(pods: StatefulSet) -> None:
-    """Three empty ones take writes within seconds; all deleted at once, so do those in their places."""
+def test_pods_bootstrap_and_return_at_new_addresses(pods: StatefulSet) -> None:
+    """Three new pods accept writes, and so do their replacements after all are deleted together."""
     pods.scale(pods.replicas)
     first_s = pods.write("a", "1")
     pods.wait_ready()
@@ -51,7 +51,7 @@ def test_pods_begin_a_cluster_and_come_back_under_new_addresses(pods: StatefulSe
 
 @pytest.mark.nightly
 def test_a_rolling_update_fails_no_write(running: StatefulSet) -> None:
-    """Each pod is replaced while a program has 64 writes in flight; it sees no error, and no long pause."""
+    """Each pod is replaced while a client has 64 writes in flight."""
     with running.writers(IN_FLIGHT) as writers:
         running.roll()
     print("rolling update:", writers.found)
@@ -59,8 +59,8 @@ def test_a_rolling_update_fails_no_write(running: StatefulSet) -> None:
 
 
 @pytest.mark.nightly
-def test_all_pods_come_back_although_no_name_is_known_for_a_while(running: StatefulSet) -> None:
-    """Names may be unknown for half a minute after pods have started; nobody gives up meanwhile."""
+def test_pods_recover_from_a_dns_outage(running: StatefulSet) -> None:
+    """DNS names can take half a minute to appear after pods start, and members must keep retrying."""
     with running.writers(IN_FLIGHT) as writers:
         running.replace(1)
         with running.unknown_names(5):
@@ -70,8 +70,8 @@ def test_all_pods_come_back_although_no_name_is_known_for_a_while(running: State
 
 
 @pytest.mark.nightly
-def test_a_lost_volume_is_filled_again_by_the_others(running: StatefulSet) -> None:
-    """The first pod, which once began the cluster, joins the one there is in the place of who it was."""
+def test_pod_with_a_lost_volume_rejoins(running: StatefulSet) -> None:
+    """The first pod, which bootstrapped the cluster, rejoins it and replaces its former self."""
     with running.writers(IN_FLIGHT) as writers:
         running.pods[0].delete()
         running.lose_volume(0)
@@ -82,8 +82,8 @@ def test_a_lost_volume_is_filled_again_by_the_others(running: StatefulSet) -> No
 
 
 @pytest.mark.nightly
-def test_an_emptied_first_pod_begins_no_cluster_while_it_is_alone(running: StatefulSet) -> None:
-    """All others are away: it waits and names them. They come back with the data, and it joins them."""
+def test_emptied_first_pod_does_not_bootstrap_alone(running: StatefulSet) -> None:
+    """While the others are offline, the pod waits and names them. It joins once they return."""
     running.scale(0)
     running.folder.joinpath("raftos-0").rename(running.folder / "lost")
     first = running.start(0)
@@ -95,8 +95,8 @@ def test_an_emptied_first_pod_begins_no_cluster_while_it_is_alone(running: State
 
 
 @pytest.mark.nightly
-def test_with_two_volumes_lost_a_person_decides(running: StatefulSet) -> None:
-    """Two empty pods begin nothing, although a majority. The third has the data and may go on alone."""
+def test_two_lost_volumes_require_manual_recovery(running: StatefulSet) -> None:
+    """Two empty pods do not bootstrap, although they are a majority. The third can be recovered."""
     for number in (1, 2):
         running.pods[number].kill()
         running.lose_volume(number)
@@ -114,8 +114,8 @@ def test_with_two_volumes_lost_a_person_decides(running: StatefulSet) -> None:
 
 
 @pytest.mark.nightly
-def test_scaled_up_and_down_and_to_nothing_it_stays_one_cluster(running: StatefulSet) -> None:
-    """3 -> 5 -> 3, with members removed first, then 3 -> 0 -> 3."""
+def test_scaling_up_down_and_to_zero_keeps_one_cluster(running: StatefulSet) -> None:
+    """Scales from 3 to 5 to 3, removing the members first, and then to 0 and back to 3."""
     with running.writers(IN_FLIGHT) as writers:
         running.scale(5)
         running.wait_ready()
@@ -132,8 +132,8 @@ def test_scaled_up_and_down_and_to_nothing_it_stays_one_cluster(running: Statefu
 
 
 @pytest.mark.nightly
-def test_a_removed_pod_stays_out_and_a_new_one_on_its_volume_joins(running: StatefulSet) -> None:
-    """Its container is started again at once, and waits: or nobody could remove a member before scaling."""
+def test_removed_pod_stays_out_until_it_is_replaced(running: StatefulSet) -> None:
+    """The restarted container must wait, or a member could never be removed before scaling down."""
     removed = running.pods[2]
     done = running.pods[0].run("node", "remove", "raftos-2", "--yes")
     assert done.returncode == 0, done.stderr
@@ -147,8 +147,8 @@ def test_a_removed_pod_stays_out_and_a_new_one_on_its_volume_joins(running: Stat
 
 
 @pytest.mark.nightly
-def test_a_pod_removed_while_it_was_away_joins_anew(running: StatefulSet) -> None:
-    """Nobody could tell it; the new pod on its old volume learns it from the others."""
+def test_pod_removed_while_offline_rejoins(running: StatefulSet) -> None:
+    """The offline member was not notified, so the new pod on its volume learns it from the others."""
     running.pods[2].delete()
     done = running.pods[0].run("node", "remove", "raftos-2", "--yes")
     assert done.returncode == 0, done.stderr
@@ -161,8 +161,8 @@ STEPS = ("seat.json", "incarnation", "member.json", "data/identity.json", "data/
 
 
 @pytest.mark.nightly
-def test_a_start_that_is_cut_short_anywhere_is_gone_on_with(pods: StatefulSet) -> None:
-    """Each container ends as soon as it has written each of these: at the first start, and to join again."""
+def test_startup_resumes_after_a_crash_at_each_step(pods: StatefulSet) -> None:
+    """Containers are killed after writing each file of STEPS, during both bootstrap and rejoin."""
 
     def crash_at_each_step(pod: Pod) -> None:
         for file in STEPS:
@@ -182,11 +182,11 @@ def test_a_start_that_is_cut_short_anywhere_is_gone_on_with(pods: StatefulSet) -
 
 
 @pytest.mark.nightly
-def test_a_volume_that_is_lost_before_its_member_ever_ran_is_replaced(pods: StatefulSet) -> None:
-    """The cluster counts with an id that nobody has any more, and that was never seen alive."""
+def test_volume_lost_before_its_member_ever_ran_is_replaced(pods: StatefulSet) -> None:
+    """The configuration then contains an id that no pod has, and that was never seen alive."""
     pods.scale(pods.replicas)
     pods.pods[0].await_file("member.json")
-    for number in (2, 3):  # One of the founders, and one that was let in later.
+    for number in (2, 3):  # A bootstrap member, and one that joined later.
         if number == 3:
             pods.start(number).await_file("incarnation")
         pods.pods[number].kill()
@@ -197,8 +197,8 @@ def test_a_volume_that_is_lost_before_its_member_ever_ran_is_replaced(pods: Stat
 
 
 @pytest.mark.nightly
-def test_no_cluster_begins_before_all_its_seeds_are_there(pods: StatefulSet) -> None:
-    """The third pod cannot be scheduled: the others are alive, and say for whom they wait."""
+def test_bootstrap_waits_for_all_seeds(pods: StatefulSet) -> None:
+    """While the third pod cannot be scheduled, the others stay live and report which one is missing."""
     waiting = [pods.start(0), pods.start(1)]
     for pod in waiting:
         wait_until("it names the third", lambda pod=pod: "raftos-2" in pod.reason)  # type: ignore[misc]
@@ -210,8 +210,8 @@ def test_no_cluster_begins_before_all_its_seeds_are_there(pods: StatefulSet) -> 
 
 
 @pytest.mark.nightly
-def test_a_long_start_is_left_alone(running: StatefulSet) -> None:
-    """Nothing answers while a long journal is read, for longer than a running member would be given."""
+def test_slow_start_is_not_killed_by_probes(running: StatefulSet) -> None:
+    """Replaying a long journal can take longer than the liveness probe would allow a running member."""
     running.pods[1].delete()
     started = running.start(1)
     started.pause(8)
@@ -234,10 +234,10 @@ READ_ONLY = "mount --bind {0} {0} && mount -o remount,bind,ro {0}"
     ],
     ids=["no secret", "another secret", "full", "read-only"],
 )
-def test_whatever_waiting_does_not_mend_ends_with_one_sentence(
+def test_permanent_startup_error_exits_with_a_one_line_message(
     running: StatefulSet, secret: str | None, mounts: str, sentence: str
 ) -> None:
-    """`kubectl describe pod` shows the last line; the others go on."""
+    """`kubectl describe pod` shows the last log line. The other members keep serving."""
     if secret is not None:
         running.write_secret(secret)
     running.pods[2].delete()

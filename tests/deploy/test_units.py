@@ -1,4 +1,4 @@
-"""The systemd units, as systemd itself reads them."""
+"""Checks the systemd units with `systemd-analyze`."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
 
 
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)
-def test_systemd_takes_each_unit_without_a_warning(unit: Path, tmp_path: Path) -> None:
-    """It ignores a setting it does not know, and starts the service without that protection."""
+def test_systemd_accepts_each_unit_without_warnings(unit: Path, tmp_path: Path) -> None:
+    """systemd ignores an unknown setting, and would start the service without that protection."""
     copy = tmp_path / unit.name
     copy.write_text(unit.read_text().replace(INSTALLED, str(Path(sys.executable).parent)))
-    judge = program("systemd-analyze", "systemd")
-    assert output(judge, "verify", "--recursive-errors=no", copy) == ""
+    analyze = program("systemd-analyze", "systemd")
+    assert output(analyze, "verify", "--recursive-errors=no", copy) == ""
     if unit.stem == "raftos":
-        output(judge, "security", "--offline=true", "--threshold=20", copy)
+        output(analyze, "security", "--offline=true", "--threshold=20", copy)

@@ -1,7 +1,7 @@
-"""Programs that judge what is in `deploy/`, where this machine has them.
+"""Finds and installs the programs that validate the files in `deploy/`.
 
-Those of Kubernetes are in no repository of Debian. `install` fetches them from conda-forge with micromamba,
-once, into a folder that `program` looks into; `tox -e deploy` begins with that.
+Debian does not package the Kubernetes programs. `install`, which `tox -e deploy` runs first, fetches them
+once from conda-forge with micromamba, into a directory that `program` searches.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ PACKAGES = ("kubernetes-server=1.34", "kubernetes-client=1.34", "kubernetes-helm
 
 
 def program(name: str, package: str = "") -> str:
-    """The path of a program; without it the test is skipped, and says how to get it."""
+    """Return a program's path, or skip the test with a hint on how to install it."""
     for path in (str(HERE), str(KUBERNETES / "bin"), None):
         if found := shutil.which(name, path=path):
             return found
@@ -30,14 +30,14 @@ def program(name: str, package: str = "") -> str:
 
 
 def output(*command: str | Path, environment: Mapping[str, str] | None = None) -> str:
-    """The standard output of a program that has to succeed."""
+    """Run a command and return its standard output. Fails the test if the command fails."""
     done = subprocess.run(command, check=False, capture_output=True, text=True, env=environment)
     assert done.returncode == 0, f"{command}\n{done.stdout}\n{done.stderr}"
     return done.stdout
 
 
 def install() -> None:
-    """Fetch the programs of Kubernetes, unless they are here. Does nothing without micromamba."""
+    """Install the Kubernetes programs unless they are present. Does nothing without micromamba."""
     if (micromamba := shutil.which("micromamba")) and not KUBERNETES.exists():
         draft = KUBERNETES.with_name("kubernetes.part")
         shutil.rmtree(draft, ignore_errors=True)

@@ -1,11 +1,10 @@
-"""A user's program beside the pods: writes without a pause through the SDK, and counts what it was told.
+"""A load generator that writes continuously through the SDK, and reports errors and lost writes.
 
     python -m tests.deploy.writing IN_FLIGHT
 
-It reaches the cluster by RAFTOS_ENDPOINTS, as programs in a cluster do. Each writer has a key of its own and
-counts there. When stdin ends it reads all keys, and prints one JSON object: the number of writes that were
-acknowledged, the errors a user would have seen, the longest time in ms without an acknowledgement, and the
-keys that lack one.
+It finds the cluster through RAFTOS_ENDPOINTS. Each writer increments its own key. When stdin closes, the
+program reads all keys and prints one JSON object with the number of acknowledged writes, the errors, the
+longest time in ms without an acknowledgement, and the keys that lost an acknowledged write.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ class Writing:
             number += 1
             try:
                 await self._client.kv.put(key, str(number))
-            except Unavailable as error:  # Any other one is a mistake of this program, and ends it.
+            except Unavailable as error:  # Any other error is a bug, and stops the program.
                 self.errors.append(f"{type(error).__name__}: {error.message}")
                 continue
             now_s = time.monotonic()
@@ -49,7 +48,7 @@ class Writing:
         async with asyncio.TaskGroup() as group:
             for number in range(in_flight):
                 group.create_task(self.write(f"writer/{number}"))
-            while not self.acknowledged:  # noqa: ASYNC110 - the first of many
+            while not self.acknowledged:  # noqa: ASYNC110 - waits for the first write
                 await asyncio.sleep(0.01)
             self.longest_s = 0.0
             print("begun", flush=True)
@@ -57,7 +56,7 @@ class Writing:
             self._is_over = True
 
     async def lost(self) -> list[str]:
-        """The keys whose number is lower than one that was acknowledged."""
+        """Return the keys whose stored number is lower than their last acknowledged one."""
         return [
             key
             for key, number in self.acknowledged.items()

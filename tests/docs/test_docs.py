@@ -1,4 +1,4 @@
-"""The documentation is complete and true: it names everything there is, and everything it shows runs."""
+"""The documentation is complete and correct: it covers every interface, and its examples run."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ DOCS = ROOT / "docs"
 
 
 @pytest.mark.parametrize("page", generate.PAGES)
-def test_the_reference_is_what_the_program_says(page: str) -> None:
-    """Every command, option, endpoint and field is documented; `python -m tools.generate` renews it."""
+def test_generated_reference_is_up_to_date(page: str) -> None:
+    """Regenerate the reference pages with `python -m tools.generate`."""
     assert (DOCS / page).read_text(encoding="utf-8") == generate.whole(page)
 
 
 @pytest.mark.parametrize("page", generate.PAGES)
-def test_nothing_is_described_twice(page: str) -> None:
-    """Of two sections for one command, the older would say what is not true any more."""
+def test_no_section_title_is_duplicated(page: str) -> None:
+    """If a command had two sections, the older one would be out of date."""
     text = (DOCS / page).read_text(encoding="utf-8")
     titles = re.findall(r"^#{2,3} .+$", text, re.MULTILINE)
     assert [title for title in sorted(set(titles)) if titles.count(title) > 1] == []
@@ -41,7 +41,7 @@ COMMANDS = dict(generate.commands(root))
 
 @pytest.mark.parametrize("path", COMMANDS)
 def test_every_command_and_option_is_documented(path: str) -> None:
-    """docs/cli.md has a section for each command, and it names each of its options."""
+    """docs/cli.md has a section for each command, which names each of its options."""
     section = sections(DOCS / "cli.md").get(path)
     assert section is not None, f"docs/cli.md has no section `{path}`"
     options = {
@@ -55,14 +55,13 @@ def test_every_command_and_option_is_documented(path: str) -> None:
 
 
 def test_no_command_is_documented_that_does_not_exist() -> None:
-    """A section of docs/cli.md that looks like a command is one."""
+    """Every section of docs/cli.md whose title starts with `raftos` is an existing command."""
     titles = {title for title in sections(DOCS / "cli.md") if title.startswith("raftos ")}
     assert titles == set(COMMANDS)
 
 
 @pytest.mark.parametrize("option", sorted(generate.COMMON_OPTIONS))
 def test_every_common_option_is_documented_once(option: str) -> None:
-    """What every command takes stands in one place."""
     assert f"`{option}`" in sections(DOCS / "cli.md")["Options of every command"]
 
 
@@ -72,7 +71,7 @@ def exit_codes() -> set[int]:
 
 @pytest.mark.parametrize("code", sorted(exit_codes()))
 def test_every_exit_code_is_documented(code: int) -> None:
-    """Scripts rely on them."""
+    """Scripts rely on exit codes."""
     assert re.search(rf"^\| {code} \|", sections(DOCS / "cli.md")["Exit codes"], re.MULTILINE)
 
 
@@ -96,7 +95,7 @@ def test_every_setting_is_documented_with_its_default(structure: type[msgspec.St
 
 
 def test_every_environment_variable_is_documented() -> None:
-    """Whatever variable the source reads stands in docs/configuration.md."""
+    """Every `RAFTOS_*` variable in the source appears in docs/configuration.md."""
     page = (DOCS / "configuration.md").read_text(encoding="utf-8")
     sources = [*(ROOT / "raftos").rglob("*.py"), *(ROOT / "cli").rglob("*.py")]
     used = {
@@ -113,7 +112,7 @@ ENDPOINTS = {endpoint: kind for endpoint, kind, _ in generate.endpoints()}
 
 @pytest.mark.parametrize("endpoint", ENDPOINTS)
 def test_every_command_and_query_of_the_domains_is_documented(endpoint: str) -> None:
-    """docs/api.md has a section for each, and it names each of its fields."""
+    """docs/api.md has a section for each endpoint, which names each of its fields."""
     section = sections(DOCS / "api.md").get(endpoint)
     assert section is not None, f"docs/api.md has no section `{endpoint}`"
     fields = [field.encode_name for field in msgspec.structs.fields(ENDPOINTS[endpoint])]
@@ -121,7 +120,7 @@ def test_every_command_and_query_of_the_domains_is_documented(endpoint: str) -> 
 
 
 def test_every_other_endpoint_is_documented() -> None:
-    """The routes that api/app.py writes down itself have their sections too."""
+    """Covers the routes that api/app.py defines directly."""
     source = (ROOT / "raftos" / "api" / "app.py").read_text(encoding="utf-8")
     routes = re.findall(r'"(/[\w/]+)": \{"(GET|POST)"', source)
     assert routes
@@ -130,15 +129,14 @@ def test_every_other_endpoint_is_documented() -> None:
 
 
 @pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
-def test_every_link_within_the_repository_leads_somewhere(page: Path) -> None:
-    """A file that moved is found out here."""
+def test_relative_links_are_not_broken(page: Path) -> None:
     broken = [target for target in links(page) if not (page.parent / target.partition("#")[0]).exists()]
     assert not broken
 
 
 @pytest.mark.parametrize("picture", sorted((DOCS / "images").iterdir()), ids=lambda picture: picture.name)
-def test_pictures_are_small_and_load_nothing(picture: Path) -> None:
-    """A page shows them at once, and without a network."""
+def test_images_are_small_and_self_contained(picture: Path) -> None:
+    """Images must display quickly and without network access."""
     assert picture.stat().st_size <= 200_000
     if picture.suffix == ".svg":
         drawing = picture.read_text(encoding="utf-8")
@@ -146,34 +144,33 @@ def test_pictures_are_small_and_load_nothing(picture: Path) -> None:
 
 
 def test_every_decision_is_listed() -> None:
-    """docs/decisions/README.md is the index of the folder."""
+    """docs/decisions/README.md must link to every page in its directory."""
     index = (DOCS / "decisions" / "README.md").read_text(encoding="utf-8")
     written = {file.name for file in (DOCS / "decisions").glob("*.md")} - {"README.md"}
     assert not [name for name in sorted(written) if f"({name})" not in index]
 
 
-def test_every_page_has_its_place_in_the_side_bar() -> None:
-    """Else the site, which is made at night, fails."""
+def test_every_page_is_in_the_navigation() -> None:
+    """Otherwise the nightly build of the documentation site fails."""
     named = {page for pages in conf.NAVIGATION.values() for page in pages}
     written = {f"docs/{file.stem}" for file in DOCS.glob("*.md")} - {"docs/README"}
     assert written <= named
 
 
 def test_continuous_integration_runs_the_test_command_of_the_readme() -> None:
-    """.ci/run takes its command out of the README, which has exactly one such line."""
+    """.ci/run takes its command from the README, which must have exactly one such line."""
     lines = (ROOT / "README.md").read_text(encoding="utf-8").splitlines()
     assert len([line for line in lines if line.endswith("/tox")]) == 1
 
 
-def test_the_console_reader_sees_through_numbers_and_order_only() -> None:
-    """Outputs that differ in a word differ; those that differ in a number or in order do not."""
+def test_console_comparison_ignores_only_numbers_and_order() -> None:
     assert console.alike("n1  leader 4\nn2 follower 4\n") == console.alike("n1 follower 17\nn3 leader  17\n")
     assert console.alike("n1 leader") != console.alike("n1 follower")
 
 
 @pytest.fixture
 def home() -> Iterator[Path]:
-    """A RAFTOS_HOME of its own; whatever runs in it ends with the test."""
+    """A temporary RAFTOS_HOME, whose daemons are stopped after the test."""
     with console.temporary_home() as folder:
         yield folder
 
@@ -181,18 +178,18 @@ def home() -> Iterator[Path]:
 @pytest.mark.nightly
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("page", console.pages(), ids=lambda page: str(page.relative_to(ROOT)))
-def test_what_a_page_shows_of_a_terminal_is_real(page: Path, home: Path) -> None:
-    """Each command of its console blocks succeeds and prints what stands there."""
+def test_console_examples_match_real_output(page: Path, home: Path) -> None:
+    """Each command in a page's console blocks succeeds and prints the output shown."""
     for played in console.play(page, home):
-        said = f"{played.block}: $ {played.step.command}\n{played.output}"
-        assert played.code == 0, said
-        assert console.alike(played.output) == console.alike(played.step.shown), said
+        transcript = f"{played.block}: $ {played.step.command}\n{played.output}"
+        assert played.code == 0, transcript
+        assert console.alike(played.output) == console.alike(played.step.shown), transcript
 
 
 @pytest.mark.nightly
 @pytest.mark.timeout(180)
 def test_every_python_block_of_the_user_documentation_runs(home: Path) -> None:
-    """The examples of the SDK do what they say on a real cluster."""
+    """The SDK examples run against a real cluster."""
     guides = [page for name in console.GUIDES for page in DOCS.glob(f"{name}/*.md")]
     examples: list[Block] = [
         block
@@ -210,8 +207,8 @@ def test_every_python_block_of_the_user_documentation_runs(home: Path) -> None:
         assert done.returncode == 0, f"{block}\n{done.stderr}"
 
 
-def test_the_domain_of_contributing_works() -> None:
-    """The example of CONTRIBUTING.md is a whole domain: its files and its test, run as one."""
+def test_example_domain_in_contributing_runs() -> None:
+    """The example's files and its test are concatenated and run as one program."""
     example = "\n".join(block.text for block in blocks(ROOT / "CONTRIBUTING.md", "python"))
     example = re.sub(r"from raftos\.state\.domains\.counters.*\n", "", example)
     done = subprocess.run(

@@ -1,7 +1,7 @@
-"""The own tests of programs that were written for etcd, against raftos: `tox -e etcd` runs them last.
+"""Runs the test suites of two etcd clients, etcd3gw and OpenStack's tooz, against raftos.
 
-etcd3gw and OpenStack's tooz bring their tests along. Both are told of a member whose listener needs no login,
-as neither can log in.
+`tox -e etcd` runs this last. Neither client can log in, so the etcd listener is configured without
+authentication.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ def main() -> int:
         cluster.settle()
         port = cluster.followers()[0].etcd_port
         address = f"http://127.0.0.1:{port}"
-        told = {
+        variables = {
             "TOOZ_TEST_HTTP_URL": address,
             "TOOZ_TEST_ETCD_PORT": str(port),
             "TOOZ_TEST_URL": f"etcd3+{address}",
         }
-        # A folder of their own, as the settings of this project's tests are not meant for them.
+        # Run in a separate directory, so that this project's pytest settings do not apply.
         command = [
             sys.executable,
             "-m",
@@ -48,7 +48,7 @@ def main() -> int:
             folder,
             *files,
         ]
-        return subprocess.run(command, check=False, cwd=folder, env=os.environ | told).returncode
+        return subprocess.run(command, check=False, cwd=folder, env=os.environ | variables).returncode
 
 
 if __name__ == "__main__":

@@ -1,8 +1,9 @@
-"""PostgreSQL kept highly available by Patroni, which keeps its state in raftos: `tox -e patroni`, as root.
+"""Runs Patroni's PostgreSQL failover with raftos in place of etcd: `tox -e patroni`, as root.
 
-Two PostgreSQL nodes and three members, of which one thing after the other is lost. Every step is printed with
-its time; the program fails if a row that was acknowledged is missing, or if a step takes longer than it may.
-Needs Debian's `patroni` and `postgresql`; the rows are written by its own Python, which has `psycopg2`.
+With two PostgreSQL nodes and three members, it kills the raftos leader, then the primary, and then stops all
+members. Each step is printed with its duration. The program fails if an acknowledged row is missing or a step
+is too slow. Needs Debian's `patroni` and `postgresql`; Debian's Python writes the rows, since it has
+`psycopg2`.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ while True:
 
 
 class Node:
-    """One PostgreSQL with its Patroni."""
+    """One PostgreSQL server and the Patroni process that manages it."""
 
     def __init__(self, name: str, folder: Path, hosts: str, ports: tuple[int, int]) -> None:
         self.name, self.port, self._rest = name, ports[0], ports[1]
@@ -105,7 +106,7 @@ class Node:
             )  # fmt: skip
 
     def kill(self) -> None:
-        """Both at once, as a power cut would."""
+        """Kill Patroni and PostgreSQL together, as in a power failure."""
         postmaster = int((self._folder / self.name / "postmaster.pid").read_text().splitlines()[0])
         assert self._process is not None
         self._process.kill()
@@ -118,7 +119,7 @@ class Node:
             self._process.wait(30)
 
     def ask(self, path: str) -> dict[str, Any]:
-        """What Patroni says; nothing while it does not answer."""
+        """GET a path of Patroni's REST API. Returns an empty dict if it does not respond."""
         connection = http.client.HTTPConnection("127.0.0.1", self._rest, timeout=2)
         try:
             connection.request("GET", path)
@@ -134,13 +135,13 @@ class Node:
         return state.get("role") in {"master", "primary"} and state.get("state") == "running"
 
     def is_synchronous(self) -> bool:
-        """Whether it has every acknowledged row, and may take over."""
+        """Whether this node is the synchronous standby, which has every acknowledged row."""
         members = self.ask("/cluster").get("members", [])
         return any(each["name"] == self.name and each["role"] == "sync_standby" for each in members)
 
 
 class Steps:
-    """Prints what was waited for, and how long; `failed` are those that took too long."""
+    """Prints each step with its duration. `failed` lists the steps that exceeded their limit."""
 
     def __init__(self) -> None:
         self._began_s = time.monotonic()
@@ -149,20 +150,20 @@ class Steps:
     def say(self, text: str) -> None:
         print(f"{time.monotonic() - self._began_s:6.1f} s  {text}", flush=True)
 
-    def until(self, what: str, reached: Callable[[], bool], most_s: float) -> None:
+    def until(self, what: str, reached: Callable[[], bool], limit_s: float) -> None:
         began_s = time.monotonic()
         while not reached():
-            if time.monotonic() - began_s > 2 * most_s:
+            if time.monotonic() - began_s > 2 * limit_s:
                 break
             time.sleep(0.1)
         took_s = time.monotonic() - began_s
-        self.say(f"{what}: {took_s:.1f} s (at most {most_s:g})")
-        if took_s > most_s:
+        self.say(f"{what}: {took_s:.1f} s (at most {limit_s:g})")
+        if took_s > limit_s:
             self.failed.append(what)
 
 
 class Writes:
-    """The rows that were acknowledged, and the gaps between them, as the writer prints them."""
+    """Reads the writer's output: the acknowledged rows, and the delay before each."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -176,7 +177,7 @@ class Writes:
         return {number for number, _ in self._lines()}
 
     def longest_gap_s(self, since: int) -> float:
-        """The longest one after so many rows."""
+        """The longest delay between acknowledged rows, ignoring the first `since` rows."""
         return max((gap for _, gap in self._lines()[since:]), default=0.0)
 
     def __len__(self) -> int:
@@ -207,7 +208,7 @@ def run(cluster: Cluster, folder: Path, steps: Steps) -> None:
         steps.until("the second one has a copy", second.is_synchronous, 60)
         with writing(folder, [first, second]) as writes:
             time.sleep(3)
-            lose_things(cluster, first, second, writes, steps)
+            inject_failures(cluster, first, second, writes, steps)
         present = {int(row) for row in query(first, second, "SELECT number FROM written").split()}
         missing = writes.acknowledged() - present
         steps.say(f"{len(writes)} rows were acknowledged, {len(missing)} of them are missing")
@@ -218,7 +219,7 @@ def run(cluster: Cluster, folder: Path, steps: Steps) -> None:
         second.stop()
 
 
-def lose_things(cluster: Cluster, first: Node, second: Node, writes: Writes, steps: Steps) -> None:
+def inject_failures(cluster: Cluster, first: Node, second: Node, writes: Writes, steps: Steps) -> None:
     before = len(writes)
     leader = cluster.leader()
     cluster.kill(leader)

@@ -1,7 +1,7 @@
-"""The same request sent to Debian's etcd and to raftos, and what differs in the answers.
+"""Helpers for sending the same request to Debian's etcd and to raftos, and comparing the responses.
 
-Revisions are compared as distances from the one each side began with; ids of clusters and members, terms and
-the time a lease has left are their own.
+Revisions are compared relative to each server's initial revision. Cluster and member ids, terms and remaining
+lease times are ignored.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ REVISIONS = {"revision", "mod_revision", "create_revision", "compact_revision"}
 
 
 def text(value: str | bytes) -> str:
-    """Bytes as the API has them."""
+    """Encode a value in base64, as etcd's JSON API requires."""
     return base64.b64encode(value.encode() if isinstance(value, str) else value).decode()
 
 
 class Side:
-    """One of both. In requests `@3` is the third revision from where it began."""
+    """A client of either server. In requests, `@3` means the server's initial revision plus 3."""
 
     def __init__(self, port: int, token: str = "") -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
@@ -43,18 +43,18 @@ class Side:
             raise
 
     def call(self, path: str, body: Any) -> tuple[int, Any]:
-        """The status and the answer, made comparable."""
+        """Send a request, and return the status and the normalized response."""
         self._connection.request("POST", path, json.dumps(self._absolute(body)), self._headers)
-        answer = self._connection.getresponse()
-        return answer.status, self._relative(json.load(answer))
+        response = self._connection.getresponse()
+        return response.status, self._relative(json.load(response))
 
     def changes(self, wanted: Any, last: str) -> list[Any]:
-        """All that a watch is told, up to the change of the key `last`. It uses the connection up."""
+        """Return a watch's events up to the first for key `last`. The connection cannot be reused."""
         body = json.dumps(self._absolute({"create_request": wanted}))
         self._connection.request("POST", "/v3/watch", body, self._headers)
-        answer, found = self._connection.getresponse(), list[Any]()
+        response, found = self._connection.getresponse(), list[Any]()
         while not found or found[-1]["kv"]["key"] != last:
-            found += self._relative(json.loads(answer.readline()))["result"].get("events", [])
+            found += self._relative(json.loads(response.readline()))["result"].get("events", [])
         return found
 
     def stream(self, path: str, messages: list[Any], count: int) -> list[Any]:
@@ -62,8 +62,8 @@ class Side:
         self._connection.request(
             "POST", path, "".join(map(json.dumps, self._absolute(messages))), self._headers
         )
-        with closing(self._connection), self._connection.getresponse() as answer:
-            return [self._relative(json.loads(answer.readline())) for _ in range(count)]
+        with closing(self._connection), self._connection.getresponse() as response:
+            return [self._relative(json.loads(response.readline())) for _ in range(count)]
 
     def close(self) -> None:
         self._connection.close()
@@ -95,7 +95,7 @@ class Side:
 
 @contextmanager
 def debians_etcd(folder: Path, port: int, peer_port: int) -> Iterator[None]:
-    """One member of etcd on loopback."""
+    """Run a single-member etcd on loopback."""
     client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{peer_port}"
     options = {
         "data-dir": str(folder),

@@ -1,7 +1,6 @@
-"""Whoever speaks to raftos as to etcd gets the same answers: chosen requests, and as many drawn ones as one
-likes.
+"""Differential tests: raftos and etcd give the same responses to fixed and to random requests.
 
-Needs Debian's etcd-server, which continuous integration installs. `RAFTOS_ETCD_SEED` repeats a run.
+Needs Debian's etcd-server, which CI installs. Set `RAFTOS_ETCD_SEED` to repeat a run.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def sides(cluster: Cluster, tmp_path: Path) -> Iterator[tuple[Side, Side]]:
-    """A new etcd, and a follower of the cluster."""
+    """Clients of a fresh etcd server and of a raftos follower."""
     if shutil.which("etcd") is None and "CI" not in os.environ:
         pytest.skip("etcd is not installed; on Debian: apt-get install etcd-server")
     with ExitStack() as held:
@@ -167,15 +166,15 @@ CHOSEN: list[Request] = [
 ]  # fmt: skip
 
 
-def test_chosen_requests_get_the_same_answers(sides: tuple[Side, Side]) -> None:
-    """Status, body and every revision in it, also of what is refused."""
+def test_fixed_requests_get_the_same_responses(sides: tuple[Side, Side]) -> None:
+    """Compares the status, body and revisions, including those of error responses."""
     peer, ours = sides
     for path, body in CHOSEN:
         expected, given = peer.call(path, body), ours.call(path, body)
         assert given == expected, f"{path} {json.dumps(body)[:300]}"
 
 
-def test_several_messages_in_one_body_get_the_same_answers(sides: tuple[Side, Side]) -> None:
+def test_several_messages_in_one_body_get_the_same_responses(sides: tuple[Side, Side]) -> None:
     quiet, first, second = text("stream-quiet"), text("stream-1"), text("stream-2")
     watches = [
         *({"create_request": {"key": quiet, "watch_id": number}} for number in (0, 1, 0, 1)),
@@ -202,7 +201,7 @@ def test_several_messages_in_one_body_get_the_same_answers(sides: tuple[Side, Si
 
 
 def drawn(random: Random, run: str) -> Request:
-    """A request about a few keys, some of which are no text."""
+    """Generate a random request on a few keys, some of which are not valid UTF-8."""
 
     def name() -> bytes:
         return run.encode() + random.choice((b"a", b"b", b"b\x00", b"b\xff\xfe", b"c", b"\x00", b"d"))
@@ -248,16 +247,16 @@ def drawn(random: Random, run: str) -> Request:
         case 4 | 5:
             order = random.choice(("NONE", "ASCEND", "DESCEND"))
             target = random.choice(("KEY", "VERSION", "CREATE", "MOD"))
-            wanted = {**within(), "sort_order": order, "sort_target": target, "limit": random.randrange(4)}
-            return "/v3/kv/range", wanted | (
+            request = {**within(), "sort_order": order, "sort_target": target, "limit": random.randrange(4)}
+            return "/v3/kv/range", request | (
                 {"revision": f"@{random.randrange(40)}"} if random.random() < 0.3 else {}
             )
         case _:
             return "/v3/kv/txn", branch()
 
 
-def test_drawn_requests_get_the_same_answers(sides: tuple[Side, Side]) -> None:
-    """Two thousand of them, and then a watch of all they changed; the seed is printed where one differs."""
+def test_random_requests_get_the_same_responses(sides: tuple[Side, Side]) -> None:
+    """Sends 2,000 requests, then watches all their changes. A mismatch prints the seed."""
     peer, ours = sides
     seed = int(os.environ.get("RAFTOS_ETCD_SEED", secrets.randbelow(2**32)))
     random, run = Random(seed), f"drawn-{time.time_ns()}"
@@ -268,5 +267,5 @@ def test_drawn_requests_get_the_same_answers(sides: tuple[Side, Side]) -> None:
     last = text(f"{run}~")
     for side in sides:
         side.call("/v3/kv/put", {"key": last})
-    wanted = {"key": text(run), "range_end": text(f"{run}\x7f"), "start_revision": "@1", "prev_kv": True}
-    assert ours.changes(wanted, last) == peer.changes(wanted, last), f"RAFTOS_ETCD_SEED={seed}"
+    request = {"key": text(run), "range_end": text(f"{run}\x7f"), "start_revision": "@1", "prev_kv": True}
+    assert ours.changes(request, last) == peer.changes(request, last), f"RAFTOS_ETCD_SEED={seed}"

@@ -1,28 +1,27 @@
-"""Whether a history of overlapping calls has an order in which a sequential object could have answered it.
+"""A linearizability checker: finds a sequential order that explains a history of overlapping calls.
 
-The algorithm is Lowe's just-in-time linearization ("Testing for linearizability", 2017), a form of Wing and
-Gong's search: time goes forward from event to event, and at every moment there is a set of
-**configurations**. One configuration is a guess of what has happened so far: which of the calls that are
-under way have taken effect (a bitset), and the state that left.
+The algorithm is Lowe's just-in-time linearization ("Testing for linearizability", 2017), a variant of Wing
+and Gong's search. It sweeps over the events in time order and maintains a set of **configurations**. A
+configuration is one possible past: a bitset of the pending calls that have taken effect, and the resulting
+state.
 
-    a call is invoked      it is under way in every configuration
-    a call returns         each configuration lets calls under way take effect, in every order, until
-                           this one has; the others of its kind that cannot get there are dropped
+    a call is invoked      it becomes pending in every configuration
+    a call returns         each configuration applies pending calls, in every order, until this one
+                           has taken effect; configurations in which it cannot are dropped
 
-No configuration left means that no order exists, and the call that returned last is the one that no
-longer fits. A call of unknown outcome stays under way for ever, and takes effect only where that helps
-another to return. Three things keep the search small, and lose nothing:
+If no configuration remains, the history is not linearizable, and the call that just returned is blamed. A
+call of unknown outcome stays pending forever, and takes effect only if that helps another call to return.
+Three reductions shrink the search without changing the verdict:
 
-* Configurations that are equal are kept once.
-* Of two that differ only in unknown calls that have taken effect, the one with fewer can do all that the
-  other can.
-* Unknown calls that are `alike` (the same effect, seen by nobody) are interchangeable: only the one that was
-  invoked first is tried.
+* Equal configurations are merged.
+* If two configurations differ only in which unknown calls took effect, the one with a subset dominates.
+* Unknown calls that are `alike` (the same effect, never observed) are interchangeable, so only the earliest
+  is tried.
 
-Calls of unknown outcome are what makes a search long. So it is first tried with as few of them as possible
-at each return and with few configurations, then with some more, and only then with all: an order that was
-found is one, however it was found, and only the whole search can say that there is none. Limit: a search of
-more than `limit` configurations is given up; the verdict is `undecided` then, which is no acquittal.
+Unknown calls make the search expensive. It therefore runs first with tight bounds on unknown calls and
+configurations, then with looser ones, and finally unbounded. Any order found is valid, but only the unbounded
+search can prove that none exists. A search is abandoned after `limit` configurations; the verdict is then
+`undecided`, which does not count as accepted.
 """
 
 from __future__ import annotations
@@ -40,34 +39,33 @@ State = TypeVar("State", bound=Hashable)
 Item = TypeVar("Item")
 
 LIMIT = 2_000_000
-"""Configurations of one history: some tens of seconds."""
-MOST_ORDERS = 16
-"""Configurations whose orders are compared for the longest: any one would do."""
+"""The maximum number of configurations per search, which takes some tens of seconds."""
+MAX_ORDERS = 16
+"""How many configurations are compared to report the longest order. Any of them would be valid."""
 
 
 SEARCHES = ((0, 30), (1, 300), (math.inf, math.inf))
-"""For each search: how many more unknown calls than necessary a return may take, and how many configurations
-are kept. The last one is the whole search."""
+"""For each search: (extra unknown calls allowed per return, configurations kept). The last is unbounded."""
 
 
-class _GivenUpError(Exception):
-    """The search has looked at as many configurations as it may."""
+class _LimitReachedError(Exception):
+    """The search reached its limit of configurations."""
 
 
 @dataclass(frozen=True, eq=False)
 class Call(Generic[Item]):
-    """One call. `returned` is NEVER for one that may take effect at any later time or never."""
+    """One call in a history. `returned` is NEVER if the outcome is unknown."""
 
     item: Item
     invoked: float
     returned: float
     alike: Hashable | None = None
-    """What all interchangeable calls of unknown outcome share; None for a call like no other."""
+    """A key shared by interchangeable calls of unknown outcome; None if the call is unique."""
 
 
 @dataclass(frozen=True, eq=False)
 class Step(Generic[Item]):
-    """The last call that took effect, and what came before it."""
+    """A node in a linked list of linearized calls: the latest call, and the steps before it."""
 
     before: Step[Item] | None
     call: Call[Item]
@@ -83,17 +81,17 @@ class Step(Generic[Item]):
 
 @dataclass(frozen=True)
 class Verdict(Generic[Item, State]):
-    """`blamed` is None for a linearizable history; else the call whose return no longer fits.
+    """The checker's result. `blamed` is the call whose return no order explains, or None.
 
-    `order` is one order of effects, of everything or of what came before the blamed call returned; `states`
-    are the states in which the object could have been just then.
+    `order` is a valid order of the whole history, or of the part before the blamed call returned. `states`
+    are the object's possible states at that point.
     """
 
     order: list[Call[Item]]
     blamed: Call[Item] | None = None
     states: frozenset[State] = frozenset()
     undecided: bool = False
-    """Whether an order may exist all the same: the search for it was given up."""
+    """Whether the search was abandoned, so that a valid order may still exist."""
 
     @property
     def accepted(self) -> bool:
@@ -101,19 +99,19 @@ class Verdict(Generic[Item, State]):
 
 
 Apply = Callable[[State, Item], State | None]
-"""The state after a call took effect with the answer it had; None if it cannot have had that answer."""
+"""The sequential model: returns the state after a call, or None if its response is impossible."""
 _Configurations = dict[tuple[int, State], Step[Item] | None]
 
 
 def linearize(
     calls: Sequence[Call[Item]], initial: State, apply: Apply[State, Item], limit: int = LIMIT
 ) -> Verdict[Item, State]:
-    """Judge a history, in up to three searches of at most `limit` configurations each."""
+    """Check a history for linearizability, in up to three searches of `limit` configurations each."""
     verdict: Verdict[Item, State] = Verdict([])
     for more, width in SEARCHES:
         try:
             verdict = _Search(apply, limit, more, width).run(calls, initial)
-        except _GivenUpError:
+        except _LimitReachedError:
             verdict = replace(verdict, undecided=True)
         else:
             if verdict.accepted:
@@ -127,51 +125,51 @@ class _Search(Generic[Item, State]):
         self._left = limit
         self._more = more
         self._width = width
-        self._under_way: dict[Call[Item], int] = {}
-        """Each call under way and its bit, in the order of their invocations."""
+        self._pending: dict[Call[Item], int] = {}
+        """The bit of each pending call, in invocation order."""
         self._free_bits: list[int] = []
         self._unknown_bits = 0
 
     def run(self, calls: Sequence[Call[Item]], initial: State) -> Verdict[Item, State]:
-        present: _Configurations[State, Item] = {(0, initial): None}
+        current: _Configurations[State, Item] = {(0, initial): None}
         for call, returns in _events(calls):
             if not returns:
                 self._begin(call)
                 continue
-            reached = self._let_return(call, present)
+            reached = self._let_return(call, current)
             if not reached:
-                order, states = _longest(present.values()), frozenset(state for _, state in present)
+                order, states = _longest(current.values()), frozenset(state for _, state in current)
                 return Verdict(order, call, states)
-            present = reached
-            self._free_bits.append(self._under_way.pop(call))
-        return Verdict(_longest(present.values()))
+            current = reached
+            self._free_bits.append(self._pending.pop(call))
+        return Verdict(_longest(current.values()))
 
     def _begin(self, call: Call[Item]) -> None:
-        # While n calls are under way and no bit was given back, the first n bits are taken.
-        bit = self._free_bits.pop() if self._free_bits else 1 << len(self._under_way)
-        self._under_way[call] = bit
+        # With n calls pending and no freed bit, exactly the lowest n bits are in use.
+        bit = self._free_bits.pop() if self._free_bits else 1 << len(self._pending)
+        self._pending[call] = bit
         if call.returned == NEVER:
             self._unknown_bits |= bit
 
     def _let_return(
-        self, call: Call[Item], present: _Configurations[State, Item]
+        self, call: Call[Item], current: _Configurations[State, Item]
     ) -> _Configurations[State, Item]:
-        """The configurations in which `call` has taken effect, without its bit, which is free again."""
-        bit = self._under_way[call]
+        """Return the reachable configurations in which `call` has taken effect, with its bit cleared."""
+        bit = self._pending[call]
         reached: _Configurations[State, Item] = {}
         seen: dict[tuple[int, State], list[int]] = {}
-        # What took fewer unknown calls is seen first.
-        waiting = deque((done, state, step, 0) for (done, state), step in present.items())
-        most = math.inf
+        # Explore configurations that use fewer unknown calls first.
+        waiting = deque((done, state, step, 0) for (done, state), step in current.items())
+        max_cost = math.inf
         while waiting and len(reached) < self._width:
             done, state, step, cost = waiting.popleft()
-            if cost > most:
+            if cost > max_cost:
                 break
-            if self._is_needless(done, state, seen):
+            if self._is_dominated(done, state, seen):
                 continue
             if done & bit:
                 reached[done & ~bit, state] = step
-                most = min(most, cost + self._more)
+                max_cost = min(max_cost, cost + self._more)
                 continue
             for call_bit, after, following in self._next_steps(done, state, step):
                 if call_bit & self._unknown_bits:
@@ -180,11 +178,11 @@ class _Search(Generic[Item, State]):
                     waiting.appendleft((done | call_bit, after, following, cost))
         return reached
 
-    def _is_needless(self, done: int, state: State, seen: dict[tuple[int, State], list[int]]) -> bool:
-        """Whether a configuration was seen that can do all that this one can; notes this one otherwise."""
+    def _is_dominated(self, done: int, state: State, seen: dict[tuple[int, State], list[int]]) -> bool:
+        """Whether a configuration seen earlier dominates this one. If not, record this one as seen."""
         self._left -= 1
         if self._left < 0:
-            raise _GivenUpError
+            raise _LimitReachedError
         unknown = done & self._unknown_bits
         others = seen.setdefault((done ^ unknown, state), [])
         if any(other & unknown == other for other in others):
@@ -197,7 +195,7 @@ class _Search(Generic[Item, State]):
     ) -> list[tuple[int, State, Step[Item]]]:
         tried: set[Hashable] = set()
         found = []
-        for call, bit in self._under_way.items():
+        for call, bit in self._pending.items():
             if done & bit or (call.alike is not None and call.alike in tried):
                 continue
             tried.add(call.alike)
@@ -208,11 +206,11 @@ class _Search(Generic[Item, State]):
 
 
 def _events(calls: Sequence[Call[Item]]) -> list[tuple[Call[Item], bool]]:
-    """All invocations and returns in their order; at the same moment calls overlap."""
+    """Return all invocations and returns in time order. Calls with equal times count as overlapping."""
     events = [(call.invoked, 0, number) for number, call in enumerate(calls)]
     events += [(call.returned, 1, number) for number, call in enumerate(calls) if call.returned != NEVER]
     return [(calls[number], returns == 1) for _, returns, number in sorted(events)]
 
 
 def _longest(steps: Iterable[Step[Item] | None]) -> list[Call[Item]]:
-    return max((step.order() for step in islice(steps, MOST_ORDERS) if step is not None), key=len, default=[])
+    return max((step.order() for step in islice(steps, MAX_ORDERS) if step is not None), key=len, default=[])

@@ -1,8 +1,7 @@
-"""Histories made on purpose: the answers of a sequential object, its calls stretched until they overlap.
+"""Generates linearizable histories for testing the checker.
 
-Each call takes effect at a moment of its own and is stretched to both sides of it, so the result is
-linearizable by construction. Some calls of unknown outcome take effect, others do not. Tests then change
-one answer.
+Calls run one at a time on a sequential object, and their intervals are then widened until they overlap. Some
+calls of unknown outcome take effect and others do not. Tests then corrupt one response.
 """
 
 from __future__ import annotations
@@ -14,11 +13,11 @@ from tests.history.operations import ABSENT, NEVER, Cell, Outcome, Read, Write
 
 KEYS = ("a", "b", "left", "right")
 PAIR = KEYS[2:]
-"""These two are written by transactions, and read together."""
+"""The two keys that are written by transactions and read together."""
 
 
 class Object:
-    """The sequential object. `lie` makes one of its answers wrong, or one of its effects."""
+    """A sequential key-value store that generates random operations with correct responses."""
 
     def __init__(self, choice: random.Random, *, reach: float = 3.0, unknown: float = 0.1) -> None:
         self.cells = dict.fromkeys(KEYS, ABSENT)

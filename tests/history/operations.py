@@ -1,16 +1,16 @@
-"""What clients did and what they were told: the input of every check of this folder.
+"""The operations of a recorded history, which are the input of the checkers in this package.
 
-An operation has a time at which it was invoked and one at which it returned, by one monotonic clock. What
-a client was told decides what the checks may assume of it:
+Each operation has an invocation time and a return time, on one monotonic clock. Its outcome determines when
+it may have taken effect:
 
-    told                                              then it took effect
-    done, or a conflict                               at one moment between the two times
-    unknown (`OutcomeUnknown`)                        at one moment after the first, however late, or never
+    outcome                                           takes effect
+    done, or a conflict                               at one instant between the two times
+    unknown (`OutcomeUnknown`)                        at any instant after the invocation, or never
     refused (`NoQuorum`, `NotReady`, `Unreachable`)   never
 
-Every write is a small transaction: what it compares, what it sets and what it deletes. A plain put is one
-with a single value and no comparison. No two writes of a history set the same value, so that a read tells
-whose write it saw; `check_values` holds the history to that.
+Every write is a small transaction of comparisons, puts and deletes; a plain put has one value and no
+comparison. All written values must be unique, so that a read identifies the write that it saw. `check_values`
+enforces this.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from enum import Enum
 from typing import NamedTuple
 
 NEVER = math.inf
-"""The return of an operation of unknown outcome."""
+"""The return time of an operation whose outcome is unknown."""
 
 
 class Cell(NamedTuple):
-    """What a key holds: its version, 0 where it does not exist, its value and, where known, the revision."""
+    """The version and value of a key. The version is 0 if the key does not exist."""
 
     version: int
     value: str
@@ -53,11 +53,11 @@ class Operation:
 
 @dataclass(frozen=True, kw_only=True)
 class Read(Operation):
-    """One consistent look at one or several keys."""
+    """An atomic read of one or more keys."""
 
     found: Mapping[str, Cell]
     revisions: Mapping[str, int] = field(default_factory=dict)
-    """Of those that exist."""
+    """The revision of each key that exists."""
 
     def __str__(self) -> str:
         return "read " + ", ".join(f"{key}={_shown(cell)}" for key, cell in sorted(self.found.items()))
@@ -65,16 +65,16 @@ class Read(Operation):
 
 @dataclass(frozen=True, kw_only=True)
 class Write(Operation):
-    """Compare versions (0: does not exist), then set or delete; all of it or nothing."""
+    """An atomic transaction: compare versions (0 means absent), then set or delete keys."""
 
     writes: Mapping[str, str | None]
     """The value of each key, None where it is deleted."""
     compare: Mapping[str, int] = field(default_factory=dict)
     outcome: Outcome = Outcome.DONE
     versions: Mapping[str, int] = field(default_factory=dict)
-    """The new version of a key that was set, as far as the client was told."""
+    """The new version of each key that was set, if the response included it."""
     missing: Mapping[str, bool] = field(default_factory=dict)
-    """Whether a key to be deleted did not exist, as far as the client was told."""
+    """For each deleted key, whether it was already absent, if the response included that."""
     revision: int | None = None
 
     def __str__(self) -> str:
@@ -94,7 +94,7 @@ def _shown(cell: Cell) -> str:
 
 
 class Window(NamedTuple):
-    """A time during which something was done to the cluster."""
+    """A time interval during which a fault was injected."""
 
     name: str
     began: float
@@ -102,7 +102,7 @@ class Window(NamedTuple):
 
 
 class Violation(AssertionError):
-    """The cluster broke a promise. The message says which, and names the operations."""
+    """A history violates a consistency guarantee. The message names it and the operations involved."""
 
 
 def keys_of(operation: Read | Write) -> set[str]:
@@ -110,9 +110,9 @@ def keys_of(operation: Read | Write) -> set[str]:
 
 
 def groups(operations: Iterable[Read | Write]) -> list[set[str]]:
-    """The keys, those together that some operation names together.
+    """Partition the keys into groups, so that each operation touches only one group.
 
-    A history is linearizable if it is for each group alone: they share no operation (Herlihy and Wing 1990).
+    A history is linearizable if the history of each group is (Herlihy and Wing 1990).
     """
     found: list[set[str]] = []
     for operation in operations:
@@ -126,7 +126,7 @@ def groups(operations: Iterable[Read | Write]) -> list[set[str]]:
 
 
 def check_values(operations: Sequence[Read | Write]) -> None:
-    """Raises ValueError where two writes set the same value: the checks would prove nothing then."""
+    """Raise ValueError if two writes set the same value, which would make the checks unsound."""
     known: set[str] = set()
     for operation in operations:
         if isinstance(operation, Write):

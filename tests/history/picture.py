@@ -1,9 +1,9 @@
-"""A picture of a history that has no order, as one SVG file that any browser opens.
+"""Draws a non-linearizable history as a standalone SVG timeline.
 
-One lane for each client, one bar for each call from its invocation to its return, time to the right. The
-number in a bar is its place in the order that was possible until the blamed call returned; a bar without a
-number had not taken effect by then. Faults are shaded behind the lanes. Each bar tells more when pointed
-at; what led up to the end is written out below. Only the last calls before the end are drawn (`MOST_CALLS`).
+Each client has a lane, and each call a bar from its invocation to its return. A bar's number is its position
+in an order that was valid until the blamed call returned; bars without a number had not taken effect. Faults
+are shaded in the background, bars have tooltips, and the last steps are listed below. Only the last
+`MAX_CALLS` calls are drawn.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.history.operations import NEVER, Cell, Read, Window, Write
 
 MOST_CALLS = 120
 LISTED = 14
-MOST_STATES = 3
+MAX_STATES = 3
 LEFT, TOP, LANE, BAR = 110, 90, 34, 22
 NARROWEST, WIDEST = 1_100, 8_000
 PIXELS_EACH = 26
@@ -51,7 +51,7 @@ Operation = Read | Write
 
 @dataclass(frozen=True)
 class _Scale:
-    """Seconds to pixels."""
+    """Maps times in seconds to x coordinates in pixels."""
 
     began: float
     ended: float
@@ -65,7 +65,7 @@ class _Scale:
 def draw(
     title: str, operations: Sequence[Operation], windows: Sequence[Window], verdict: Verdict[Operation, Any]
 ) -> str:
-    """The SVG of one group of keys, around the call that is blamed."""
+    """Return the SVG for one group of keys, showing the calls that lead up to the blamed one."""
     shown = _around(operations, verdict.blamed)
     scale = _scale(shown)
     lanes = {client: number for number, client in enumerate(sorted({each.client for each in shown}))}
@@ -79,7 +79,7 @@ def draw(
             _bar(each, scale, lanes, places.get(_place(each)), blamed=_place(each) == blamed)
             for each in shown
         ),
-        *_story(verdict, bottom + 34),
+        *_caption(verdict, bottom + 34),
     ]
     height = bottom + 60 + 16 * (LISTED + 8)
     width = LEFT + scale.width + 20
@@ -90,7 +90,7 @@ def draw(
 
 
 def _place(operation: Operation) -> tuple[str, float, str]:
-    """What tells one call from another: a client makes one at a time, and begins it once."""
+    """A unique key for a call, given that a client makes one call at a time."""
     return operation.client, operation.invoked, "r" if isinstance(operation, Read) else "w"
 
 
@@ -126,7 +126,7 @@ def _frame(title: str, scale: _Scale, lanes: dict[str, int]) -> Iterator[str]:
 
 
 def _windows(windows: Sequence[Window], scale: _Scale, bottom: float) -> Iterator[str]:
-    """The names of faults that are close together go on lines of their own."""
+    """Yield the shaded fault windows, moving labels that would overlap to another line."""
     line, free_from = 0, 0.0
     for name, began, ended in sorted(windows, key=lambda window: window.began):
         if ended < scale.began or began > scale.ended:
@@ -167,15 +167,15 @@ def _shown_state(cells: Sequence[Cell]) -> str:
     return "; ".join(f"version {cell.version}, {cell.value}" if cell.version else "nothing" for cell in cells)
 
 
-def _story(verdict: Verdict[Operation, Any], y: float) -> Iterator[str]:
-    """The end of the possible order in words, what the keys could hold then, and what does not fit."""
+def _caption(verdict: Verdict[Operation, Any], y: float) -> Iterator[str]:
+    """Yield the caption: the last calls of a valid order, the possible states, and the blamed call."""
     first = max(0, len(verdict.order) - LISTED)
     lines = ["The last that took effect, in an order that was possible:"]
     lines += [
         f"{number:>6}  {call.item}  ({call.item.client})"
         for number, call in enumerate(verdict.order[first:], first + 1)
     ]
-    for state in sorted(map(_shown_state, verdict.states))[:MOST_STATES]:
+    for state in sorted(map(_shown_state, verdict.states))[:MAX_STATES]:
         lines.append(f"        then the keys held {state}")
     if verdict.blamed is not None:
         lines.append(f"No order has: {verdict.blamed.item}  ({verdict.blamed.item.client})")

@@ -1,14 +1,14 @@
-"""The sequential object behind `kv`: a few keys with versions, read and written by small transactions.
+"""The sequential model of `kv`: versioned keys, read and written by small transactions.
 
-    key       a write that sets it       a write that deletes it
-    absent    version 1                  stays absent (`missing`)
-    present   the next version           absent; versions begin again
+    key       after a put                after a delete
+    absent    version 1                  still absent (`missing`)
+    present   the next version           absent; versions restart at 1
 
-A write takes effect if every key it compares is at its version, and is a conflict otherwise. Before the
-search two things are worked out, which change no verdict and keep the search small:
+A write takes effect if every compared key has the expected version, and is a conflict otherwise. Two
+preprocessing steps shrink the search without changing the verdict:
 
-* a write of unknown outcome whose value some read returned did take effect, before that read returned;
-* a value that no read returned is like any other such value, so writes of them are alike.
+* A write of unknown outcome whose value was read took effect before that read returned.
+* Values that were never read are equivalent, so writes of them are interchangeable.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.history.operations import (
 )
 
 UNSEEN = "(unseen)"
-"""Stands for every value that no read returned."""
+"""The placeholder for every value that no read returned."""
 
 KeyOperation = Read | Write
 State = tuple[Cell, ...]
@@ -38,9 +38,9 @@ State = tuple[Cell, ...]
 
 
 def judge(operations: Sequence[KeyOperation], limit: int = LIMIT) -> list[Verdict[KeyOperation, State]]:
-    """One verdict for each group of keys that belong together, in the order of their least keys.
+    """Check linearizability, and return one verdict per group of keys, ordered by smallest key.
 
-    Raises ValueError where two writes set one value.
+    Raises ValueError if two writes set the same value.
     """
     check_values(operations)
     certain = [each for each in operations if not (isinstance(each, Write) and _had_no_effect(each))]
@@ -53,7 +53,7 @@ def judge(operations: Sequence[KeyOperation], limit: int = LIMIT) -> list[Verdic
 def judge_group(
     keys: Sequence[str], operations: Sequence[KeyOperation], limit: int = LIMIT
 ) -> Verdict[KeyOperation, State]:
-    """The verdict on the operations of one group of keys."""
+    """Check the operations on one group of keys for linearizability."""
     seen = _first_seen(operations)
     place = {key: number for number, key in enumerate(keys)}
     calls = [_call(each, seen) for each in operations]
@@ -71,7 +71,7 @@ def _had_no_effect(write: Write) -> bool:
 
 
 def _first_seen(operations: Sequence[KeyOperation]) -> dict[str, tuple[float, int]]:
-    """For each value that a read returned: when the first such read returned, and the version it saw."""
+    """Map each value that was read to the return time of its first read, and the version seen."""
     seen: dict[str, tuple[float, int]] = {}
     for operation in operations:
         if isinstance(operation, Read):
@@ -96,7 +96,7 @@ def _call(operation: KeyOperation, seen: Mapping[str, tuple[float, int]]) -> Cal
 
 
 def _effect(write: Write) -> Hashable:
-    """What two writes of values that nobody saw have to share to be interchangeable."""
+    """A key that is equal for writes of unread values that are interchangeable."""
     sets = frozenset((key, value is None) for key, value in write.writes.items())
     return sets, frozenset(write.compare.items())
 
@@ -115,13 +115,13 @@ def _write(state: State, write: Write, place: Mapping[str, int], seen: Mapping[s
     for key, value in write.writes.items():
         cell = cells[place[key]]
         if value is None:
-            after, as_told = ABSENT, write.missing.get(key, cell == ABSENT) == (cell == ABSENT)
+            after, matches_response = ABSENT, write.missing.get(key, cell == ABSENT) == (cell == ABSENT)
         else:
             after = Cell(cell.version + 1, value if value in seen else UNSEEN)
-            as_told = write.versions.get(key, after.version) == after.version
-        if not as_told:
+            matches_response = write.versions.get(key, after.version) == after.version
+        if not matches_response:
             return None
         cells[place[key]] = after
-    # Of a call that may never have taken effect nothing is gained by one that changes nothing.
+    # An unknown write that changes nothing need not be tried, since it may never have happened.
     unchanged = write.outcome is Outcome.UNKNOWN and tuple(cells) == state
     return None if unchanged else tuple(cells)

@@ -1,12 +1,12 @@
-"""Revisions are one order of all writes of a cluster, whatever their keys, and it agrees with time.
+"""Checks that revisions form one total order of all writes, across keys, consistent with real time.
 
-* A write has one revision, in every key that it sets and by whoever is told of it; no two writes share one.
-* What was seen under one revision of a key is always the same.
-* A write that begins after another was acknowledged, or after its revision was read, has a greater one.
-* A read that begins after a write of a key was acknowledged finds that revision of it or a later one.
+* Each write has one revision, for all of its keys and all observers, and no two writes share one.
+* A key has the same contents at a given revision for every observer.
+* A write that starts after another was acknowledged or read has a higher revision.
+* A read that starts after a write of a key was acknowledged sees that revision or a later one.
 
-This sees what the checks of single keys cannot: a transaction that is torn apart, two leaders that number
-their writes alike, a key that moves ahead of another.
+This finds violations that per-key checks cannot: a torn transaction, two leaders that assign the same
+revisions, and writes to different keys that are out of order.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from tests.history.operations import Cell, Outcome, Read, Violation, Write
 
 
 def check_revisions(operations: Sequence[Read | Write]) -> None:
-    """Raises Violation."""
+    """Check a history against the rules for revisions. Raises Violation."""
     _check_contents(operations)
     _check_order(operations, _revisions(operations))
 
 
 def _revisions(operations: Sequence[Read | Write]) -> dict[int, int]:
-    """The revision of each write that anybody was told of, by the number of its operation."""
+    """Map the position of each write in `operations` to its revision, if any client observed it."""
     revisions: dict[int, int] = {}
     writes: dict[int, int] = {}
-    for number, revision in _told(operations):
+    for number, revision in _reported_revisions(operations):
         known = revisions.setdefault(number, revision)
         if known != revision:
             raise Violation(f"{operations[number]} has revision {known} and {revision}")
@@ -36,8 +36,8 @@ def _revisions(operations: Sequence[Read | Write]) -> dict[int, int]:
     return revisions
 
 
-def _told(operations: Sequence[Read | Write]) -> Iterator[tuple[int, int]]:
-    """Writes, by their numbers, with the revision that their clients, or who read their values, were told."""
+def _reported_revisions(operations: Sequence[Read | Write]) -> Iterator[tuple[int, int]]:
+    """Yield (position of a write, revision) for each revision reported to its writer or to a reader."""
     written = {
         value: number
         for number, each in enumerate(operations)
@@ -65,7 +65,7 @@ def _check_contents(operations: Sequence[Read | Write]) -> None:
 
 
 def _seen(operations: Sequence[Read | Write]) -> Iterator[tuple[str, int, Cell]]:
-    """Each key with a revision, and its version and value then, by whoever was told so."""
+    """Yield every observed (key, revision, cell), from both reads and acknowledged writes."""
     for operation in operations:
         if isinstance(operation, Read):
             for key, revision in operation.revisions.items():
@@ -78,9 +78,9 @@ def _seen(operations: Sequence[Read | Write]) -> Iterator[tuple[str, int, Cell]]
 
 
 def _check_order(operations: Sequence[Read | Write], revisions: Mapping[int, int]) -> None:
-    """A sweep over time: what was known when each operation began is its floor.
+    """Check in time order that no operation's revision is below those known when it started.
 
-    A write of unknown outcome never returns. Its revision, where somebody read it, has a floor all the same.
+    This also applies to a write of unknown outcome, if a read revealed its revision.
     """
     events = [(each.invoked, 0, number) for number, each in enumerate(operations)]
     events += [(each.returned, 1, number) for number, each in enumerate(operations)]

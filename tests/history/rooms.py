@@ -1,10 +1,10 @@
-"""The order of a chat room: sequences from 1 without gaps, one message each, in the order of time.
+"""Checks a chat room's order: sequence numbers start at 1, have no gaps, and follow real time.
 
-* A read returns what follows the sequence it asked for, without a gap, and the same as every other read.
-* A message that was acknowledged is what every read of its sequence finds.
-* A post that begins after another was acknowledged, or was read, has a greater sequence.
-* A read that begins after a message was acknowledged, or read, reaches at least as far.
-* Nobody reads what was refused, what nobody said, or one message twice.
+* A read returns the messages after the requested sequence, without gaps, and agrees with all other reads.
+* Every read of an acknowledged sequence returns the acknowledged message.
+* A post that starts after another was acknowledged or read has a higher sequence.
+* A read that starts after a message was acknowledged or read reaches at least that message.
+* No read returns a rejected message, one that was never posted, or one message twice.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.history.operations import Operation, Outcome, Violation
 
 @dataclass(frozen=True, kw_only=True)
 class Post(Operation):
-    """`sequence` is None unless the post was acknowledged. No text is posted twice."""
+    """A post to a chat room. `sequence` is None unless it was acknowledged. Texts must be unique."""
 
     room: str
     text: str
@@ -25,8 +25,8 @@ class Post(Operation):
     sequence: int | None = None
 
     def __str__(self) -> str:
-        told = self.outcome.value if self.sequence is None else f"#{self.sequence}"
-        return f"post {self.text} to {self.room}: {told}"
+        result = self.outcome.value if self.sequence is None else f"#{self.sequence}"
+        return f"post {self.text} to {self.room}: {result}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,14 +46,14 @@ class Look(Operation):
 
 
 def check_room(operations: Sequence[Post | Look]) -> None:
-    """Judge the operations of one room. Raises Violation."""
+    """Check the operations of one room. Raises Violation."""
     texts = _check_looks([each for each in operations if isinstance(each, Look)])
     _check_posts([each for each in operations if isinstance(each, Post)], texts)
     _check_order(operations, {text: sequence for sequence, text in texts.items()})
 
 
 def _check_looks(looks: Sequence[Look]) -> dict[int, str]:
-    """The text of each sequence that was read."""
+    """Check that the reads have no gaps and agree, and return the text at each sequence."""
     texts: dict[int, str] = {}
     for look in looks:
         expected = list(range(look.since + 1, look.since + 1 + len(look.found)))
@@ -74,21 +74,21 @@ def _check_posts(posts: Sequence[Post], texts: dict[int, str]) -> None:
                 raise Violation(f"two messages were acknowledged as one: {first}; {post}")
             if texts.get(post.sequence, post.text) != post.text:
                 raise Violation(f"{post}, but {texts[post.sequence]!r} was read there")
-    said = {post.text: post for post in posts}
-    if len(said) < len(posts):
+    posted = {post.text: post for post in posts}
+    if len(posted) < len(posts):
         raise ValueError("two posts of one text")
     read: dict[str, int] = {}
     for sequence, text in texts.items():
-        if text not in said or said[text].outcome is Outcome.REFUSED:
+        if text not in posted or posted[text].outcome is Outcome.REFUSED:
             raise Violation(f"#{sequence} was read, {text!r}, which nobody said or which was refused")
         if read.setdefault(text, sequence) != sequence:
             raise Violation(f"{text!r} is in the room twice: #{read[text]} and #{sequence}")
 
 
 def _check_order(operations: Sequence[Post | Look], read: Mapping[str, int]) -> None:
-    """A sweep over time: the highest sequence known when each operation began is its floor.
+    """Check in time order that no operation is behind the highest sequence known when it started.
 
-    A post of unknown outcome never returns. Its sequence, where somebody read it, has a floor all the same.
+    This also applies to a post of unknown outcome, if a read revealed its sequence.
     """
     events = [(each.invoked, 0, number) for number, each in enumerate(operations)]
     events += [(each.returned, 1, number) for number, each in enumerate(operations)]

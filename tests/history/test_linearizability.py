@@ -1,4 +1,4 @@
-"""The checker itself: it accepts what has an order, refuses what has none, and does both in time."""
+"""Tests of the linearizability and revision checkers: their verdicts and their speed."""
 
 from __future__ import annotations
 
@@ -110,13 +110,13 @@ def is_linearizable(operations: Operations) -> bool:
 
 
 @pytest.mark.parametrize("operations", GOOD.values(), ids=GOOD)
-def test_it_accepts(operations: Operations) -> None:
+def test_linearizable_history_is_accepted(operations: Operations) -> None:
     assert is_linearizable(operations)
 
 
 @pytest.mark.parametrize(("operations", "blamed"), BAD.values(), ids=BAD)
-def test_it_refuses(operations: Operations, blamed: int) -> None:
-    """And blames the operation with which it became impossible (of those not refused)."""
+def test_violation_is_rejected_and_the_right_call_blamed(operations: Operations, blamed: int) -> None:
+    """The expected index of the blamed operation does not count rejected writes."""
     [verdict] = [verdict for verdict in judge(operations) if verdict.blamed is not None]
     assert verdict.blamed is not None
     certain = [each for each in operations if not (isinstance(each, Write) and each.outcome is REFUSED)]
@@ -124,12 +124,12 @@ def test_it_refuses(operations: Operations, blamed: int) -> None:
     assert (blamed_item.invoked, blamed_item.returned) == (certain[blamed].invoked, certain[blamed].returned)
 
 
-def test_two_writes_of_one_value_are_no_history() -> None:
+def test_duplicate_written_values_raise_value_error() -> None:
     with pytest.raises(ValueError, match="two writes of one value"):
         judge([put(0, 1, "x", 1), put(2, 3, "x", 2)])
 
 
-def test_keys_that_share_a_transaction_are_judged_together() -> None:
+def test_keys_that_share_a_transaction_are_checked_together() -> None:
     operations: Operations = [
         pair(0, 1, "x", "y"),
         put(0, 1, "z", 1),
@@ -139,28 +139,26 @@ def test_keys_that_share_a_transaction_are_judged_together() -> None:
     assert groups(operations) == [{"k"}, {"left", "right"}, {"other"}]
 
 
-# Made histories.
+# Generated histories.
 
 seeds = st.integers(0, 2**32)
 
 
 @settings(max_examples=150, deadline=None)
 @given(seed=seeds, size=st.integers(1, 60), reach=st.floats(0.1, 6), unknown=st.floats(0, 0.4))
-def test_every_stretched_sequential_history_is_accepted(
-    seed: int, size: int, reach: float, unknown: float
-) -> None:
+def test_every_generated_history_is_accepted(seed: int, size: int, reach: float, unknown: float) -> None:
     operations = overlapping(seed, size, reach=reach, unknown=unknown)
     assert is_linearizable(operations)
     check_revisions(operations)
 
 
 def lies(operations: Operations) -> Iterator[tuple[str, int, Read | Write]]:
-    """Each way to change one operation so that no order can exist, whatever overlaps."""
+    """Yield (kind, position, replacement) for each one-operation change that breaks linearizability."""
     written = {value for each in operations if isinstance(each, Write) for value in each.writes.values()}
     for number, each in enumerate(operations):
         if isinstance(each, Read):
             for key, cell in each.found.items():
-                # All writes returned before it began, and then some: nothing could have made that version.
+                # This version exceeds the number of operations, so no order can produce it.
                 doubled = Cell(cell.version + len(operations) + 1, cell.value)
                 yield "doubled write", number, replace(each, found={**each.found, key: doubled})
                 if cell.version and cell.value in written:
@@ -176,8 +174,8 @@ def lies(operations: Operations) -> Iterator[tuple[str, int, Read | Write]]:
 
 @settings(max_examples=150, deadline=None)
 @given(seed=seeds, size=st.integers(5, 60), pick=st.randoms(use_true_random=False))
-def test_one_lie_anywhere_is_found(seed: int, size: int, pick: random.Random) -> None:
-    """A read of a write that was doubled or invented, or a swap that succeeded wrongly."""
+def test_any_corrupted_response_is_detected(seed: int, size: int, pick: random.Random) -> None:
+    """The corruption is a read of an impossible version or value, or a swap that wrongly succeeded."""
     operations = list(overlapping(seed, size))
     possible = list(lies(operations))
     assume(possible)
@@ -189,7 +187,7 @@ def test_one_lie_anywhere_is_found(seed: int, size: int, pick: random.Random) ->
 @settings(max_examples=150, deadline=None)
 @given(seed=seeds, size=st.integers(10, 60), pick=st.randoms(use_true_random=False))
 def test_a_stale_read_at_the_end_is_found(seed: int, size: int, pick: random.Random) -> None:
-    """After everything has returned, a read that finds what a key held before an acknowledged write."""
+    """After all calls have returned, a read sees a value that an acknowledged write had replaced."""
     operations = list(overlapping(seed, size, unknown=0))
     writes = [each for each in operations if isinstance(each, Write) and each.versions]
     assume(writes)
@@ -213,7 +211,7 @@ def test_a_stale_read_at_the_end_is_found(seed: int, size: int, pick: random.Ran
 @settings(max_examples=100, deadline=None)
 @given(seed=seeds, size=st.integers(10, 60), pick=st.randoms(use_true_random=False))
 def test_a_lost_write_is_found(seed: int, size: int, pick: random.Random) -> None:
-    """A last acknowledged put that the end does not know of."""
+    """A final read does not see the last acknowledged put."""
     operations = list(overlapping(seed, size, unknown=0))
     keys = sorted({key for each in operations for key in getattr(each, "versions", {})})
     assume(keys)
@@ -223,7 +221,7 @@ def test_a_lost_write_is_found(seed: int, size: int, pick: random.Random) -> Non
 
 
 def count(state: int, item: tuple[str, int]) -> int | None:
-    """A counter: `add` by an amount, or `is` an amount."""
+    """A sequential model of a counter: `add` increments it, and `is` asserts its value."""
     kind, amount = item
     if kind == "add":
         return state + amount
@@ -231,7 +229,7 @@ def count(state: int, item: tuple[str, int]) -> int | None:
 
 
 def has_an_order(calls: Sequence[Call[tuple[str, int]]]) -> bool:
-    """By trying every order of every choice of unknown calls."""
+    """Check linearizability by brute force, trying every order of every subset of unknown calls."""
     certain = [call for call in calls if call.returned != NEVER]
     unknown = [call for call in calls if call.returned == NEVER]
     for size in range(len(unknown) + 1):
@@ -263,25 +261,25 @@ call = st.builds(
 
 @settings(max_examples=300, deadline=None)
 @given(calls=st.lists(call, max_size=6))
-def test_it_agrees_with_trying_every_order(calls: list[Call[tuple[str, int]]]) -> None:
+def test_checker_agrees_with_brute_force(calls: list[Call[tuple[str, int]]]) -> None:
     assert linearize(calls, 0, count).accepted == has_an_order(calls)
 
 
 @settings(max_examples=100, deadline=None)
 @given(calls=st.lists(call, max_size=8))
-def test_the_order_it_gives_is_one(calls: list[Call[tuple[str, int]]]) -> None:
+def test_reported_order_is_valid(calls: list[Call[tuple[str, int]]]) -> None:
     verdict = linearize(calls, 0, count)
     assert is_an_order(verdict.order)
     if verdict.blamed is None:
         assert {each for each in calls if each.returned != NEVER} <= set(verdict.order)
 
 
-# Time.
+# Performance.
 
 
 @pytest.mark.nightly
 def test_thousands_of_operations_take_seconds() -> None:
-    """Ten thousand operations, of which twenty overlap at any time and some are of unknown outcome."""
+    """10,000 operations, of which about twenty overlap at any time and some have unknown outcomes."""
     operations = overlapping(1, 10_000, reach=10, unknown=0.003)
     began = time.perf_counter()
     assert is_linearizable(operations)
@@ -289,8 +287,8 @@ def test_thousands_of_operations_take_seconds() -> None:
 
 
 @pytest.mark.nightly
-def test_it_says_so_when_it_gives_up() -> None:
-    """Unlike writes of unknown outcome multiply; the limit is kept, and is no acquittal."""
+def test_search_limit_gives_an_undecided_verdict() -> None:
+    """Distinct unknown writes cause an exponential search, which stops at the limit without accepting."""
     calls = [Call(("add", 1 << number), 0, NEVER) for number in range(40)]
     verdict = linearize([*calls, Call(("is", 1 << 41), 1, 2)], 0, count, limit=10_000)
     assert verdict.undecided
@@ -299,7 +297,7 @@ def test_it_says_so_when_it_gives_up() -> None:
 
 @pytest.mark.nightly
 def test_many_calls_of_unknown_outcome_take_seconds() -> None:
-    """A tenth of three thousand, which no search through all of them would get through."""
+    """A tenth of 3,000 operations have unknown outcomes, far too many for the unbounded search."""
     operations = overlapping(7, 3_000, reach=5, unknown=0.1)
     began = time.perf_counter()
     assert is_linearizable(operations)
@@ -310,7 +308,7 @@ def test_many_calls_of_unknown_outcome_take_seconds() -> None:
 
 
 def with_revision(operation: Read | Write, *revisions: int) -> Read | Write:
-    """The revision that a write has, or those of the keys that were read, in their order."""
+    """Return the operation with a write's revision, or with the revisions of the keys read, in order."""
     if isinstance(operation, Write):
         [revision] = revisions
         return replace(operation, revision=revision)
@@ -344,6 +342,6 @@ REVISIONS: dict[str, Operations] = {
 
 
 @pytest.mark.parametrize("operations", REVISIONS.values(), ids=REVISIONS)
-def test_revisions_are_one_order(operations: Operations) -> None:
+def test_revision_violations_are_detected(operations: Operations) -> None:
     with pytest.raises(Violation):
         check_revisions(operations)

@@ -1,4 +1,4 @@
-"""The picture of a violation: well-formed, and it shows what one has to see."""
+"""The SVG timeline of a violation is well-formed and shows the relevant calls."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SVG = "{http://www.w3.org/2000/svg}"
 
 
 def broken_picture(size: int) -> str:
-    """A history of the key `a` whose last read is stale."""
+    """Draw a history of key `a` whose last read is stale."""
     operations = [each for each in overlapping(3, size, unknown=0) if "a" in getattr(each, "writes", {"a"})]
     operations = [each for each in operations if not isinstance(each, Read) or set(each.found) == {"a"}]
     stale = Read(client="client <6>", invoked=size + 5, returned=size + 7, found={"a": ABSENT})
@@ -24,8 +24,8 @@ def broken_picture(size: int) -> str:
     return draw("a has no order", [*operations, stale], windows, verdict)
 
 
-def test_it_shows_the_clients_the_faults_and_who_is_blamed() -> None:
-    root = ET.fromstring(broken_picture(120))  # noqa: S314 - of our own making
+def test_picture_shows_clients_faults_and_the_blamed_call() -> None:
+    root = ET.fromstring(broken_picture(120))  # noqa: S314 - the test generated this XML
     words = [element.text or "" for element in root.iter(f"{SVG}text")]
     assert {"client <6>", "leader killed", "a has no order"} <= set(words)
     assert "long ago" not in words
@@ -34,7 +34,6 @@ def test_it_shows_the_clients_the_faults_and_who_is_blamed() -> None:
     assert len(blamed) == 1
 
 
-def test_it_stays_small() -> None:
-    """A long history shows its last calls only."""
-    root = ET.fromstring(broken_picture(5_000))  # noqa: S314 - of our own making
+def test_long_history_shows_only_its_last_calls() -> None:
+    root = ET.fromstring(broken_picture(5_000))  # noqa: S314 - the test generated this XML
     assert len(list(root.iter(f"{SVG}g"))) == MOST_CALLS

@@ -1,4 +1,4 @@
-"""The check of chat rooms: tables of what it lets pass and what it refuses."""
+"""Tests of the chat room checker, with tables of valid and invalid histories."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def post(invoked: float, returned: float, text: str, sequence: int | None = None
 
 
 def look(invoked: float, returned: float, found: str, since: int = 0) -> Look:
-    """`found` is one letter for each message."""
+    """Build a read whose messages are the single letters in `found`."""
     messages = tuple(enumerate(found, since + 1))
     return Look(client="l", invoked=invoked, returned=returned, room="lobby", since=since, found=messages)
 
@@ -62,16 +62,16 @@ BAD: dict[str, Sequence[Post | Look]] = {
 
 
 @pytest.mark.parametrize("operations", GOOD.values(), ids=GOOD)
-def test_it_accepts(operations: Sequence[Post | Look]) -> None:
+def test_valid_history_is_accepted(operations: Sequence[Post | Look]) -> None:
     check_room(operations)
 
 
 @pytest.mark.parametrize("operations", BAD.values(), ids=BAD)
-def test_it_refuses(operations: Sequence[Post | Look]) -> None:
+def test_invalid_history_is_rejected(operations: Sequence[Post | Look]) -> None:
     with pytest.raises(Violation):
         check_room(operations)
 
 
-def test_two_posts_of_one_text_are_no_history() -> None:
+def test_duplicate_texts_raise_value_error() -> None:
     with pytest.raises(ValueError, match="one text"):
         check_room([A, post(2, 3, "a", 2)])

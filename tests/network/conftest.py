@@ -1,7 +1,6 @@
-"""A cluster on a network of its own (`namespaces.py`); needs root, `ip` and `nft`.
+"""Fixtures for clusters in network namespaces (`namespaces.py`), which need root, `ip` and `nft`.
 
-Continuous integration has all of them, so there a test that cannot make a network fails; elsewhere it is
-skipped and says what it needs.
+If those are missing, the tests are skipped with the reason, except in CI, where they fail.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.fixture
 def networked(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[NetworkCluster]:
-    """Three machines, ready; `parametrize("networked", [5], indirect=True)` gives another size."""
+    """A running cluster of three hosts. Use `parametrize("networked", [5], indirect=True)` for five."""
     with network_cluster(tmp_path, getattr(request, "param", 3)) as made:
         made.start()
         yield made

@@ -1,19 +1,18 @@
-"""A network of our own: a switch and a machine for each member, as network namespaces. Needs root.
+"""A private network of namespaces: one host per member, connected by a switch. Needs root.
 
     root namespace        namespace of n1                     switch             namespace of n2
     clients  --API-->     127.0.0.1:API  (daemon)
                           127.0.0.1:PEER2 --.              bridge, nft        .-> 127.0.0.1:PEER2 (daemon)
-                          (line of ours)     `--> eth0 ---------------- eth0 -'   (line of ours)
+                          (proxy)            `--> eth0 ---------------- eth0 -'   (proxy)
 
-Members listen on loopback only, and each namespace has a loopback of its own. So lines of ours (`lines.py`)
-carry what a member dials there over the switch to the loopback of its peer: the daemons and their
-configurations are those of `raftos dev`, and what is dropped at the switch is real packets. A socket belongs
-to the namespace in which it was made, so one process serves the lines of all of them. Clients are in the
-root namespace, and reach each API by a line that crosses no switch: a member that is cut off from its
-peers is still reached by its clients, which is what makes it dangerous.
+Members listen only on their own namespace's loopback. TCP proxies (`lines.py`) carry peer connections across
+the switch, so the daemons use the normal `raftos dev` configuration while the switch drops real packets. A
+socket stays in the namespace where it was created, so one process runs all proxies. Clients run in the root
+namespace and reach each API through a proxy that bypasses the switch. A partitioned member thus still gets
+client requests, which is the dangerous case.
 
-Packets are dropped at the switch: a drop in a machine's own output would be an error that no real network
-gives. The switch and its rules are in a namespace as well, so nothing of the host's network is touched.
+Packets are dropped at the switch, because dropping them on the sender would give it an error that a real
+network does not. The switch has its own namespace too, so the host's network is not modified.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ Made = TypeVar("Made")
 
 @contextmanager
 def inside(namespace: str) -> Iterator[None]:
-    """Within the block, this thread makes sockets and starts processes in a namespace."""
+    """Make this thread create its sockets and processes in `namespace`, for the duration of the block."""
     home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
         there = os.open(f"/run/netns/{namespace}", os.O_RDONLY | os.O_CLOEXEC)
@@ -80,7 +79,7 @@ def _run(*command: str) -> None:
 
 @cache
 def cannot() -> str | None:
-    """Why there can be no networks here; None where there can."""
+    """Return the reason why network namespaces are unavailable here, or None if they work."""
     try:
         with Switch([]):
             return None
@@ -91,7 +90,7 @@ def cannot() -> str | None:
 
 
 class Switch:
-    """A bridge and a machine on it for each name; `drop` and `heal` decide who hears whom."""
+    """A bridge with one host namespace per name. `drop` and `heal` create and remove partitions."""
 
     def __init__(self, names: Sequence[str]) -> None:
         self._prefix = f"raftos{os.getpid()}x{next(_numbers)}"
@@ -127,7 +126,7 @@ class Switch:
         _run("ip", "-n", namespace, "link", "set", "lo", "up")
 
     def _plug_in(self, name: str) -> None:
-        """A cable from the machine to the switch, both ends inside; it goes with either."""
+        """Connect a host to the bridge with a veth pair, which is deleted along with either namespace."""
         machine = self.namespace(name)
         with inside(self.namespace("switch")):
             _run(
@@ -138,7 +137,7 @@ class Switch:
         _run("ip", "-n", machine, "link", "set", "eth0", "up")
 
     def drop(self, sender: str, receiver: str) -> None:
-        """Nothing that one machine sends to the other arrives any more; one way only."""
+        """Drop all packets from `sender` to `receiver`, in that direction only."""
         addresses = f"ip saddr {self.address(sender)} ip daddr {self.address(receiver)}"
         self._nft(f"add rule bridge part drops {addresses} counter drop")
 
@@ -151,7 +150,7 @@ class Switch:
 
 
 class NetworkCluster(Cluster):
-    """A cluster of which every member is a machine of its own on a switch, and so is every guest."""
+    """A cluster in which every member, including later ones (guests), has its own host on a switch."""
 
     def __init__(self, directory: Path, size: int, guests: int, exchange: Exchange, switch: Switch) -> None:
         super().__init__(directory, size, guests)
@@ -161,7 +160,7 @@ class NetworkCluster(Cluster):
             self._connect(exchange, member)
 
     def _connect(self, exchange: Exchange, member: Member) -> None:
-        """The lines by which a member is reached: one into its machine, and one on each other machine."""
+        """Create the proxies to a member's peer port: one on its own host, and one on every other host."""
         inner, outer = (LOOPBACK, member.peer_port), (self.switch.address(member.name), member.peer_port)
         self._line(exchange, member.name, member.name, outer, inner)
         for peer in self.dev.members:
@@ -182,13 +181,13 @@ class NetworkCluster(Cluster):
         with inside(self.switch.namespace(member.name)):
             super()._spawn(member)
 
-    # Who hears whom.
+    # Partitions.
 
     def drop(self, sender: Member, receiver: Member) -> None:
         self.switch.drop(sender.name, receiver.name)
 
     def cut(self, one: Member, other: Member) -> None:
-        """Neither hears the other."""
+        """Drop all packets between two members, in both directions."""
         self.drop(one, other)
         self.drop(other, one)
 
@@ -198,7 +197,7 @@ class NetworkCluster(Cluster):
 
 @contextmanager
 def network_cluster(directory: Path, size: int, guests: int = 0) -> Iterator[NetworkCluster]:
-    """A cluster on a network of its own, not started yet, of which nothing is left afterwards."""
+    """Yield a cluster on a private network, not yet started, and clean up everything afterwards."""
     names = [f"n{number}" for number in range(1, size + guests + 1)]
     with Switch(names) as switch, Exchange(1) as exchange:
         made = NetworkCluster(directory, size, guests, exchange, switch)

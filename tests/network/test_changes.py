@@ -1,6 +1,6 @@
-"""A member comes and goes while others are cut off from each other: the whole history has an order.
+"""Membership changes during network partitions, checked for linearizability.
 
-Changes are asked of any member, also of one that is cut off, and are asked again until they are made.
+Each change is sent to any member, including partitioned ones, and is retried until it succeeds.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ MORE = 4
 
 @pytest.fixture
 def hosts(tmp_path: Path) -> Iterator[NetworkCluster]:
-    """Three machines at the newest level, and one for a guest that has not come yet."""
+    """A three-member cluster at the newest feature level, and a spare host for a fourth member."""
     with network_cluster(tmp_path, 3, guests=1) as made:
         outgrow_journals(made)
         yield made
@@ -34,18 +34,17 @@ def run(hosts: NetworkCluster, seed: int, more: int | None) -> None:
     inject_all(NetworkArena(hosts, seed, hosts), Guest(hosts, seed).changes(PARTITIONS), more)
 
 
-def test_a_change_under_each_partition(hosts: NetworkCluster) -> None:
-    """Made in the end, whoever is cut off meanwhile; nothing acknowledged is lost."""
+def test_membership_change_under_each_partition(hosts: NetworkCluster) -> None:
+    """Every change eventually succeeds, and no acknowledged write is lost."""
     run(hosts, 1, None)
 
 
-def test_changes_under_partitions_by_lot(hosts: NetworkCluster) -> None:
-    """The same in a longer sequence."""
+def test_membership_changes_under_random_partitions(hosts: NetworkCluster) -> None:
     run(hosts, 2, MORE)
 
 
 def test_an_isolated_leader_is_removed_by_the_others(networked: NetworkCluster) -> None:
-    """Alone it agrees to no change. The others send it away; back again it ends, and disturbs nobody."""
+    """The isolated leader cannot commit a change. After healing it stops, without causing an election."""
     networked.settle()
     networked.forgive(EXPELLED)
     leader, others = networked.leader(), networked.followers()

@@ -1,4 +1,4 @@
-"""A cluster of several machines, begun and joined as its users do it: each line is typed, none prepared."""
+"""Bootstrapping and joining a cluster across several hosts, using only the commands a user would type."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEY, VALUE = "what is written", "and what nobody else reads"
 
 
 class Machine:
-    """A terminal on one machine: the commands of a user there, with a home of its own."""
+    """Runs CLI commands on one simulated host, with its own RAFTOS_HOME."""
 
     def __init__(self, switch: Switch, name: str, folder: Path) -> None:
         self.name = name
@@ -34,7 +34,7 @@ class Machine:
         self._environment = {**os.environ, "RAFTOS_HOME": str(folder / name), "COLUMNS": "200"}
 
     def start(self, stack: ExitStack, *words: str) -> None:
-        """A command that goes on until the end of the test."""
+        """Start a command in the background. `stack` terminates it on exit."""
         with self.output.open("ab") as output, inside(self._namespace):
             process = subprocess.Popen(
                 self._command(*words), env=self._environment, stdout=output, stderr=output
@@ -60,7 +60,7 @@ class Machine:
         return done.stdout
 
     def refuses(self, *words: str) -> str:
-        """The sentence of a command that ends with `denied`; a hint may stand below it."""
+        """Run a command that must exit with `denied`, and return its error line without the hints."""
         done = self.run(*words)
         assert done.returncode == 6, (words, done)
         error, *rest = done.stderr.splitlines()
@@ -69,7 +69,7 @@ class Machine:
         return error
 
     def says(self, pattern: str) -> str:
-        """What it printed that looks like this, once it has."""
+        """Wait until the background commands' output matches `pattern`, and return the first match."""
         found: list[str] = []
 
         def has_said() -> bool:
@@ -85,7 +85,7 @@ class Machine:
 
 @contextmanager
 def recorded(switch: Switch) -> Iterator[bytearray]:
-    """Everything that crosses the switch, as anybody on the way reads it."""
+    """Capture all packets that cross the switch, as an eavesdropper would."""
     every_protocol = 3
     tap = made_in(
         switch.namespace("switch"),
@@ -111,10 +111,10 @@ def recorded(switch: Switch) -> Iterator[bytearray]:
         tap.close()
 
 
-def test_three_machines_become_a_cluster_by_one_pasted_line(tmp_path: Path) -> None:
-    """The last one finds the others by itself, and a fourth logs in.
+def test_three_hosts_form_a_cluster_with_the_printed_join_command(tmp_path: Path) -> None:
+    """The third host discovers the others, and a fourth logs in as a client.
 
-    Who has no right token is told so in one sentence, and nobody on the way reads a word.
+    Invalid tokens are rejected with a one-line error, and no data or token crosses the network in clear text.
     """
     with Switch(MACHINES) as switch, recorded(switch) as crossed, ExitStack() as running:
         a, b, c, d = (Machine(switch, name, tmp_path) for name in MACHINES)

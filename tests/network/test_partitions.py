@@ -1,8 +1,7 @@
-"""Partitions of every form, of real packets between real daemons: the history of all operations has an order.
+"""Network partitions between real daemons, checked for linearizability.
 
-Clients reach every member all the time, also one that is cut off: a deposed leader that still answers
-would be seen. Each form is undone while the load goes on, so that what was cut off comes back into a
-working cluster.
+Clients can always reach every member, so a deposed leader that still served requests would be detected. Each
+partition heals while the load continues, so the isolated members rejoin a busy cluster.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ MORE = 3
 PAIRS = 12
 FLAPS = 8
 LONGER = 4
-"""Then a link is silent for longer than links may be."""
+"""A factor for fault durations that makes a partition outlast the link's idle timeout."""
 
 
 @dataclass
@@ -38,7 +37,7 @@ class NetworkArena(Arena):
 
 @contextmanager
 def healed(network: NetworkCluster) -> Iterator[None]:
-    """Whatever is cut within the block is whole after it."""
+    """Heal all partitions when the block exits."""
     try:
         yield
     finally:
@@ -47,7 +46,7 @@ def healed(network: NetworkCluster) -> Iterator[None]:
 
 @contextmanager
 def dropped(network: NetworkCluster, ways: Iterable[tuple[Member, Member]]) -> Iterator[None]:
-    """Nothing arrives from the first to the second of each pair, until the end of the block."""
+    """Drop the packets of each (sender, receiver) pair for the duration of the block."""
     with healed(network):
         for sender, receiver in ways:
             network.drop(sender, receiver)
@@ -60,7 +59,7 @@ def both_ways(one: Member, others: Iterable[Member]) -> list[tuple[Member, Membe
 
 @contextmanager
 def leader_isolated(arena: NetworkArena) -> Iterator[None]:
-    """Another takes over; the old one comes back with a lower term and whatever it did not get agreed."""
+    """Isolate the leader until another is elected. It returns with an old term and uncommitted entries."""
     leader = arena.cluster.leader()
     with dropped(arena.network, both_ways(leader, arena.cluster.followers())):
         arena.another_leads(leader)
@@ -77,7 +76,7 @@ def follower_isolated(arena: NetworkArena) -> Iterator[None]:
 
 @contextmanager
 def leader_not_heard(arena: NetworkArena) -> Iterator[None]:
-    """It hears everybody, and nobody hears it."""
+    """Drop the leader's outgoing packets, but not its incoming ones."""
     leader = arena.cluster.leader()
     with dropped(arena.network, [(leader, other) for other in arena.cluster.followers()]):
         arena.another_leads(leader)
@@ -86,7 +85,7 @@ def leader_not_heard(arena: NetworkArena) -> Iterator[None]:
 
 @contextmanager
 def leader_deaf(arena: NetworkArena) -> Iterator[None]:
-    """Its heartbeats arrive and no answer does: it must not keep the others from electing for ever."""
+    """Drop the leader's incoming packets. Its heartbeats must not prevent an election forever."""
     leader = arena.cluster.leader()
     with dropped(arena.network, [(other, leader) for other in arena.cluster.followers()]):
         yield
@@ -102,7 +101,7 @@ def follower_not_heard(arena: NetworkArena) -> Iterator[None]:
 
 @contextmanager
 def follower_deaf(arena: NetworkArena) -> Iterator[None]:
-    """It campaigns and is heard, but hears no vote."""
+    """Drop a follower's incoming packets, so that it can campaign but receives no votes."""
     follower = arena.follower()
     others = [member for member in arena.cluster.members if member is not follower]
     with dropped(arena.network, [(other, follower) for other in others]):
@@ -111,14 +110,14 @@ def follower_deaf(arena: NetworkArena) -> Iterator[None]:
 
 @contextmanager
 def bridge_beside_leader(arena: NetworkArena) -> Iterator[None]:
-    """The leader and one follower do not see each other; the third sees both."""
+    """Partition the leader from one follower, while the third member reaches both."""
     with dropped(arena.network, both_ways(arena.cluster.leader(), [arena.follower()])):
         yield
 
 
 @contextmanager
 def bridge_by_leader(arena: NetworkArena) -> Iterator[None]:
-    """The followers do not see each other; the leader sees both."""
+    """Partition two followers from each other, while the leader reaches both."""
     one, other = arena.followers(2)
     with dropped(arena.network, both_ways(one, [other])):
         yield
@@ -126,7 +125,7 @@ def bridge_by_leader(arena: NetworkArena) -> Iterator[None]:
 
 @contextmanager
 def half_a_link(arena: NetworkArena) -> Iterator[None]:
-    """One way between the leader and one follower."""
+    """Drop the packets from the leader to one follower, in that direction only."""
     ways = [(arena.cluster.leader(), arena.follower())]
     with dropped(arena.network, ways):
         yield
@@ -141,7 +140,7 @@ def nobody_sees_anybody(arena: NetworkArena) -> Iterator[None]:
 
 @contextmanager
 def flapping_link(arena: NetworkArena) -> Iterator[None]:
-    """Between the leader of that moment and a follower, in one direction or both."""
+    """Repeatedly cut and heal the link between the leader and a follower, in one or both directions."""
     with healed(arena.network):
         one, other = arena.cluster.leader(), arena.follower()
         for _ in range(FLAPS):
@@ -157,7 +156,7 @@ def flapping_link(arena: NetworkArena) -> Iterator[None]:
 
 @contextmanager
 def isolated_in_turn(arena: NetworkArena) -> Iterator[None]:
-    """Leader after leader is cut off, the last one coming back as the next one goes."""
+    """Isolate three successive leaders, reconnecting each one as the next is isolated."""
     with healed(arena.network):
         for _ in range(3):
             leader, followers = arena.cluster.leader(), arena.cluster.followers()
@@ -187,7 +186,7 @@ PARTITIONS: dict[str, Fault[NetworkArena]] = {
 
 
 LOST = ("leader killed", "follower killed", "leader paused", "follower paused")
-"""One member each: with five, a partition of one more leaves a majority."""
+"""The process faults that affect one member, so that five keep a quorum with one more partitioned."""
 AT_ONCE: dict[str, Fault[NetworkArena]] = {
     f"{process} and {network}": together(PROCESS_FAULTS[process], fault)
     for process in LOST
@@ -207,41 +206,41 @@ def run(
 
 
 def test_each_partition_once(networked: NetworkCluster) -> None:
-    """A majority that sees each other goes on; nobody else acknowledges or answers from the past."""
+    """A connected majority keeps serving, and a minority acknowledges no writes and serves no stale reads."""
     run(networked, 1, None)
 
 
 @pytest.mark.parametrize("seed", range(2, 5))
-def test_partitions_by_lot(networked: NetworkCluster, seed: int) -> None:
-    """The same in longer sequences, and for longer than a link may be silent."""
+def test_random_partitions(networked: NetworkCluster, seed: int) -> None:
+    """The partitions also last longer than the link's idle timeout."""
     run(networked, seed, MORE)
 
 
 @pytest.mark.parametrize("networked", [5], indirect=True)
 def test_partitions_while_one_of_five_is_lost(networked: NetworkCluster) -> None:
-    """Two faults at once, and a majority goes on."""
+    """A majority keeps serving with two simultaneous faults."""
     chosen = random.Random(5).sample(sorted(AT_ONCE), PAIRS)
     run(networked, 5, None, {name: AT_ONCE[name] for name in chosen})
 
 
 def arrives(network: NetworkCluster, sender: Member, receiver: Member) -> bool:
-    """Whether a datagram gets there: unlike a connection, it needs no answer."""
+    """Whether a UDP datagram gets from `sender` to `receiver`, which tests one direction only."""
     switch = network.switch
     kind = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
     with (
-        made_in(switch.namespace(receiver.name), kind) as ear,
-        made_in(switch.namespace(sender.name), kind) as mouth,
+        made_in(switch.namespace(receiver.name), kind) as listener,
+        made_in(switch.namespace(sender.name), kind) as source,
     ):
-        ear.bind((switch.address(receiver.name), 0))
-        ear.settimeout(0.5)
-        mouth.sendto(b"?", ear.getsockname())
+        listener.bind((switch.address(receiver.name), 0))
+        listener.settimeout(0.5)
+        source.sendto(b"?", listener.getsockname())
         with suppress(TimeoutError):
-            return ear.recv(1) == b"?"
+            return listener.recv(1) == b"?"
         return False
 
 
 def test_packets_are_dropped_one_way(networked: NetworkCluster) -> None:
-    """The leader's words do not arrive, its peers' do: that is what a one-way partition has to be."""
+    """The leader's packets are dropped, while its peers' packets still reach it."""
     leader, [follower, other] = networked.leader(), networked.followers()
     networked.drop(leader, follower)
     networked.drop(leader, other)

@@ -1,8 +1,8 @@
-"""`python -m tests.s3 --suite FOLDER`: the public tests of S3, ceph/s3-tests, against three members.
+"""`python -m tests.s3 --suite FOLDER`: runs the ceph/s3-tests suite against a three-member cluster.
 
-The suite is a checkout beside this repository, and what its `requirements.txt` names has to be installed.
-`tests.txt` names the tests that count, by group: not those of access lists, policies, encryption, life
-cycles, object locks, tags, logs, websites and other users, and none that fails on AWS itself.
+FOLDER is a checkout of the suite, whose `requirements.txt` must be installed. `tests.txt` lists the relevant
+tests by group. It omits ACLs, policies, encryption, lifecycles, object locks, tags, logging, websites,
+multiple users, and tests that fail on AWS itself.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from xml.etree import ElementTree as ET
 TESTS = Path(__file__).with_name("tests.txt")
 MODULE = "s3tests/functional/test_s3.py"
 ALONE = {"test_list_buckets_paginated"}
-"""They want no other buckets there."""
+"""Tests that must run alone, because they expect no other buckets to exist."""
 SECTIONS = ("s3 main", "s3 alt", "s3 tenant", "iam", "iam root", "iam alt root")
 
 
@@ -36,7 +36,7 @@ def groups() -> dict[str, list[str]]:
 
 
 def settings(keys: dict[str, str]) -> str:
-    """The configuration of the suite: all its users are one here."""
+    """Return the suite's configuration file, in which all users share the same credentials."""
     address = urlsplit(keys["AWS_ENDPOINT_URL_S3"])
     lines = ["[DEFAULT]", f"host = {address.hostname}", f"port = {address.port}", "is_secure = False"]
     lines += ["[fixtures]", "bucket prefix = test-{random}-"]
@@ -51,7 +51,7 @@ def settings(keys: dict[str, str]) -> str:
 
 
 def run(suite: Path, names: list[str], folder: Path, workers: int) -> dict[str, str]:
-    """The outcome of each test: empty if it passed, else why not."""
+    """Run the named tests on a new cluster. Maps each to its failure message, or "" if it passed."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     environment |= {"RAFTOS_HOME": str(folder / "home"), "S3TEST_CONF": str(folder / "s3tests.conf")}
     raftos = [str(Path(sys.executable).with_name("raftos"))]
@@ -65,7 +65,7 @@ def run(suite: Path, names: list[str], folder: Path, workers: int) -> dict[str, 
         (folder / "s3tests.conf").write_text(settings(json.loads(keys.stdout)))
         outcomes: dict[str, str] = {}
         together = [name for name in names if name not in ALONE]
-        for some, at_once in ((together, workers), ([name for name in names if name in ALONE], 1)):
+        for some, parallelism in ((together, workers), ([name for name in names if name in ALONE], 1)):
             report = folder / "report.xml"
             options = [
                 "-q",
@@ -77,9 +77,9 @@ def run(suite: Path, names: list[str], folder: Path, workers: int) -> dict[str, 
                 "600",
                 f"--junitxml={report}",
             ]
-            options += ["-n", str(at_once)] if at_once > 1 else []
-            if wanted := [f"{MODULE}::{name}" for name in some]:
-                command = [sys.executable, "-m", "pytest", *options, *wanted]
+            options += ["-n", str(parallelism)] if parallelism > 1 else []
+            if selected := [f"{MODULE}::{name}" for name in some]:
+                command = [sys.executable, "-m", "pytest", *options, *selected]
                 subprocess.run(command, cwd=suite, env=environment, check=False)
                 outcomes |= read(report)
     finally:
@@ -88,11 +88,11 @@ def run(suite: Path, names: list[str], folder: Path, workers: int) -> dict[str, 
 
 
 def read(report: Path) -> dict[str, str]:
-    """The outcomes in a report of pytest."""
+    """Parse a JUnit report into each test's failure message, or "" if it passed."""
     outcomes: dict[str, str] = {}
     for case in ET.parse(report).iter("testcase"):  # noqa: S314 - pytest wrote it
-        trouble = [each.get("message", "") for each in case if each.tag in {"failure", "error", "skipped"}]
-        outcomes[case.get("name", "")] = trouble[0].partition("\n")[0] if trouble else ""
+        failures = [each.get("message", "") for each in case if each.tag in {"failure", "error", "skipped"}]
+        outcomes[case.get("name", "")] = failures[0].partition("\n")[0] if failures else ""
     return outcomes
 
 
@@ -102,20 +102,20 @@ def main() -> int:
     parser.add_argument("--only", default="", help="only tests whose names have this")
     parser.add_argument("--workers", type=int, default=1, help="tests at the same time")
     given = parser.parse_args()
-    wanted = {group: [name for name in names if given.only in name] for group, names in groups().items()}
+    selected = {group: [name for name in names if given.only in name] for group, names in groups().items()}
     with tempfile.TemporaryDirectory() as folder:
         outcomes = run(
-            given.suite, [name for names in wanted.values() for name in names], Path(folder), given.workers
+            given.suite, [name for names in selected.values() for name in names], Path(folder), given.workers
         )
     passed = 0
-    for group, names in wanted.items():
+    for group, names in selected.items():
         failed = {name: outcomes.get(name, "it did not run") for name in names if outcomes.get(name, "?")}
         passed += len(names) - len(failed)
         if names:
             print(f"{group:12} {len(names) - len(failed):4} of {len(names)}")
         for name, reason in failed.items():
             print(f"    {name}: {reason[:150]}")
-    print(f"{passed} of {sum(map(len, wanted.values()))} passed")
+    print(f"{passed} of {sum(map(len, selected.values()))} passed")
     return 0
 
 

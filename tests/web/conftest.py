@@ -1,4 +1,4 @@
-"""A local cluster and a browser, for the pages that members serve. Needs chromium, which CI installs."""
+"""Fixtures for browser tests against a local cluster. Needs chromium, which CI installs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tools import browser, console
 
 @pytest.fixture(scope="module")
 def home() -> Iterator[Path]:
-    """A cluster of three members, in a RAFTOS_HOME of its own."""
+    """A temporary RAFTOS_HOME with a running cluster of three members."""
     if browser.executable() is None and "CI" not in os.environ:
         pytest.skip(browser.NEEDED)
     with console.temporary_home() as folder:
@@ -22,7 +22,7 @@ def home() -> Iterator[Path]:
 
 
 def printed(command: str, home: Path) -> str:
-    """The output of a command that has to succeed."""
+    """Run a shell command that must succeed, and return its output."""
     code, output = console.run(command, home)
     assert code == 0, output
     return output.strip()

@@ -1,7 +1,7 @@
-"""The dashboard with many nodes and under many writes: `python -m tests.web.fleet [NODES]`.
+"""Benchmarks the dashboard with many nodes and under write load: `python -m tests.web.fleet [NODES]`.
 
-The page is the real one; for many nodes the answers are changed on their way to it. Prints each figure beside
-what it may be, and fails if one is missed. Needs chromium.
+The dashboard is the real one; extra nodes are faked by rewriting API responses. Prints each measurement with
+its limit, and fails if one is exceeded. Needs chromium.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ _HOVER = """() => new Promise(done => {
 })"""
 
 
-def made_up(status: dict[str, Any], count: int) -> dict[str, Any]:
-    """The status of a cluster that has so many nodes, of which some do not answer."""
+def fake_status(status: dict[str, Any], count: int) -> dict[str, Any]:
+    """Return `status` with `count` fake nodes, of which a few are unreachable."""
     known = status["nodes"][0]
     nodes = [
         {
@@ -58,7 +58,7 @@ def made_up(status: dict[str, Any], count: int) -> dict[str, Any]:
 
 
 def history_of(status: dict[str, Any], now_ms: int) -> dict[str, Any]:
-    """A quarter of an hour of these nodes, as many samples as an answer has."""
+    """Return 15 minutes of fake metrics for the nodes, with as many samples as a response can hold."""
     rows = min(450, MAX_SAMPLES // len(status["nodes"]))
     step_ms = 450 * STEP_MS // rows
 
@@ -83,18 +83,18 @@ def history_of(status: dict[str, Any], now_ms: int) -> dict[str, Any]:
 
 
 def with_many_nodes(page: Page, home: Path, count: int) -> Iterator[tuple[str, float, float, str]]:
-    """Name, figure, limit and unit of what a page with so many nodes takes."""
+    """Measure the dashboard with `count` nodes, yielding (name, value, limit, unit)."""
     given: dict[str, Any] = {}
 
     def status(route: Route) -> None:
         answer = route.fetch()
-        given["status"] = made_up(answer.json(), count)
+        given["status"] = fake_status(answer.json(), count)
         route.fulfill(response=answer, json=given["status"])
 
     def history(route: Route) -> None:
         answer = route.fetch()
         if "since_ms=" in route.request.url or "status" not in given:
-            given.setdefault("status", made_up(asked(home), count))
+            given.setdefault("status", fake_status(asked(home), count))
         known = answer.json()
         body = history_of(given["status"], known["times"][-1] if known["times"] else 10**12)
         given["bytes"] = len(gzip.compress(json.dumps(body, separators=(",", ":")).encode(), 6))
@@ -144,9 +144,9 @@ def main() -> int:
     with console.temporary_home() as home, browser.page() as page:
         said("raftos dev start --detach", home)
         for figures in (with_many_nodes(page, home, count), under_writes(page, home)):
-            for name, figure, most, unit in figures:
-                missed += figure > most
-                print(f"{name} {figure:.4g} {unit} (at most {most:g}){' MISSED' if figure > most else ''}")
+            for name, figure, limit, unit in figures:
+                missed += figure > limit
+                print(f"{name} {figure:.4g} {unit} (at most {limit:g}){' MISSED' if figure > limit else ''}")
     return 1 if missed else 0
 
 

@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, on real daemons that die."""
+"""The dashboard in a real browser, against real daemons, including member failures."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ HOSTILE = "<img src=x onerror=alert(1)>/../a?b#c% 😀"
 
 @pytest.fixture(scope="module")
 def used(home: Path) -> Path:
-    """The cluster with something to show on each page."""
+    """The cluster, populated with data for each page."""
     printed("raftos kv put greeting hello", home)
     printed("raftos chat create general", home)
     printed("raftos chat send general welcome", home)
@@ -54,7 +54,7 @@ def used(home: Path) -> Path:
 
 @pytest.fixture
 def page(used: Path) -> Iterator[Page]:
-    """The overview, signed in as `raftos dashboard` does it."""
+    """The dashboard's overview page, signed in through `raftos dashboard`."""
     with browser.page() as opened:
         opened.goto(printed("raftos dashboard --print", used))
         opened.get_by_role("heading", level=1).wait_for()
@@ -67,37 +67,37 @@ def at(page: Page, place: str) -> None:
 
 
 def number_of(home: Path, endpoint: str) -> int:
-    """The number by which `raftos dev` knows the member there."""
+    """Return the `raftos dev` number of the member at `endpoint`."""
     nodes = json.loads(printed("raftos dev status -o json", home))["nodes"]
     return 1 + next(place for place, node in enumerate(nodes) if endpoint.startswith(node["endpoint"]))
 
 
-def test_no_page_gives_the_browser_a_reason_to_complain(page: Page) -> None:
-    """Nothing fails to load, no policy is broken, and nothing sticks out on a phone."""
-    complaints: list[str] = []
-    page.on("console", lambda message: complaints.append(message.text))
-    page.on("pageerror", lambda error: complaints.append(str(error)))
+def test_pages_load_without_errors_or_overflow(page: Page) -> None:
+    """No resource fails to load, no security policy is violated, and nothing overflows on a phone."""
+    errors: list[str] = []
+    page.on("console", lambda message: errors.append(message.text))
+    page.on("pageerror", lambda error: errors.append(str(error)))
     for width in (1280, 390):
         page.set_viewport_size({"width": width, "height": 844})
         for place in PLACES:
             at(page, place)
             assert page.evaluate("document.documentElement.scrollWidth") <= width, (width, place)
-    assert not complaints
+    assert not errors
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_everybody_can_use_every_page(page: Page, scheme: str) -> None:
-    """The rules of axe-core: contrast, names for what can be clicked, headings, keyboard."""
+def test_pages_have_no_accessibility_violations(page: Page, scheme: str) -> None:
+    """axe-core checks contrast, accessible names, headings and keyboard access."""
     page.emulate_media(color_scheme="dark" if scheme == "dark" else "light", reduced_motion="reduce")
     for place in PLACES:
         at(page, place)
         found = Axe().run(page).response["violations"]
-        told = [(each["id"], [node["html"][:200] for node in each["nodes"]]) for each in found]
-        assert not told, place
+        violations = [(each["id"], [node["html"][:200] for node in each["nodes"]]) for each in found]
+        assert not violations, place
 
 
-def test_whatever_people_write_stays_text(page: Page, used: Path) -> None:
-    """A name that looks like a script is a name, and has an address that works."""
+def test_user_input_is_escaped(page: Page, used: Path) -> None:
+    """A key that looks like HTML is shown as text, and its URL still works after a reload."""
     alerts: list[str] = []
     page.on("dialog", lambda dialog: alerts.append(dialog.message))
     at(page, "keys/")
@@ -111,8 +111,8 @@ def test_whatever_people_write_stays_text(page: Page, used: Path) -> None:
     assert not alerts
 
 
-def test_it_goes_on_at_another_member(page: Page, used: Path) -> None:
-    """The member that serves the page is killed: same room, signed in, nothing missing or doubled."""
+def test_dashboard_fails_over_to_another_member(page: Page, used: Path) -> None:
+    """After its member is killed, the page stays signed in, and no chat message is lost or duplicated."""
     at(page, "chat/general")
     page.get_by_text("welcome").wait_for()
     before = page.url
@@ -128,8 +128,8 @@ def test_it_goes_on_at_another_member(page: Page, used: Path) -> None:
     printed(f"raftos dev restart {number}", used)
 
 
-def test_without_a_majority_one_reads_on_and_loses_nothing_typed(page: Page, used: Path) -> None:
-    """The refused text is still in the form, and can be saved once the members are back."""
+def test_dashboard_is_read_only_without_quorum_and_keeps_input(page: Page, used: Path) -> None:
+    """The rejected text stays in the form, and can be saved once the members are back."""
     at(page, "keys/greeting")
     page.get_by_label("Value").wait_for()
     own = number_of(used, page.url)
@@ -151,8 +151,8 @@ def test_without_a_majority_one_reads_on_and_loses_nothing_typed(page: Page, use
     assert printed("raftos kv get greeting", used) == "typed meanwhile"
 
 
-def test_the_second_of_two_writers_is_told(page: Page, used: Path) -> None:
-    """Somebody changes the key while it is edited: the own text stays, theirs is a click away."""
+def test_concurrent_edit_is_reported(page: Page, used: Path) -> None:
+    """The user's text is kept, and one click loads the other client's value."""
     printed("raftos kv put shared first", used)
     at(page, "keys/shared")
     page.get_by_label("Value").fill("mine")
@@ -164,7 +164,7 @@ def test_the_second_of_two_writers_is_told(page: Page, used: Path) -> None:
 
 
 def turn(tab: Page, *, hidden: bool) -> None:
-    """Tell a tab that it is hidden, or shown; without a screen the browser takes all of them for shown."""
+    """Fake a tab's visibility, since a headless browser treats every tab as visible."""
     tab.evaluate(
         """hidden => {
             Object.defineProperty(document, "hidden", { configurable: true, get: () => hidden });
@@ -175,7 +175,7 @@ def turn(tab: Page, *, hidden: bool) -> None:
 
 
 def test_ten_tabs_stay_usable(page: Page) -> None:
-    """Browsers allow six connections to one address: hidden tabs hold none."""
+    """Browsers allow six connections per address, so hidden tabs must hold none."""
     tabs = [page]
     for _ in range(9):
         turn(tabs[-1], hidden=True)
@@ -189,8 +189,8 @@ def test_ten_tabs_stay_usable(page: Page) -> None:
         tab.get_by_role("link", name="greeting").wait_for()
 
 
-def test_a_viewer_finds_no_button_that_is_refused(used: Path) -> None:
-    """With a token of that role, put into the form."""
+def test_viewer_sees_no_write_buttons(used: Path) -> None:
+    """The viewer's token is entered in the sign-in form."""
     token = printed("raftos token create --role viewer", used).splitlines()[0]
     endpoint = json.loads(printed("raftos dev status -o json", used))["nodes"][0]["endpoint"]
     with browser.page() as page:

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 
 @dataclass
 class Visit:
-    """The page as it was opened, with everything it asked for and complained of since."""
+    """A visit to `/docs`, which records the page's requests and its console messages and errors."""
 
     page: Page
     endpoint: str
@@ -39,17 +39,17 @@ class Visit:
 
 @pytest.fixture
 def visit(home: Path) -> Iterator[Visit]:
-    """`/docs` of the first member, just opened."""
+    """The `/docs` page of the first member, freshly loaded."""
     member = json.loads(printed("raftos dev status -o json", home))["nodes"][0]
-    # Swagger UI makes only those operations that are in sight.
+    # Swagger UI renders only the operations in the viewport.
     with browser.page(height=24_000) as page:
         visit = Visit(page, member["endpoint"])
         visit.open()
         yield visit
 
 
-def test_the_page_shows_the_api_and_asks_nobody_else(visit: Visit) -> None:
-    """Offline: every request goes to this member, and the browser has nothing to complain of."""
+def test_page_shows_the_api_without_external_requests(visit: Visit) -> None:
+    """Every request goes to the member itself, and the browser logs no errors."""
     shown = visit.page.locator(".opblock-summary-path").all_text_contents()
     assert {path.replace("\u200b", "") for path in shown} >= {"/v1/kv/put", "/v1/status", "/livez"}
     elsewhere = [url for url in visit.asked if not url.startswith((f"{visit.endpoint}/", "data:"))]
@@ -57,8 +57,8 @@ def test_the_page_shows_the_api_and_asks_nobody_else(visit: Visit) -> None:
     assert not visit.complaints
 
 
-def test_what_is_tried_out_really_happens(visit: Visit, home: Path) -> None:
-    """A write sent from the page is there for everybody, and the page shows the real answer."""
+def test_try_it_out_sends_a_real_request(visit: Visit, home: Path) -> None:
+    """A write sent from the page is visible to other clients, and the page shows the real response."""
     browser.authorize(visit.page, printed("raftos token show", home))
     operation = browser.try_out(visit.page, "kv", "kv_put")
     answer = operation.locator(".live-responses-table .response")
@@ -68,22 +68,21 @@ def test_what_is_tried_out_really_happens(visit: Visit, home: Path) -> None:
     assert not visit.complaints
 
 
-def test_without_the_secret_the_page_is_told_so(visit: Visit) -> None:
-    """Looking is free, doing is not."""
+def test_request_without_a_token_gets_401(visit: Visit) -> None:
+    """The page can be viewed without a token, but requests need one."""
     operation = browser.try_out(visit.page, "kv", "kv_list")
     answer = operation.locator(".live-responses-table .response")
     assert answer.locator(".response-col_status").text_content() == "401"
     assert "unauthorized" in (answer.text_content() or "")
 
 
-def test_the_secret_is_stored_nowhere(visit: Visit, home: Path) -> None:
-    """It is forgotten with the tab."""
+def test_token_is_not_stored_in_the_browser(visit: Visit, home: Path) -> None:
     browser.authorize(visit.page, printed("raftos token show", home))
     assert visit.page.evaluate("localStorage.length + sessionStorage.length + document.cookie.length") == 0
 
 
-def test_the_picture_in_the_documentation_is_small() -> None:
-    """`python -m tools.screenshots` renews it."""
+def test_documentation_screenshot_is_small() -> None:
+    """Regenerate it with `python -m tools.screenshots`."""
     picture = Path(__file__).parents[2] / "docs" / "images" / "api-docs.png"
     assert picture.read_bytes().startswith(b"\x89PNG")
     assert picture.stat().st_size < 200_000

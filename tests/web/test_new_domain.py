@@ -1,4 +1,4 @@
-"""A domain that the page never heard of: the one of CONTRIBUTING.md, put into a copy of raftos."""
+"""The dashboard supports a domain that it has no code for: the example from CONTRIBUTING.md."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 
 @pytest.fixture(scope="module", autouse=True)
 def counting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """What CONTRIBUTING.md says to do, done in a copy that all commands of this file use."""
+    """A copy of raftos with the example domain added, used by every command in this module."""
     copy = tmp_path_factory.mktemp("checkout")
     shutil.copytree(ROOT / "raftos", copy / "raftos", ignore=shutil.ignore_patterns("__pycache__"))
     domains = copy / "raftos" / "state" / "domains"
@@ -38,8 +38,8 @@ def counting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield copy
 
 
-def test_one_counts_on_a_page_nobody_wrote(counting: Path, home: Path) -> None:
-    """It is listed, adds, refuses with the domain's own words, and answers."""
+def test_new_domain_gets_a_generated_page(counting: Path, home: Path) -> None:
+    """The domain is listed, and its command, its error message and its query all work."""
     with browser.page() as page:
         page.goto(printed("raftos dashboard --print", home))
         page.on("dialog", lambda dialog: dialog.accept())

@@ -15,8 +15,8 @@ from tools import browser, console
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 
 
-def test_the_page_works_without_knowing_the_certificate(home: Path) -> None:
-    """One writes through the command; Ctrl-C ends it without a word, while the page is open."""
+def test_dashboard_works_through_the_relay_without_the_certificate(home: Path) -> None:
+    """A write goes through the relay, and Ctrl-C stops it silently while the page is open."""
     printed("raftos dev stop", home)
     printed("raftos dev start --tls --detach", home)
     command = [str(Path(sys.executable).with_name("raftos")), "dashboard", "--print"]
