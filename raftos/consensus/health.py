@@ -33,9 +33,7 @@ class Troubles:
         return next((self._messages[reason] for reason in BY_SEVERITY if reason in self._messages), None)
 
     def note(self, reason: Reason, message: str | None) -> bool:
-        """Set the error message for `reason`, or clear it with None. Returns whether `most_severe`
-        changed.
-        """
+        """Set or clear (None) the error message for `reason`. Returns whether `most_severe` changed."""
         if self._messages.get(reason) == message:
             return False
         before = self.gravest

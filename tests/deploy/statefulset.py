@@ -185,9 +185,7 @@ class Pod:
         self._process.send_signal(signal.SIGCONT)
 
     def ask(self, method: str, path: str, body: Any = None, *, timeout_s: float = 5.0) -> tuple[int, Any]:
-        """Send a request to the pod's address. Returns (status, JSON body), or (0, error) without a
-        response.
-        """
+        """Send a request to the pod. Returns (status, JSON body), or (0, error) without a response."""
         connection = http.client.HTTPSConnection(
             self.address, self._owner.port, timeout=timeout_s, context=_UNVERIFIED_TLS
         )

@@ -16,7 +16,7 @@ UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
 
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)
 def test_systemd_accepts_each_unit_without_warnings(unit: Path, tmp_path: Path) -> None:
-    """systemd ignores an unknown setting, and would start the service without that protection."""
+    """An unknown setting is ignored, so the service would start without that protection."""
     copy = tmp_path / unit.name
     copy.write_text(unit.read_text().replace(INSTALLED, str(Path(sys.executable).parent)))
     analyze = program("systemd-analyze", "systemd")

@@ -156,9 +156,7 @@ class Journal:
         return self._log.index_before_bytes(tail_bytes)
 
     def entry(self, index: int) -> Entry:
-        """Return entry `index`. Raises IndexError if it is not in the log, JournalFailed if it is
-        unreadable.
-        """
+        """Return entry `index`. Raises IndexError if it is absent, JournalFailed if it is unreadable."""
         return self._log.entry(index)
 
     def entries(self, start: int, stop: int | None = None, max_bytes: int | None = None) -> list[Entry]:

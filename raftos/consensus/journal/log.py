@@ -68,9 +68,7 @@ class Log:
         self._terms = array("Q")
         self._places = array("Q")
         self._totals = array("Q")
-        """For each entry, the running total of payload bytes including it. Only differences are
-        meaningful.
-        """
+        """The running total of payload bytes through each entry. Only differences are meaningful."""
         self._total_before = 0
         """The running total of payload bytes at `first_index - 1`."""
         self._kept: dict[int, bytes] = {}
@@ -175,9 +173,7 @@ class Log:
         return candidates[max(count - 1, 0)]
 
     def entry(self, index: int) -> Entry:
-        """Return entry `index`. Raises IndexError if it is not in the log, JournalFailed if it is
-        unreadable.
-        """
+        """Return entry `index`. Raises IndexError if it is absent, JournalFailed if it is unreadable."""
         if not self.first_index <= index <= self.last_index:
             raise IndexError(f"entry {index} is outside {self.first_index} to {self.last_index}")
         term = self._terms[index - self.first_index]

@@ -113,9 +113,7 @@ class Recovery:
         return True
 
     def _start_from(self, header: SegmentHeader) -> None:
-        """Initialize the state from the first remaining segment's header, after earlier ones were
-        compacted.
-        """
+        """Initialize the state from the header of the first segment that remains after compaction."""
         self.log.reset(header.last_index, header.last_term, header.mark)
         self.term, self.vote, self.end = header.term, header.vote, header.previous_end
         self._starts_compacted = True
@@ -158,9 +156,7 @@ class Recovery:
             raise self._inconsistent(reader)
 
     def _is_valid_base(self, record: Record) -> bool:
-        """Whether a BASE record is valid: it is not before the log's start and matches no entry in the
-        log.
-        """
+        """Whether a BASE record is valid: it neither precedes the log nor matches an entry in it."""
         if self._starts_compacted:
             return True
         log = self.log

@@ -170,9 +170,7 @@ class SegmentReader:
         return window[at : at + size]
 
     def _fill_window(self, offset: int, size: int) -> tuple[bytes, int]:
-        """Buffer `size` bytes from `offset`, or up to the file's end. Returns the buffer and their
-        position.
-        """
+        """Buffer up to `size` bytes from `offset`. Returns the buffer and their position in it."""
         at = offset - self._window_start
         if at < 0 or at + size > len(self._window):
             self._window = self._storage.read(self.name, offset, max(size, _WINDOW_BYTES))

@@ -242,9 +242,7 @@ class Link(asyncio.Protocol):
             self._loop.call_soon(self.connection_lost, None)
 
     def _report_progress(self, now_s: float) -> None:
-        """Handle a read that completed no frame: report progress if it was part of one, and not just a
-        ping.
-        """
+        """Report progress on an incomplete frame, after a read that completed no frame."""
         if not self._reader.unfinished:
             self._unfinished_since_s = 0.0
             return

@@ -252,9 +252,7 @@ class Transport:
         self._diallers[peer] = asyncio.create_task(dialler)
 
     async def _keep_linked(self, peer: str, *, replacing: bool) -> None:
-        """Dial `peer` with backoff whenever it has no link. With `replacing`, dial despite an existing
-        link.
-        """
+        """Dial `peer` with backoff whenever it has no link. With `replacing`, first dial regardless."""
         backoff_s = self._settings.redial_first_s
         while True:
             was_linked = not replacing and await self._links.until_none(peer)
@@ -276,9 +274,7 @@ class Transport:
                 await self._dial_once(peer)
 
     async def _dial_once(self, peer: str) -> bool:
-        """Establish one link and wait until it closes. Returns False if dialling failed or the link was
-        brief.
-        """
+        """Dial `peer` and wait until the link closes. Returns False if it failed or was short-lived."""
         known, loop = self._peers[peer], asyncio.get_running_loop()
         for address in dict.fromkeys((known, self._configured.get(peer, known))):
             started_s = loop.time()

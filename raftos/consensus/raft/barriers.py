@@ -31,6 +31,8 @@ from raftos.errors import NoQuorum
 
 @dataclass(frozen=True)
 class _Read:
+    """A linearizable read, from a local caller or on behalf of a follower."""
+
     deadline: float
     token: Hashable = None
     """The local call to complete, or None if the read is a follower's read index request."""
@@ -42,6 +44,8 @@ class _Read:
 
 @dataclass
 class _ConfirmationRound:
+    """One round of `Confirm` messages: the read index it confirms, and the reads that share it."""
+
     id: int
     term: int
     index: int
@@ -84,6 +88,7 @@ class Barriers:
         self._waiting.append(_Read(deadline, token))
 
     def asked(self, peer: str, message: BarrierAsked) -> None:
+        """Queue a follower's read index request, or respond with 0 if this member is not the leader."""
         if self._core.is_leader:
             # No deadline: a follower has one request in flight and sends no other until it gets the response.
             generation = self._core.links[peer]
@@ -92,9 +97,7 @@ class Barriers:
             self._core.send(peer, BarrierAnswered(message.id, 0))
 
     def pump(self) -> None:
-        """Requeue the reads affected by a leader change, then start or retry a round or read index
-        request.
-        """
+        """Requeue reads after a leader change, then start or retry a round or read index request."""
         if self._round is not None and (not self._core.is_leader or self._round.term != self._core.term):
             self._abort_round()
         if self._index_request is not None and self._core.leader != self._index_request.leader:
@@ -119,6 +122,7 @@ class Barriers:
             self._send_round(self._round)
 
     def _has_committed_in_term(self) -> bool:
+        """Whether this leader has committed an entry of its term, so that its commit index is current."""
         core = self._core
         return not core.rules.read_own_term or core.journal.term_at(core.commit_index) == core.term
 
@@ -148,6 +152,7 @@ class Barriers:
             self._finish_if_confirmed()
 
     def _finish_if_confirmed(self) -> None:
+        """Give the round's reads their read index, if a quorum of voters has confirmed it."""
         round_ = self._round
         if round_ is None or len(round_.confirmed.intersection(self._core.voters)) < self._core.majority:
             return
@@ -164,6 +169,7 @@ class Barriers:
         self._round = None
 
     def _advance_follower(self) -> None:
+        """Reject other members' requests, and ask the leader for a read index for the local reads."""
         core = self._core
         remote_reads = [read for read in self._waiting if read.token is None]
         for read in remote_reads:
@@ -190,6 +196,7 @@ class Barriers:
             self._resolve(read, message.index)
 
     def _resolve(self, read: _Read, index: int) -> None:
+        """Send a confirmed read index to the follower, or complete a local read once it is applied."""
         if read.token is None:
             self._core.answer(read.peer, read.generation, BarrierAnswered(read.question, index))
         elif index <= self.applied_index:
@@ -199,6 +206,7 @@ class Barriers:
             heapq.heappush(self._awaiting_apply, _AwaitingApply(index, self._sequence, read))
 
     def applied(self, index: int) -> None:
+        """Record the applied index, and complete the reads that were waiting for it."""
         self.applied_index = index
         while self._awaiting_apply and self._awaiting_apply[0].read_index <= index:
             read_index, _, read = heapq.heappop(self._awaiting_apply)

@@ -218,9 +218,7 @@ class Proposals:
             self._requeue(batch)
 
     def _requeue(self, batch: list[_Proposal]) -> None:
-        """Put local proposals back at the front of the queue, in order. Reject forwarded ones as
-        NOT_LEADER.
-        """
+        """Put local proposals back at the queue's front, in order; reject forwarded ones as NOT_LEADER."""
         for proposal in reversed(batch):
             if proposal.token is None:
                 self._respond(proposal, Outcome.NOT_LEADER, [])

@@ -1,5 +1,4 @@
-"""One member's Raft state machine: takes ticks, messages and proposals; outputs messages, entries and
-results.
+"""One member's Raft node: takes ticks, messages and proposals, and outputs messages, entries and results.
 
 The replica does no I/O, starts no tasks and reads no clock. As with etcd's `RawNode`, the caller feeds it
 inputs, each with the current time, calls `step` to process them, and calls `take` to get the work to be done.
@@ -173,10 +172,10 @@ class Replica:
             self.elections.lost_leader()
 
     def received(self, now: float, peer: str, generation: int, message: Message) -> bool:
-        """Handle a message, and return whether `step` has work to do. A redundant acknowledgement causes
-        none.
+        """Handle a message, and return whether `step` has work to do.
 
-        Messages from an older link `generation`, and responses from non-members, are dropped.
+        A redundant acknowledgement needs no step. Messages from an older link `generation`, and responses
+        from non-members, are dropped.
         """
         self.core.now = now
         handler = self._handlers.get(type(message))
@@ -266,9 +265,7 @@ class Replica:
         return self._tick_needed or self.replication.has_waiting or self._is_apply_due()
 
     def applied(self, now: float, results: Sequence[tuple[int, list[bytes]]], time_ms: int) -> None:
-        """Report that entries from `Output.committed` were applied, with the encoded results for each
-        index.
-        """
+        """Report that entries from `Output.committed` were applied, with each one's encoded results."""
         core = self.core
         core.now = now
         if time_ms > self._stamp_ms:
@@ -289,9 +286,7 @@ class Replica:
             self._time_ms, self._time_at = stamp_ms, core.now
 
     def see_clock(self, now: float, wall_ms: int) -> None:
-        """Record the wall clock, which entries carry for display. Call periodically, as the clock may
-        jump.
-        """
+        """Record the wall clock, which entries carry for display. Call periodically, as it may jump."""
         self._wall_ms, self._wall_at = wall_ms, now
 
     def troubled(self, now: float, trouble: str | None) -> None:

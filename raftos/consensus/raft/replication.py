@@ -64,9 +64,7 @@ class Replication:
     # Sending.
 
     def send_all(self) -> None:
-        """Send each follower its missing entries or a heartbeat, building one append per distinct
-        nextIndex.
-        """
+        """Send each follower its missing entries or a heartbeat. Equal appends are built only once."""
         appends: dict[int, tuple[Append, int]] = {}
         for peer in self._linked_followers():
             self._send(peer, appends)

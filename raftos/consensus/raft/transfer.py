@@ -72,9 +72,7 @@ class Transfer:
         return max(linked, key=lambda voter: (self._replication.matched(voter), voter))
 
     def drive(self, leader: str | None) -> None:
-        """Send `TimeoutNow` once the target has caught up, or finish. `leader` is the current known
-        leader.
-        """
+        """Send `TimeoutNow` once the target has caught up, or finish. `leader` is the known leader."""
         transfer, core = self._current, self._core
         if transfer is None:
             return

@@ -58,8 +58,9 @@ class Policy(NamedTuple):
     log_bytes: int = 64 * 2**20
     """Create a snapshot once the log has grown by this many bytes since the last one."""
     least_growth: float = 1.0
-    """The minimum log growth as a fraction of the last snapshot's size, so large states are rewritten
-    less.
+    """The minimum log growth, as a fraction of the last snapshot's size.
+
+    This avoids rewriting a large state for every small change.
     """
     keep: int = 2
     interval_s: float = 0.0
@@ -169,16 +170,12 @@ class SnapshotManager:
         self._replica = replica
         self._policy = policy
         self._first = first
-        """The encoded bootstrap configuration; None on a member that joined later and learns it from the
-        log.
-        """
+        """The encoded bootstrap configuration; None on a member that joined an existing cluster."""
         self._version = version
         self._making = False
         self._waiting: list[Waiting] = []
         self._deferred_trim_index: int | None = None
-        """The state's durable index for a compaction that is deferred until an installation's log reset is
-        synced.
-        """
+        """The state's durable index, while compaction waits for an installation's log reset to sync."""
         self._distrust: str | None = None
         self._install_error: tuple[int, str] | None = None
         """(index, error message) of the last snapshot that could not be installed."""
@@ -395,6 +392,7 @@ class SnapshotManager:
         return self._machine.sync()
 
     def _trim(self, durable_index: int | RaftosError) -> None:
+        """Compact the entries that are in both the newest snapshot and the durable state, less a tail."""
         newest, before_first = self._snapshots.newest, self._journal.first_index - 1
         if isinstance(durable_index, RaftosError) or newest is None:
             log.warning("the log is not trimmed for now", reason=str(durable_index))
@@ -419,6 +417,7 @@ class SnapshotManager:
     # Installing a snapshot.
 
     def _arrived(self, stored: Stored) -> None:
+        """Extract the state from a downloaded snapshot on the thread, if it is still needed."""
         if not self._replica.wants_snapshot(stored.header.index):
             self.snapshot_transfer.installed()
             return
@@ -428,6 +427,7 @@ class SnapshotManager:
         return extract(self._snapshots, stored, self._machine.folder)
 
     def _extracted(self, stored: Stored, path: Path | RaftosError) -> None:
+        """Swap in the extracted state and reset the log, unless the member has caught up meanwhile."""
         if isinstance(path, RaftosError):
             self._defer(stored, path)
             return

@@ -374,9 +374,7 @@ class Incoming:
         return self.received
 
     def complete(self) -> Stored:
-        """Verify and sync the received file, and add it to the store. Raises CorruptSnapshot,
-        SnapshotFailed.
-        """
+        """Verify, sync and store the received file. Raises CorruptSnapshot, SnapshotFailed."""
         self._require_active()
         with self._abandon_on_error():
             if self.received != self.size_bytes:
