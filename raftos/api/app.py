@@ -240,7 +240,7 @@ class App:
             request.who = self._member.credentials.identify(token) or await self._member.identify(
                 token, time.monotonic() + IDENTIFY_S
             )
-            if request.who.role not in {"viewer", "user"}:  # Viewers and users perform no audited operations.
+            if request.who.role not in {"viewer", "user"}:  # Lower roles are audited without an address.
                 request.who = msgspec.structs.replace(request.who, address=request.remote)
             self._member.rate_limiter.admit(request.who)
             if request.path in NAMED:

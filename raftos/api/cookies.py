@@ -47,11 +47,11 @@ class Sessions:
             raise Denied("cross-origin requests are not allowed")
         return keys.whole(token, _cookies(request).get(self._name(request), ""))
 
-    def begin(self, request: Request, wanted: Any, response: LoggedIn) -> tuple[LoggedIn, str]:
+    def begin(self, request: Request, login: Any, response: LoggedIn) -> tuple[LoggedIn, str]:
         """Return a login's response and headers; if a cookie was requested, move half of the token into
         it.
         """
-        if not wanted.cookie:
+        if not login.cookie:
             return response, ""
         half, cookie = keys.halves(response.token)
         return msgspec.structs.replace(response, token=half), self._cookie(

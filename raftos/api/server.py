@@ -26,9 +26,9 @@ DRAIN_S = 0.25
 PATIENCE_S = 10.0
 """Time allowed for setting up a new connection, including the TLS handshake."""
 
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 MAX_CONNECTIONS = 10_000
-MAX_OF_ONE = MAX_CONNECTIONS // 4
+MAX_CONNECTIONS_PER_ADDRESS = MAX_CONNECTIONS // 4
 """Maximum connections per remote address, except loopback, so that one client cannot lock out the rest."""
 MAX_TOLD = 100
 """Connections above an address's limit that get an error response; further ones are dropped."""
@@ -97,13 +97,15 @@ class Shares(set[Connection]):
 
     def has_room(self, remote: str) -> bool:
         """Whether to accept a connection from `remote`, if only to send it an error about its limit."""
-        excess = self._per_address[remote] - MAX_OF_ONE
+        excess = self._per_address[remote] - MAX_CONNECTIONS_PER_ADDRESS
         return len(self) < MAX_CONNECTIONS and (excess < MAX_TOLD or is_loopback(f"[{remote}]:1"))
 
     def add(self, connection: Connection) -> None:
         super().add(connection)
         self._per_address[connection.remote] += 1
-        if self._per_address[connection.remote] > MAX_OF_ONE and not is_loopback(f"[{connection.remote}]:1"):
+        if self._per_address[connection.remote] > MAX_CONNECTIONS_PER_ADDRESS and not is_loopback(
+            f"[{connection.remote}]:1"
+        ):
             connection.turn_away(_TOO_MANY)
             self._refusals.note("connection", connection.remote, "it reached its connection limit")
 
@@ -139,7 +141,7 @@ class Server:
     async def _monitor(self) -> None:
         """Periodically enforce the connection timeouts and the memory limit for request bodies."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             now_s = time.monotonic()
             for connection in list(self._connections):
                 connection.look(now_s)
@@ -179,7 +181,8 @@ class Server:
 
 
 _TOO_MANY = LimitReached(
-    f"your address has {MAX_OF_ONE} connections to this member, which is the limit; close some, or send "
+    f"your address has {MAX_CONNECTIONS_PER_ADDRESS} connections to this member, which is the limit; close "
+    "some, or send "
     "more requests over each"
 )
 _TLS_REQUIRED = InvalidInput("this port requires TLS: use https:// instead of http://")

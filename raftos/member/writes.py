@@ -153,18 +153,18 @@ class WritePath:
         }
 
     def done(
-        self, who: Identity, name: str, wanted: Command | msgspec.Struct, error: RaftosError | None
+        self, who: Identity, name: str, request: Command | msgspec.Struct, error: RaftosError | None
     ) -> None:
         """Record a finished request in the audit log if it is audited. Access denials are only counted."""
         if who is MEMBER or name not in roles.AUDITED or isinstance(error, Unauthorized | Denied):
             return
         # The member that relayed the request has already recorded it.
-        if getattr(wanted, "relayed", False) and who.is_holder:
+        if getattr(request, "relayed", False) and who.is_holder:
             return
-        found = (getattr(wanted, field, None) for field in _SUBJECTS)
+        found = (getattr(request, field, None) for field in _SUBJECTS)
         subject = next((str(value) for value in found if value), "")
-        if isinstance(wanted, access.AttachPolicy | access.DetachPolicy):
-            subject = f"{wanted.name} {wanted.principal}"
+        if isinstance(request, access.AttachPolicy | access.DetachPolicy):
+            subject = f"{request.name} {request.principal}"
         self.on_done(who.name or subject, who.address, name, subject, error)
 
     async def _revoke_agent(self, name: str, deadline: float) -> None:

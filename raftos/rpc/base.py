@@ -1,11 +1,11 @@
 """The definition of an RPC method, and the identity of its caller.
 
-A **verb** is one row of a service's table: the type of its request, whose fields are the body (POST) or the
-URL's parameters (GET), and the type of its answer. The docstring of the request is the verb's description,
-its first sentence the summary.
+A **`Verb`** describes one RPC method: its request type, whose fields are the body (POST) or the query
+parameters (GET), and its response type. The request type's docstring is the method's description, and its
+first sentence the summary.
 
-A **handler** is called with the request, who asks, and a deadline of `time.monotonic()`. It returns the
-answer, or raises a RaftosError; those that callers have to expect stand in `raises`.
+A **handler** is called with the request, the caller's identity, and a `time.monotonic()` deadline. It returns
+the response or raises a RaftosError; `raises` lists the errors that callers should expect.
 """
 
 from __future__ import annotations
@@ -27,52 +27,54 @@ Given = TypeVar("Given")
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """The user, program or member behind a request. `name` is for people to read."""
+    """The user, program or member that made a request. `name` is its display name."""
 
     name: str
     role: Role | None = None
-    """What it may do (`rpc/roles.py`); None: nothing that needs a credential."""
+    """The caller's role (`rpc/roles.py`); None if it is unauthenticated."""
     token: str = ""
-    """The id of the token it showed; empty if the cluster keeps none of it."""
+    """The id of the caller's token; empty if the credential is not stored in the state."""
     expires_ms: int | None = None
-    """The cluster time from which it may do nothing any more."""
+    """The cluster time at which the credential expires; None if it never does."""
     address: str = ""
-    """Where it asks from, for the audit."""
+    """The caller's address, for the audit log."""
     by_jwt: bool = False
-    """Whether it showed a JWT. Others may have seen that, so nothing is made of it that lasts longer."""
+    """Whether the credential is a JWT. Third parties may have seen it, so it can create nothing lasting."""
     principal: str = ""
-    """Who it acts for: `user:NAME`, `token:ID` or `cluster` (the holder of the cluster secret)."""
+    """The principal that the caller acts for: `user:NAME`, `token:ID` or `cluster` (the secret's holder)."""
     attempt: tuple[int, int] | None = None
     """For a task credential: the id of the task and the fencing token of its attempt."""
     grants: Grants = DEFAULT_GRANTS
-    """What the policies of its principal allow (`member/policy/rules.py`)."""
+    """The permissions from the principal's access policies (`member/policy/rules.py`)."""
 
     @property
     def is_delegated(self) -> bool:
-        """Whether it showed a JWT or a task credential, which act for a principal with fewer rights."""
+        """Whether the credential is a JWT or a task credential, which has fewer rights than its principal."""
         return self.by_jwt or self.attempt is not None
 
     @property
     def is_holder(self) -> bool:
-        """Whether it knows the cluster's secret, as members do that ask each other."""
+        """Whether the caller holds the cluster secret, as a member does when it calls another."""
         return self.may_learn_secret and not self.token
 
     @property
     def may_learn_secret(self) -> bool:
-        """Whether it may do what tells the cluster's secret, which is good for ever."""
+        """Whether the caller may perform operations that could reveal the cluster secret, which never
+        expires.
+        """
         return self.role == "admin" and not self.is_delegated
 
 
 NOBODY = Identity("")
-"""Somebody without a credential: health checks, and readers of the API's description."""
+"""The identity of an unauthenticated client, such as a health check."""
 HOLDER = Identity("admin", "admin", principal=CLUSTER_PRINCIPAL, grants=ADMIN_GRANTS)
-"""Whoever knows the cluster's secret."""
+"""The identity of a client that holds the cluster secret."""
 MEMBER = Identity("member", "admin", grants=ADMIN_GRANTS)
-"""A member of the cluster itself: its planners, and what it does on the way to what it was asked for."""
+"""The identity under which a member acts itself: in planners, and in the internal steps of a request."""
 
 
 class Served(NamedTuple):
-    """A verb and its handler, whose types `Verb.by` has compared."""
+    """An RPC method and its handler, whose types `Verb.by` has checked."""
 
     verb: Verb[Any, Any]
     handler: Callable[[Any, Identity, float], Awaitable[Any]]
@@ -80,30 +82,30 @@ class Served(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Verb(Generic[Wanted, Given]):
-    """One thing that a member can be asked for."""
+    """An RPC method: its name, request and response types, and HTTP mapping."""
 
     name: str
-    """`cluster.promote`: the first word is the service's; without `path` it is `/v1/cluster/promote`."""
+    """A name such as `cluster.promote`. Unless `path` is set, it gives the route: `/v1/cluster/promote`."""
     request: type[Wanted]
     answer: type[Given]
-    """A struct, sent as JSON; or bytes of another `media` type, which the handler sends piece by piece."""
+    """The response type: a struct, sent as JSON, or `bytes` of type `media`, which the handler streams."""
     method: Literal["GET", "POST"] = "POST"
-    """GET for what only reads."""
+    """The HTTP method; GET for read-only RPCs."""
     path: str = ""
     media: str = JSON
     raises: tuple[type[RaftosError], ...] = ()
-    """The errors to expect, besides a wrong request, a wrong credential and a bug."""
+    """The errors that callers should expect, besides invalid input, authentication errors and faults."""
     is_open: bool = False
-    """Whether it takes no credential."""
+    """Whether the RPC can be called without a credential."""
     is_long: bool = False
-    """Whether its answers are compressed for whoever takes them so, as browsers do."""
+    """Whether responses are large, and are gzipped for clients that accept it."""
     patience_s: float | None = None
-    """How long a client waits for one member before it asks another; None: as for any other request."""
+    """How long a client waits for one member before it tries another; None uses the client's default."""
 
     @property
     def route(self) -> str:
         return self.path or "/v1/" + self.name.replace(".", "/")
 
     def by(self, handler: Callable[[Wanted, Identity, float], Awaitable[Given]]) -> Served:
-        """Bind the verb to what serves it: `handler(request, who, deadline)`."""
+        """Bind this RPC method to its handler, `handler(request, who, deadline)`."""
         return Served(self, handler)

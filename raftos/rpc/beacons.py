@@ -1,7 +1,7 @@
 """Ephemeral state that expires unless it is refreshed, such as presence and typing.
 
-Never in the log: no leader is needed, every member knows it about 50 ms later, and a member that restarts
-forgets what its own clients announced.
+Beacons are not in the log, so they need no leader. They reach every member in about 50 ms, and a member that
+restarts loses those of its own clients.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Announced(msgspec.Struct, frozen=True):
 
 
 class ListTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The beacons of a topic now, wherever in the cluster they were announced."""
+    """List the current beacons of a topic, from all members."""
 
     topic: Topic
 
@@ -65,7 +65,7 @@ class Beacon(msgspec.Struct, frozen=True):
 
 
 class Listed(msgspec.Struct, frozen=True):
-    """The beacons of a topic, by name."""
+    """The beacons of a topic, sorted by name."""
 
     items: list[Beacon]
 

@@ -1,12 +1,12 @@
 """File contents in chunks of up to 4 MiB, stored on the members of their placement group.
 
-An upload claims chunks (`files.claim`), asks which of them too few members have (`chunks.lacking`), sends
-those to any member, claims the next ones, and makes a file of them (`files.commit`). Long chunks go one by
-one to `PUT /v1/chunks/{hash}`, short ones together to `chunks.store`. Reading needs none of it: `GET
-/v1/files/content/{path}` has the bytes.
+An upload claims chunks (`files.claim`), asks which of them have too few replicas (`chunks.lacking`), sends
+those to any member, repeats this for the next chunks, and commits the file (`files.commit`). Large chunks are
+sent individually to `PUT /v1/chunks/{hash}`, and small ones in batches to `chunks.store`. A download is a
+single `GET /v1/files/content/{path}`.
 
-A chunk counts as stored once a majority of the members that hold its group say that they have synced it. The
-verbs of `stores` are how members ask each other, about their own disks.
+A chunk is stored once a majority of its group's replicas have synced it. The `stores.*` RPCs are used between
+members, and operate on the receiving member's own disk.
 """
 
 from __future__ import annotations
@@ -31,29 +31,29 @@ from raftos.state.command import described
 from raftos.state.domains.files import GROUPS, HASH_BYTES, MAX_CHUNKS, Policies
 
 MAX_TOGETHER_BYTES = 3 * 1024 * 1024
-"""Short chunks that travel in one request."""
+"""Maximum total size of the small chunks in one request."""
 PATIENCE_S = 10.0
 WARM_S = 60.0
 MAX_LOST = 10_000
-"""Lost versions that one check lists."""
+"""Maximum number of lost file versions that one check lists."""
 RESTORE_HINT = "restore the contents with `raftos backup restore TARGET --contents-only`"
 LOST = "the contents of this file are lost"
-"""Begins the message of that error. Its code is `unavailable`, which clients of every release handle."""
+"""Prefix of the error message for lost contents. The code is `unavailable`, which every client handles."""
 
 Group = Annotated[
-    int, described("The group of the chunks, as `files.claim` says.", minimum=0, maximum=GROUPS - 1)
+    int, described("The chunks' placement group, as in `files.claim`.", minimum=0, maximum=GROUPS - 1)
 ]
 Hashes = Annotated[
     list[bytes], described("BLAKE3 hashes, 32 bytes each; in JSON as base64.", maxItems=MAX_CHUNKS)
 ]
 Contents = Annotated[
     list[bytes],
-    described("The chunks themselves, up to 3 MiB in all; in JSON as base64.", maxItems=MAX_CHUNKS),
+    described("The chunks' contents, up to 3 MiB in total; in JSON as base64.", maxItems=MAX_CHUNKS),
 ]
 
 
 def check_room(policy: Policies, size_bytes: int) -> None:
-    """Raises LimitReached for a file that a quota would refuse once all of it had come."""
+    """Raise LimitReached before an upload if a file of this size would exceed its folder's quota."""
     if policy.room_bytes is not None and size_bytes > policy.room_bytes:
         raise LimitReached(
             f"the quota leaves room for {policy.room_bytes} bytes there; delete something, or raise it with "
@@ -62,13 +62,13 @@ def check_room(policy: Policies, size_bytes: int) -> None:
 
 
 def check_hashes(hashes: list[bytes]) -> None:
-    """Raises InvalidInput."""
+    """Raise InvalidInput if there are too many hashes, or one has the wrong length."""
     if len(hashes) > MAX_CHUNKS or any(len(each) != HASH_BYTES for each in hashes):
         raise InvalidInput(f"give up to {MAX_CHUNKS} hashes of {HASH_BYTES} bytes each")
 
 
 def check_contents(contents: list[bytes]) -> None:
-    """Raises InvalidInput, TooLarge."""
+    """Validate a batch of small chunks. Raises InvalidInput, TooLarge."""
     if len(contents) > MAX_CHUNKS or not all(contents):
         raise InvalidInput(f"give up to {MAX_CHUNKS} chunks, none of them empty")
     if sum(map(len, contents)) > MAX_TOGETHER_BYTES:
@@ -109,7 +109,7 @@ class Store(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """How many chunks are stored."""
+    """The number of chunks that were stored."""
 
     stored: int
 
@@ -121,7 +121,7 @@ class FindReplicas(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Replicas(msgspec.Struct, frozen=True):
-    """Names of members. For an empty file, those that would have it."""
+    """The names of the members that store the file. For an empty file, the members of its placement group."""
 
     replicas: list[str]
 
@@ -236,7 +236,7 @@ VERIFY = Verb(
 )
 
 
-# The members among themselves.
+# RPCs between members.
 
 
 class AskStore(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -305,22 +305,22 @@ VERBS = (CHOOSE, LACKING, STORE, REPLICAS, CHECK, VERIFY, WARM, HAS, KEEP, READ,
 
 
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A member's store as it is now."""
+    """The current state of a member's chunk store."""
 
     capacity_bytes: int = 0
     free_bytes: int = 0
-    """What chunks may still use, above the reserve."""
+    """Space still available for chunks, excluding the reserve."""
     used_bytes: int = 0
     revision: int = 0
-    """The newest revision of a group that it has acted on: what follows is as of that placement."""
+    """The newest placement revision that the member has acted on. The fields below reflect that placement."""
     lacking: dict[int, int] = {}
-    """By group that it holds, how many stored chunks it lacks."""
+    """The number of missing chunks in each placement group assigned to the member."""
     lacking_ms: int = 0
-    """For how long it has lacked anything."""
+    """How long the member has been missing any chunks."""
     former: list[int] = []
-    """Groups that it does not hold any more, and still has chunks of."""
+    """Placement groups that are no longer assigned to the member, but of which it still has chunks."""
     damaged: int = 0
-    """Chunks that were found damaged here and are not replaced yet."""
+    """The number of damaged chunks on the member that are not repaired yet."""
     tiers: Tiers | None = None
     rejected: list[int] = []
-    """Groups in which a full holder has just rejected an upload through this member."""
+    """Placement groups in which a full replica has just rejected an upload made through this member."""

@@ -1,7 +1,7 @@
 """Cluster status, membership and leadership.
 
-Status is soft: what the member asked believes now. The members of the cluster are as agreed. Changes of
-them are made one at a time: one that finds another under way waits for it until its deadline.
+The status is the responding member's current view, whereas the membership is committed state. Membership
+changes run one at a time: a request waits for a change in progress until its deadline.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from raftos.rpc.base import Verb
 from raftos.state.command import described
 
 TRANSFER_S = 5.0
-"""A member that hands over waits for its successor to catch up."""
+"""Client timeout for a leadership transfer, which waits for the successor to catch up."""
 CHANGE_S = 10.0
-"""A change waits for others that are under way, and a leader hands over first."""
+"""Client timeout for a membership change, which may wait for other changes and a leadership transfer."""
 
 Role = Literal["voter", "learner", "none"]
 Target = Annotated[str, described("A name or an id.", minLength=1)]
 
 
-# How it does
+# Status
 
 
 class ShowStatus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -46,7 +46,7 @@ class ShowStatus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class StateHash(msgspec.Struct, frozen=True):
-    """The rolling hash of the applied state; two members compare theirs at one `index` only."""
+    """The rolling hash of the applied state. Two members' hashes are comparable only at the same `index`."""
 
     index: int
     hash: str
@@ -86,7 +86,7 @@ class Node(msgspec.Struct, frozen=True):
     name: str
     role: Annotated[
         Literal["leader", "follower", "learner", "agent", "none"],
-        described("`none` has a name but no place in the configuration: joining, or just removed."),
+        described("`none` is registered but not in the configuration: joining, or just removed."),
     ]
     state: Literal["joining", "alive", "unreachable", "down", "removed"]
     endpoint: str
@@ -120,11 +120,11 @@ class Status(msgspec.Struct, frozen=True):
 STATUS = Verb(name="status", request=ShowStatus, answer=Status, method="GET")
 
 
-# Who leads
+# Leadership
 
 
 class ShowLeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The leader this member follows."""
+    """Get the current leader, as known to the responding member."""
 
 
 class Leader(msgspec.Struct, frozen=True):
@@ -160,7 +160,7 @@ TRANSFER = Verb(
 )
 
 
-# Who belongs to it
+# Membership
 
 
 class ShowMembers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -178,20 +178,20 @@ class Known(msgspec.Struct, frozen=True):
     role: Annotated[
         Role,
         described(
-            "A `learner` may be on its way to become a voter; `none` has a name but no place in the cluster: "
-            "a join that stopped half-way."
+            "A `learner` may be waiting to become a voter; `none` is registered but not in the "
+            "configuration, after an incomplete join."
         ),
     ]
     state: Annotated[
         Literal["joining", "alive", "down"] | None,
-        described("`joining` until it has run once; null where no name is known."),
+        described("`joining` until it has run once; null if it is not registered."),
     ]
     peer_address: str
     endpoint: str
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """The members of the cluster, by name, with its own name and generated id."""
+    """The cluster's name and generated id, and its members sorted by name."""
 
     cluster: str
     cluster_id: str
@@ -211,11 +211,9 @@ class Join(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     removed. `raftos start --join` performs the whole procedure.
     """
 
-    id: Annotated[
-        str, described("An id that was never used before, of visible ASCII.", minLength=1, maxLength=64)
-    ]
-    name: Annotated[str, described("Its name, which no other member has.", minLength=1)]
-    peer_address: Annotated[str, described("host:port that the others dial.")]
+    id: Annotated[str, described("A never-used id of printable ASCII characters.", minLength=1, maxLength=64)]
+    name: Annotated[str, described("Its name, unique in the cluster.", minLength=1)]
+    peer_address: Annotated[str, described("The host:port at which its peers reach it.")]
     endpoint: Annotated[str, described("The URL of its API.")]
     role: Annotated[Literal["voter", "learner"], described("The role to join as.")] = "voter"
 
@@ -240,7 +238,7 @@ class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """The member and the role it has now; `changed` is false where it had that role already."""
+    """A member and its role after the change. `changed` is false if it already had that role."""
 
     id: str
     name: str
@@ -295,13 +293,15 @@ class Seed(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     peer_address: str
     endpoint: str
-    seeds: Annotated[tuple[str, ...], described("While it waits: the seeds it was given.")] = ()
+    seeds: Annotated[tuple[str, ...], described("In the `waiting` state: its configured seeds.")] = ()
     cluster: Annotated[str, described("The name of its cluster.")] = ""
     cluster_id: str = ""
     founders: Annotated[
         tuple[Founder, ...], described("The cluster's initial members, if this is one of them.")
     ] = ()
-    restores: Annotated[bool, described("While it waits: whether it was given a backup to restore.")] = False
+    restores: Annotated[bool, described("In the `waiting` state: whether it has a backup to restore.")] = (
+        False
+    )
 
 
 _CHANGING = (NotFound, Conflict, Busy, LimitReached, NoQuorum, OutcomeUnknown)

@@ -11,9 +11,9 @@ from raftos.state.command import described
 
 STEP_MS = 2_000
 MAX_ROWS = 450
-"""A quarter of an hour."""
+"""Rows of history that a member retains: 15 minutes' worth."""
 MAX_SAMPLES = 15_000
-"""In one answer, of all nodes together."""
+"""Maximum samples in one response, summed over all nodes."""
 
 Numbers = list[int]
 
@@ -25,7 +25,7 @@ class ShowHistory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Lane(msgspec.Struct, frozen=True, kw_only=True):
-    """One node, with a value for each of the `times`; loads are 0 while it is unresponsive."""
+    """One node's samples, with a value for each of the `times`. Loads are 0 while it is unresponsive."""
 
     role: Annotated[Numbers, described("-1: absent, 0: unresponsive, 1: follower, 2: leader, 3: agent.")]
     cpu_percent: Numbers
@@ -41,7 +41,7 @@ class History(msgspec.Struct, frozen=True):
     step_ms: Annotated[int, described("The usual time from one sample to the next.")]
     times: Annotated[Numbers, described("Cluster time of each sample.")]
     commit_index: Numbers
-    nodes: Annotated[dict[str, Lane], described("By name.")]
+    nodes: Annotated[dict[str, Lane], described("The samples, by node name.")]
 
 
 HISTORY = Verb(name="history", request=ShowHistory, answer=History, method="GET", is_long=True)

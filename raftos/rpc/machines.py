@@ -1,10 +1,9 @@
 """Task output, process lists and remote commands on nodes.
 
-Any member can be asked; it passes a request on to the machine that has the answer, marked as `relayed`.
+Any member accepts these requests, and forwards them to the target node, marked as `relayed`.
 
-Output is read in pages, each from the position that the one before ended at. So a page may be asked for
-again, at another member too, and nothing is lost or doubled. A page that would be empty waits up to `wait_ms`
-for something to come.
+Output is read in pages, each starting where the previous one ended. A page can therefore be requested again,
+at any member, without gaps or duplicates. A request with no new output waits for up to `wait_ms`.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from raftos.state.command import described
 MAX_WAIT_MS = 1_000
 PAGE_BYTES = 1024 * 1024
 PATIENCE_S = 3.0
-"""The asked member may first have to wait for another one that does not answer."""
+"""Client timeout for these RPCs. The receiving member may first wait for an unresponsive node."""
 
 Machine = Annotated[str, described("The name of the node.", minLength=1)]
 After = Annotated[int, described("The position after which to read: `next` of the previous page.", minimum=0)]
@@ -28,7 +27,7 @@ Wait = Annotated[int, described("How long to wait for new output.", minimum=0, m
 
 
 class Relayable(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
-    """A request that may be passed on, once."""
+    """A request that a member may forward to another node, at most once."""
 
     relayed: Annotated[bool, described("Set by the forwarding member.")] = False
     by_admin: Annotated[bool, described("Set by the forwarding member if the caller is an admin.")] = False
@@ -51,14 +50,15 @@ class Output(msgspec.Struct, frozen=True, kw_only=True):
     ended: Annotated[bool, described("The command has ended, and this was the last of its output.")]
 
 
-# Output of tasks
+# Task output
 
 
 class ReadLogs(Relayable, frozen=True, kw_only=True):
-    """Read the output of a task: of its latest attempt, or of the one named.
+    """Read the output of a task's latest attempt, or of the given attempt.
 
-    It is kept on the node where that ran: `unavailable` while that cannot be reached. The first MiB and the
-    last 15 stay, or as much as the spec asks for; a `gap` stands for output that was not kept.
+    Output is stored on the node that ran the attempt; the error is `unavailable` while that node is
+    unreachable. The first MiB and the last 15 MiB are retained, unless the spec sets another limit; a `gap`
+    marks discarded output.
     """
 
     id: Annotated[str, described("The task: `812`, or `812.17` of an array.", minLength=1)]
@@ -83,7 +83,7 @@ LOGS = Verb(
     name="tasks.logs", request=ReadLogs, answer=Logs, raises=(NotFound, Unavailable), patience_s=PATIENCE_S
 )
 
-# Commands for one machine
+# Remote commands
 
 
 class Execute(Relayable, frozen=True, kw_only=True):

@@ -1,6 +1,7 @@
-"""All RPC groups by name. A new group is a module, a line here and its handlers.
+"""All RPC namespaces by name. To add one, write its module, list it here, and add its handlers.
 
-Routes, `/openapi.json` and docs/api.md are derived from this table; a test sees that each verb is served.
+Routes, `/openapi.json` and docs/api.md are derived from this table; a test checks that each RPC has a
+handler.
 """
 
 from __future__ import annotations

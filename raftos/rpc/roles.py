@@ -1,10 +1,11 @@
 """The permissions of each role.
 
-Each of the first four may do what the one before may as well. `member` and `agent` may do one thing each,
-which beside them only an `admin` may: who joins learns the cluster's secret.
+`viewer`, `user`, `operator` and `admin` each include the permissions of the previous role. `member` and
+`agent` each have one narrow purpose, which only `admin` shares; a member that joins learns the cluster
+secret.
 
-What stands here are the names of commands, queries and verbs, and the three routes that are none. One that is
-missing is for an `admin` alone, and fails a test.
+Permissions are the names of commands, queries and RPCs, plus the routes `events`, `metrics` and `batch`. A
+name that is missing here is restricted to `admin`, and fails a test.
 """
 
 from __future__ import annotations
@@ -68,42 +69,42 @@ _ADDED: dict[Role, str] = {
 }
 
 NEEDED: dict[str, Role] = {name: role for role, names in _ADDED.items() for name in names.split()}
-"""By name, the least role that may."""
+"""The lowest role that has each permission, by permission name."""
 
-_LADDER: tuple[Role, ...] = ("viewer", "user", "operator", "admin")
+_ROLE_ORDER: tuple[Role, ...] = ("viewer", "user", "operator", "admin")
 
 
 _AGENTS_READ = {"batch", "status", "tasks.show", "sessions.show"}
-"""An agent follows the members there are, and looks up the tasks whose output it is asked for.
+"""Reads that agents need: the member list, and the tasks whose output they serve.
 
-Two questions at once go out as a batch, in which each is judged for itself.
+`batch` is included because the SDK batches concurrent requests; each item is authorized separately.
 """
 
 
-def _may(role: Role) -> frozenset[str]:
+def _permissions_of(role: Role) -> frozenset[str]:
     if role == "admin":
         return frozenset(NEEDED)
     if role == "agent":
         return frozenset({*_ADDED["agent"].split(), *_AGENTS_READ})
-    below = _LADDER[: _LADDER.index(role) + 1] if role in _LADDER else (role,)
+    below = _ROLE_ORDER[: _ROLE_ORDER.index(role) + 1] if role in _ROLE_ORDER else (role,)
     return frozenset(name for name, needed in NEEDED.items() if needed in below)
 
 
-MAY: dict[Role, frozenset[str]] = {role: _may(role) for role in _ADDED}
-"""By role, the names of all that it may do."""
+MAY: dict[Role, frozenset[str]] = {role: _permissions_of(role) for role in _ADDED}
+"""All permission names of each role."""
 
 
-_ROUTINE = {
+_NOT_AUDITED = {
     "access.policies", "access.check", "services.sign_instance",
     "access.tokens", "access.users", "audit.list", "processes", "exec.write", "exec.read",
     "agents.sync", "agents.return", "stores.has", "stores.keep", "stores.read", "stores.inspect",
     "stores.promote",
 }  # fmt: skip
 AUDITED = frozenset(
-    {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _ROUTINE
+    {name for name, role in NEEDED.items() if role not in {"viewer", "user"}} - _NOT_AUDITED
     | {"login", "secrets.get", "secrets.set", "secrets.remove"}
 )
-"""The names of all that becomes an entry of the audit."""
+"""The names of the requests that are recorded in the audit log."""
 
 LASTING = {
     "sessions.open", "sessions.extend",
@@ -115,10 +116,10 @@ LASTING = {
     "access.set_policy", "access.remove_policy", "access.attach_policy", "access.detach_policy",
     "access.default_policy", "cluster.join", "agents.enroll", "secrets.export_keys",
 }  # fmt: skip
-"""Their outcome outlasts a JWT, which others may have seen: they take the login's own token."""
+"""Requests that reject JWTs: their effect outlasts the JWT, which third parties may have seen."""
 
 SIGNED = {"chat.post": "sender", "chat.edit": "sender", "chat.redact": "sender", "chat.mark": "reader"}
-"""By command, the field in which everybody below an `operator` speaks under the name of the token."""
+"""Command -> the field that is overwritten with the caller's name if its role is `user`."""
 OWNED = {
     "sessions.open": "owner",
     "tasks.submit": "owner",
@@ -134,13 +135,13 @@ OWNED = {
     "files.restore": "author",
     "files.drop": "author",
 }
-"""By command, the field that has that name whoever asks."""
+"""Command -> the field that is always overwritten with the caller's name."""
 
 
 def signed(command: Command, who: Identity) -> Command:
-    """The command with the name of who asks for it, where it has a place for one.
+    """Return the command with the caller's name in its owner, author or sender field, if it has one.
 
-    Tasks of anybody but an admin go to isolated machines alone, whatever they ask for themselves.
+    Tasks submitted by anyone but an admin are also restricted to isolated nodes, whatever their spec says.
     """
     tag = tag_of(type(command))
     if isinstance(command, Submit) and not who.may_learn_secret:
@@ -151,7 +152,7 @@ def signed(command: Command, who: Identity) -> Command:
 
 
 def missing(name: str, role: Role) -> str:
-    """Why a role may not do something, as a sentence."""
+    """Return the error message for a role that lacks the permission `name`."""
     needed = NEEDED.get(name, "admin")
     return (
         f"{name} requires the role {needed}, and this token has the role {role}; ask an admin for another one"

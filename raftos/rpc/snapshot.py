@@ -12,12 +12,12 @@ from raftos.state.command import described
 
 
 class Save(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The whole state of this member as one file. The contents of files are not in it, only their names.
+    """Download this member's whole state as one file. It includes file metadata, but not file contents.
 
-    Up to 4 may be read from one member concurrently.
+    A member serves up to 4 downloads concurrently.
 
-    `Raftos-Snapshot-Index` is the last log index in it. A connection that ends before its `Content-Length`
-    was truncated. `raftos snapshot save` writes the file safely and checks it.
+    `Raftos-Snapshot-Index` is the last log index in the snapshot. A body shorter than its `Content-Length`
+    was truncated. `raftos snapshot save` writes the file safely and verifies it.
     """
 
     consistency: Annotated[

@@ -1,12 +1,12 @@
-"""Accepts connections and bounds them until their handshake is done.
+"""Accepts connections, and limits their cost until the TLS handshake completes.
 
     accepted -> (without TLS) .......................................................... -> served
-             `-> nothing said yet -> TLS handshake ..................................... -> served
-                                  `-> something else than TLS: one sentence, and closed
+             `-> waiting for data -> TLS handshake ..................................... -> served
+                                  `-> not TLS: send an error message, and close
 
-Strangers cost little here. Whoever says nothing has a socket and no more, and `patience_s` to begin; where
-too many wait at once, or too many are in their handshake, the oldest goes: who means it is none of those.
-The owner is told of each that was turned away, and why.
+An unauthenticated client that sends nothing holds only a socket, for at most `patience_s`. When too many
+connections are waiting or in their handshake, the oldest is dropped, since legitimate clients finish quickly.
+The owner is notified of each rejected connection, with the reason.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from raftos.security import tls
 
 MAX_WAITING = 1_024
 MAX_HANDSHAKES = 256
-"""Of those that wait: each costs a millisecond of the event loop."""
+"""Maximum concurrent TLS handshakes; each costs about a millisecond on the event loop."""
 BACKLOG = 1_024
 PAUSE_S = 0.1
-"""How long nobody is accepted while the system has no descriptors left."""
+"""How long accepting pauses when the system is out of file descriptors or memory."""
 _PIECE_BYTES = 64 * 1024
-_NO_ROOM = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+_RESOURCE_ERRORS = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 _TLS_HANDSHAKE = b"\x16"
-"""The first byte of whatever TLS client (RFC 8446, 5.1); no method of HTTP begins so."""
+"""The first byte that every TLS client sends (RFC 8446, 5.1). No HTTP method starts with it."""
 
 
 def bind(host: str, port: int) -> socket.socket:
@@ -55,10 +55,10 @@ def bind(host: str, port: int) -> socket.socket:
 
 
 class Acceptor:
-    """Gives each connection of a listening socket a protocol made by `make`, once it may begin.
+    """Accepts connections on a socket, and gives each a protocol from `make` after its handshake.
 
-    `turned_away(remote, reason)` is told of the others. Who does not speak TLS although it takes TLS here is
-    sent `plain`. While there is no room for an address, whoever comes from there is dropped.
+    `turned_away(remote, reason)` is called for each rejected connection. On a TLS listener, a client that
+    does not use TLS is sent `plain`. Connections are dropped while `has_room(remote)` is false.
     """
 
     def __init__(
@@ -74,15 +74,15 @@ class Acceptor:
     ) -> None:
         self._listener = listener
         self._make = make
-        self._turned_away = turned_away
+        self._on_rejected = turned_away
         self._context = context
-        self._patience_s = patience_s
+        self._timeout_s = patience_s
         self._plain = plain
         self._has_room = has_room
-        self._waiting = _Line(MAX_WAITING)
-        self._shaking_hands = _Line(MAX_HANDSHAKES)
+        self._waiting = _TaskQueue(MAX_WAITING)
+        self._handshakes = _TaskQueue(MAX_HANDSHAKES)
         self._plain_tasks: set[asyncio.Task[None]] = set()
-        """Without TLS they wait for nobody. If cancelled, uvloop would close without `connection_lost`."""
+        """Setup tasks of plain connections. They are never cancelled: uvloop would skip `connection_lost`."""
         self._accepting: asyncio.Task[None]
 
     def start(self) -> None:
@@ -93,8 +93,8 @@ class Acceptor:
         self._accepting.cancel()
 
     async def close(self) -> None:
-        """Stop listening, and drop whoever has no protocol yet."""
-        self._turned_away = _nobody
+        """Stop listening, and drop the connections that have not completed their handshake."""
+        self._on_rejected = _ignore_rejection
         tasks = [self._accepting, *self._waiting.tasks]
         for task in tasks:
             task.cancel()
@@ -105,26 +105,26 @@ class Acceptor:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                arrived, remote = await loop.sock_accept(self._listener)
+                sock, remote = await loop.sock_accept(self._listener)
             except OSError as error:
-                if error.errno in _NO_ROOM:
+                if error.errno in _RESOURCE_ERRORS:
                     await asyncio.sleep(PAUSE_S)
-                continue  # Or it has gone already.
+                continue  # Other errors mean that the client has already disconnected.
             if not self._has_room(remote_host(remote)):
-                arrived.close()
-                self._turned_away(remote_host(remote), "there are too many connections")
+                sock.close()
+                self._on_rejected(remote_host(remote), "there are too many connections")
                 continue
-            task = loop.create_task(self._receive(arrived, remote_host(remote)))
+            task = loop.create_task(self._admit(sock, remote_host(remote)))
             if self._context is None:
                 self._plain_tasks.add(task)
                 task.add_done_callback(self._plain_tasks.discard)
             else:
                 self._waiting.enter(task)
 
-    async def _receive(self, arrived: socket.socket, remote: str) -> None:
+    async def _admit(self, sock: socket.socket, remote: str) -> None:
         try:
-            async with asyncio.timeout(None if self._context is None else self._patience_s):
-                reason = await self._begin(arrived)
+            async with asyncio.timeout(None if self._context is None else self._timeout_s):
+                reason = await self._set_up(sock)
         except asyncio.CancelledError:
             reason = "too many concurrent handshakes"
         except TimeoutError:
@@ -134,34 +134,37 @@ class Acceptor:
         except OSError:
             reason = "it closed the connection before the handshake"
         if reason:
-            arrived.close()
-            self._turned_away(remote, reason)
+            sock.close()
+            self._on_rejected(remote, reason)
 
-    async def _begin(self, arrived: socket.socket) -> str:
-        """Why it may not; "" once it has a protocol. Raises OSError, of which those of TLS are some."""
+    async def _set_up(self, sock: socket.socket) -> str:
+        """Set up a connection; return "" on success, or the reason for rejecting it.
+
+        Raises OSError, including ssl.SSLError.
+        """
         loop = asyncio.get_running_loop()
-        arrived.setblocking(False)
-        arrived.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._context is None:
-            await loop.connect_accepted_socket(self._make, arrived)
-        elif await _first_byte(arrived) == _TLS_HANDSHAKE:
-            self._shaking_hands.enter(_this_task())
-            await loop.connect_accepted_socket(self._make, arrived, ssl=self._context)
+            await loop.connect_accepted_socket(self._make, sock)
+        elif await _peek_first_byte(sock) == _TLS_HANDSHAKE:
+            self._handshakes.enter(_this_task())
+            await loop.connect_accepted_socket(self._make, sock, ssl=self._context)
         else:
-            await _explain(arrived, self._plain)
+            await _send_and_drain(sock, self._plain)
             return "it does not use TLS"
         return ""
 
 
-class _Line:
-    """Tasks in the order they came; one too many, and the oldest is cancelled."""
+class _TaskQueue:
+    """A bounded queue of tasks, which cancels the oldest when it overflows."""
 
     def __init__(self, most: int) -> None:
         self.tasks: dict[asyncio.Task[None], None] = {}
-        self._most = most
+        self._limit = most
 
     def enter(self, task: asyncio.Task[None]) -> None:
-        if len(self.tasks) >= self._most:
+        if len(self.tasks) >= self._limit:
             oldest = next(iter(self.tasks))
             del self.tasks[oldest]
             oldest.cancel()
@@ -175,25 +178,25 @@ def _this_task() -> asyncio.Task[None]:
     return task
 
 
-def _nobody(_remote: str, _reason: str) -> None:
-    """Hears of those that are turned away because this member stops."""
+def _ignore_rejection(_remote: str, _reason: str) -> None:
+    """Ignore a rejected connection; used during shutdown."""
 
 
-async def _first_byte(arrived: socket.socket) -> bytes:
-    """It stays where it is, for whoever reads the connection then."""
+async def _peek_first_byte(sock: socket.socket) -> bytes:
+    """Wait for the connection's first byte, and return it without consuming it."""
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(arrived, readable.set)
+    loop.add_reader(sock, readable.set)
     try:
         await readable.wait()
     finally:
-        loop.remove_reader(arrived)
-    return arrived.recv(1, socket.MSG_PEEK)
+        loop.remove_reader(sock)
+    return sock.recv(1, socket.MSG_PEEK)
 
 
-async def _explain(arrived: socket.socket, answer: bytes) -> None:
-    """Send an answer, and wait for the other side to close: unread bytes would take the answer with them."""
+async def _send_and_drain(sock: socket.socket, response: bytes) -> None:
+    """Send `response`, and read until the client closes: unread input would cause a reset that loses it."""
     loop = asyncio.get_running_loop()
-    await loop.sock_sendall(arrived, answer)
-    arrived.shutdown(socket.SHUT_WR)
-    while await loop.sock_recv(arrived, _PIECE_BYTES):
+    await loop.sock_sendall(sock, response)
+    sock.shutdown(socket.SHUT_WR)
+    while await loop.sock_recv(sock, _PIECE_BYTES):
         pass

@@ -1,15 +1,15 @@
-"""The cluster's authority, which each member makes for itself, and the certificates members sign with it.
+"""The cluster's CA, which each member derives locally, and the certificates that it issues.
 
-The **authority** follows from the secret: key, name, dates and signature are the same to the byte on every
-member, always, so nothing has to be handed around or stored. It signs members only. Who knows a cluster by
-its authority therefore need not look at host names: tunnels, load balancers and changed addresses just work.
+The **CA** is derived from the cluster secret. Its key, name, dates and signature are byte-identical on every
+member, so nothing needs to be distributed or stored. It signs only members, so a client that trusts it need
+not check host names, and tunnels, load balancers and address changes need no configuration.
 
-A **member** makes a key and a certificate at each start, and again every day (`renew`): neither is ever in a
-file. The names in it serve curl and browsers, which look at names and dates. Links and clients of raftos look
-at neither (`tls.py`).
+A **member** generates a key and a certificate at each start and once a day (`renew`), and never stores them.
+The certificate's names and dates serve curl and browsers; raftos' own peers and clients ignore both
+(`tls.py`).
 
-While the **secret changes**, a member has two: it signs with the first and believes both. The second
-authority vouches for the first, so that a client which knows either of them is content.
+During a **secret rotation**, a member has two CAs: it signs with the first and trusts both. The second
+cross-signs the first, so a client that trusts either one can connect.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ from raftos.config import is_host
 from raftos.security import tls
 from raftos.security.keys import base32, derive
 
-_ALWAYS = (datetime(2020, 1, 1, tzinfo=UTC), datetime(2070, 1, 1, tzinfo=UTC))
+_CA_VALIDITY = (datetime(2020, 1, 1, tzinfo=UTC), datetime(2070, 1, 1, tzinfo=UTC))
 _VALID = timedelta(days=397)
-"""The longest that browsers accept."""
-_HEAD_START = timedelta(days=7)
-"""A certificate begins before it is made: clocks differ."""
-_WORKLOAD_VALID, _WORKLOAD_HEAD_START = timedelta(hours=24), timedelta(hours=1)
+"""The lifetime of a member's certificate: the longest that browsers accept."""
+_BACKDATE = timedelta(days=7)
+"""How far certificates are backdated, to tolerate clock skew."""
+_WORKLOAD_VALID, _WORKLOAD_BACKDATE = timedelta(hours=24), timedelta(hours=1)
 _COMMON_NAME_LENGTH = 64
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 _DERIVED_BYTES = 48
-"""More than a key has, so that none is likelier than another (FIPS 186-5, A.2.1)."""
+"""Bytes derived for a key. The surplus over the key's size removes modulo bias (FIPS 186-5, A.2.1)."""
 _SIGNS_CERTIFICATES = x509.KeyUsage(
     digital_signature=False,
     content_commitment=False,
@@ -65,33 +65,33 @@ _SIGNS_CERTIFICATES = x509.KeyUsage(
 
 
 class Authority:
-    """The authority that follows from one secret."""
+    """The certificate authority derived from one cluster secret."""
 
     def __init__(self, secret: bytes) -> None:
         number = int.from_bytes(derive(secret, "raftos authority", _DERIVED_BYTES), "big")
         self._key = ec.derive_private_key(number % (_P256_ORDER - 1) + 1, ec.SECP256R1())
         identifier = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key())
-        # Chains are searched by name, so that two secrets of one cluster need two.
+        # Chains are built by issuer name, so each secret's CA needs a distinct name.
         self._name = f"raftos {base32(identifier.digest)[:16]}"
         self.pem = _pem(self.vouch_for(self, authorities_below=1))
-        """The certificate, for whoever is to know the cluster by it. Nothing in it is secret."""
+        """The CA's self-signed certificate, for clients to trust. It is public."""
 
     def vouch_for(self, other: Authority, authorities_below: int = 0) -> x509.Certificate:
-        """The other authority's certificate, signed by this one."""
+        """Return a CA certificate for `other`, signed by this CA."""
         key = other._key.public_key()
         unsigned = (
-            self._unsigned(other._name, key, _ALWAYS)
+            self._unsigned(other._name, key, _CA_VALIDITY)
             .serial_number(1)
             .add_extension(x509.BasicConstraints(ca=True, path_length=authorities_below), critical=True)
             .add_extension(_SIGNS_CERTIFICATES, critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
         )
-        # With a random nonce each member would make another one (RFC 6979).
+        # Sign deterministically (RFC 6979), so that every member produces the same certificate.
         return unsigned.sign(self._key, hashes.SHA256(), ecdsa_deterministic=True)
 
     def sign(self, key: ec.EllipticCurvePublicKey, names: Iterable[str], now: datetime) -> x509.Certificate:
-        """A member's certificate, good for these host names and addresses."""
-        begins = now - _HEAD_START
+        """Issue a member's certificate for these host names and IP addresses."""
+        begins = now - _BACKDATE
         unsigned = (
             self._unsigned("raftos member", key, (begins, begins + _VALID))
             .serial_number(x509.random_serial_number())
@@ -122,7 +122,7 @@ class WorkloadAuthority(Authority):
         super().__init__(derive(secret, "raftos workloads", 32))
 
     def issue(self, public_key_pem: str, uri: str, host: str | None, now: datetime) -> str:
-        """A certificate for a client, and with `host` also for a server. Raises ValueError for a bad key."""
+        """Issue a client certificate; with `host`, also for servers. Raises ValueError for a bad key."""
         try:
             key = load_pem_public_key(public_key_pem.encode())
         except UnsupportedAlgorithm:
@@ -136,7 +136,7 @@ class WorkloadAuthority(Authority):
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         subject = host if host and len(host) <= _COMMON_NAME_LENGTH else "raftos workload"
         unsigned = (
-            self._unsigned(subject, key, (now - _WORKLOAD_HEAD_START, now + _WORKLOAD_VALID))
+            self._unsigned(subject, key, (now - _WORKLOAD_BACKDATE, now + _WORKLOAD_VALID))
             .serial_number(x509.random_serial_number())
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -146,7 +146,7 @@ class WorkloadAuthority(Authority):
 
 
 def new_key() -> str:
-    """A P-256 private key as PEM."""
+    """Generate a P-256 private key, as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
@@ -157,10 +157,10 @@ def public_key_of(key_pem: str) -> str:
 
 
 class Certificates:
-    """The contexts of one member for TLS: `api` for its clients, `links` for its peers.
+    """A member's TLS contexts: `api` for its clients, `links` for its peers.
 
-    `secrets` are the cluster's, the one in use first; `names` are those its API is asked under; `clock` is
-    this machine's, which may be wrong.
+    `secrets` are the cluster secrets, the current one first. `names` are the API's host names and addresses.
+    `clock` is the host's clock, which may be wrong.
     """
 
     def __init__(
@@ -172,25 +172,25 @@ class Certificates:
         self._authorities = [Authority(secret) for secret in secrets]
         self._names = ("localhost", "127.0.0.1", "::1", *names)
         self._clock = clock
-        self.authorities_pem = believed = "".join(authority.pem for authority in self._authorities)
-        """The certificates to know the cluster by, the one in use first."""
+        self.authorities_pem = trusted = "".join(authority.pem for authority in self._authorities)
+        """The cluster's CA certificates as PEM, the current one first."""
         self.api = tls.serving()
-        self.links = tls.Links(tls.accepting(believed), tls.trusting(believed))
+        self.links = tls.Links(tls.accepting(trusted), tls.trusting(trusted))
         self.renew()
 
     def renew(self) -> None:
-        """Make a new key and certificate; connections that stand keep theirs."""
+        """Generate a new key and certificate. Established connections are unaffected."""
         first, *others = self._authorities
         key = ec.generate_private_key(ec.SECP256R1())
-        shown = [first.sign(key.public_key(), self._names, self._clock())]
-        shown += [other.vouch_for(first) for other in others]
+        chain = [first.sign(key.public_key(), self._names, self._clock())]
+        chain += [other.vouch_for(first) for other in others]
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
         for context in (self.api, *self.links):
-            load_chain(context, private + "".join(map(_pem, shown)))
+            load_chain(context, private + "".join(map(_pem, chain)))
 
 
 def load_chain(context: ssl.SSLContext, chain: str) -> None:
-    """Python takes a chain from files only; on Linux, this one is never on a disk."""
+    """Load a PEM key and chain. `ssl` reads only files, so on Linux a memfd keeps the key off the disk."""
     if sys.platform != "linux":
         with tempfile.TemporaryDirectory() as directory:
             (path := Path(directory, "chain.pem")).write_text(chain, "ascii")
@@ -210,7 +210,7 @@ def _named(name: str) -> x509.Name:
 
 
 def _general_names(names: Iterable[str]) -> list[x509.GeneralName]:
-    """Each once; what is neither an address nor a host name cannot be asked for, and is left out."""
+    """Convert names to unique SAN entries, skipping any that is neither an IP address nor a host name."""
     found: dict[x509.GeneralName, None] = {}
     for name in names:
         try:

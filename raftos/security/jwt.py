@@ -1,11 +1,10 @@
-"""JSON Web Tokens (RFC 7519), for programs that check by themselves who asks them.
+"""JSON Web Tokens (RFC 7519), which let other programs verify a client's identity themselves.
 
-They are signed with an Ed25519 key that follows from the cluster's secret (RFC 8037), so every member signs
-alike, and checks what any other has signed. While the secret changes there are two keys: the first signs,
-both are believed.
+They are signed with an Ed25519 key (RFC 8037) derived from the cluster secret, so any member can sign and
+verify them. During a secret rotation, the first key signs and both are accepted.
 
-A token says in its head how it is to be checked, which is how many a library was talked into believing a
-forged one. Here the head has to be, to the byte, one that members write.
+Trusting a token's own header to choose the algorithm enables forgery. The header must therefore be
+byte-identical to one that members produce.
 """
 
 from __future__ import annotations
@@ -27,66 +26,66 @@ _NAME_BYTES = 8
 
 
 class Claims(msgspec.Struct, frozen=True):
-    """The claims of a token, under the names that all programs know; times in seconds since 1970."""
+    """A JWT's claims, under their standard names. Times are Unix seconds."""
 
     aud: str
     """The cluster's name."""
     sub: str
-    """Whose login it is, as people read it."""
+    """The display name of the login's owner."""
     role: str
     sid: str
-    """The id of the login behind it."""
+    """The token id of the login that issued the JWT."""
     iat: int
     exp: int
     iss: str = ISSUER
 
 
 class Signer:
-    """The keys of one cluster; `secrets` are the cluster's, the one in use first."""
+    """Signs and verifies a cluster's JWTs. `secrets` are the cluster secrets, the current one first."""
 
     def __init__(self, secrets: Sequence[bytes]) -> None:
-        found = [
+        private_keys = [
             Ed25519PrivateKey.from_private_bytes(derive(secret, "raftos jwt", _KEY_BYTES))
             for secret in secrets
         ]
-        self._keys = {_head(_public(key)["kid"]): key for key in found}
-        self.public = msgspec.json.encode({"keys": [_public(key) for key in found]})
-        """The keys to check with, as JSON (RFC 7517)."""
+        self._keys = {_header(_public(key)["kid"]): key for key in private_keys}
+        self.public = msgspec.json.encode({"keys": [_public(key) for key in private_keys]})
+        """The public keys, as a JSON Web Key Set (RFC 7517)."""
 
     def sign(self, claims: Claims) -> str:
-        """The token that says this."""
-        head, key = next(iter(self._keys.items()))
-        said = f"{head}.{_encoded(msgspec.json.encode(claims))}"
-        return f"{said}.{_encoded(key.sign(said.encode()))}"
+        """Return a JWT with these claims, signed with the current key."""
+        header, key = next(iter(self._keys.items()))
+        signed_part = f"{header}.{_encode(msgspec.json.encode(claims))}"
+        return f"{signed_part}.{_encode(key.sign(signed_part.encode()))}"
 
     def read(self, text: str) -> Claims | None:
-        """All that a token says, whether it has expired or not; None if it was not signed by this cluster."""
-        said, _, signature = text.rpartition(".")
-        head, _, body = said.partition(".")
-        key = self._keys.get(head)
+        """Return a JWT's claims, or None if this cluster did not sign it. Expiry is not checked."""
+        signed_part, _, signature = text.rpartition(".")
+        header, _, body = signed_part.partition(".")
+        key = self._keys.get(header)
         if key is None:
             return None
         try:
-            key.public_key().verify(_decoded(signature), said.encode())
+            key.public_key().verify(_decode(signature), signed_part.encode())
         except (InvalidSignature, ValueError):
             return None
-        return msgspec.json.decode(_decoded(body), type=Claims)
+        return msgspec.json.decode(_decode(body), type=Claims)
 
 
 def _public(key: Ed25519PrivateKey) -> dict[str, Any]:
     raw = key.public_key().public_bytes_raw()
-    name = _encoded(hashlib.sha256(raw).digest()[:_NAME_BYTES])
-    return {"kty": "OKP", "crv": "Ed25519", "x": _encoded(raw), "kid": name, "alg": "EdDSA", "use": "sig"}
+    name = _encode(hashlib.sha256(raw).digest()[:_NAME_BYTES])
+    return {"kty": "OKP", "crv": "Ed25519", "x": _encode(raw), "kid": name, "alg": "EdDSA", "use": "sig"}
 
 
-def _head(name: str) -> str:
-    return _encoded(msgspec.json.encode({"alg": "EdDSA", "typ": "JWT", "kid": name}))
+def _header(name: str) -> str:
+    return _encode(msgspec.json.encode({"alg": "EdDSA", "typ": "JWT", "kid": name}))
 
 
-def _encoded(raw: bytes) -> str:
+def _encode(raw: bytes) -> str:
     return base64.urlsafe_b64encode(raw).decode().rstrip("=")
 
 
-def _decoded(text: str) -> bytes:
-    """Raises ValueError."""
+def _decode(text: str) -> bytes:
+    """Decode unpadded base64url. Raises ValueError."""
     return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)

@@ -1,18 +1,18 @@
-"""Keys derived from the cluster's secret, and how a credential is written.
+"""Keys derived from the cluster secret, and the text format of credentials.
 
-    secret, 32 bytes -> the cluster's authority (certificates.py), the administrator's credential,
-                        invitations, codes that let a browser in, the keys of each login for S3
+    secret, 32 bytes -> the cluster's CA (certificates.py), the administrator's credential,
+                        invitations, browser login codes, each login's S3 keys
 
-Each is derived for its one purpose (HKDF-SHA256, RFC 5869), so none of them tells the secret or another. Who
-has the secret has them all: every member, and whoever was one.
+Each key is derived for one purpose (HKDF-SHA256, RFC 5869), so none reveals the secret or another key. Every
+current or former member has the secret, and thus all the keys.
 
-A **credential** is a line of text, `raftos_PIN_ID_SECRET`. The PIN says by which authority a client has to
-know the cluster before it sends the rest: the first half of the SHA-256 fingerprint of the authority's
-certificate, as `openssl x509 -fingerprint -sha256` shows it. `plain` stands for a cluster without TLS.
-All is base32 in small letters, which survives headers, shells and reading out.
+A **credential** is one line of text, `raftos_PIN_ID_SECRET`. The PIN identifies the CA that a client must
+verify before it sends the rest: the first half of the SHA-256 fingerprint of the CA certificate, as `openssl
+x509 -fingerprint -sha256` shows it, or `plain` for a cluster without TLS. All parts are lower-case base32,
+which is safe in headers and shells and can be read aloud.
 
-A browser has a credential in two **halves**, one in a cookie and `raftos_page_ID_HALF` in the page. One is
-drawn, and the other is what makes the secret of it (exclusive or), so that neither tells anything.
+A browser holds a credential in two **halves**: a cookie, and `raftos_page_ID_HALF` in the dashboard. One half
+is random and the other is its XOR with the secret, so neither reveals anything alone.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ import ssl
 import msgspec
 
 ADMINISTRATOR = "admin"
-"""The id of the credential that follows from the secret."""
+"""The id of the administrator's credential, which is derived from the cluster secret."""
 INVITATION = "join"
-"""How the id of an invitation begins, which follows from the secret too; no minted id is as long."""
+"""Id prefix of invitations, which are derived from the cluster secret. Random ids are shorter."""
 TASK = "run"
-"""How the id of a task credential begins; the task follows, in 13 characters."""
+"""Id prefix of task credentials; the task id follows in 13 characters."""
 PLAIN = "plain"
-"""The pin of a cluster that has no TLS, and so nothing to know it by."""
+"""The pin of a cluster without TLS, which has no CA."""
 PAGE = "page"
-"""In the place of the pin: a half of a credential."""
+"""Replaces the pin in the dashboard's half of a split credential."""
 SECRET_BYTES = 20
 _ID_BYTES = 5
 _ID_CHARACTERS = 8
@@ -50,7 +50,7 @@ _CODE = re.compile("(.{1,16})-([a-z2-7]{26})-([a-z2-7]{32})")
 
 
 class Credential(msgspec.Struct, frozen=True):
-    """Whom a line of text stands for, and by what the cluster that gave it is known."""
+    """A parsed credential: the pin of the cluster's CA, the token's id, and its secret."""
 
     pin: str
     id: str
@@ -64,27 +64,27 @@ class Credential(msgspec.Struct, frozen=True):
 
 
 def derive(secret: bytes, purpose: str, size_bytes: int) -> bytes:
-    """A key for one purpose, always the same (HKDF-SHA256 without salt); at most 8160 bytes."""
-    key, block, made = hmac.digest(bytes(_HASH_BYTES), secret, "sha256"), b"", b""
+    """Derive a key of at most 8160 bytes for one purpose (HKDF-SHA256 without salt)."""
+    key, block, output = hmac.digest(bytes(_HASH_BYTES), secret, "sha256"), b"", b""
     for number in range(1, -(-size_bytes // _HASH_BYTES) + 1):
         block = hmac.digest(key, block + purpose.encode() + bytes((number,)), "sha256")
-        made += block
-    return made[:size_bytes]
+        output += block
+    return output[:size_bytes]
 
 
 def administrator(secret: bytes, pin: str = PLAIN) -> Credential:
-    """The credential of whoever holds the cluster's secret."""
+    """Derive the administrator's credential from the cluster secret."""
     return Credential(pin, ADMINISTRATOR, base32(derive(secret, "raftos administrator", SECRET_BYTES)))
 
 
 def invitation(secret: bytes, pin: str, until_s: int) -> Credential:
-    """A credential that lets machines join until a time, in seconds since 1970. It is kept nowhere."""
+    """Derive a credential that lets members join until `until_s`, in Unix seconds. It is stored nowhere."""
     name = INVITATION + base32(until_s.to_bytes(_ID_BYTES, "big"))
     return Credential(pin, name, base32(derive(secret, f"raftos {name}", SECRET_BYTES)))
 
 
 def invited_until_s(credential: Credential, secret: bytes) -> int | None:
-    """Until when an invitation holds; None if it is none, or not one of this cluster."""
+    """Return an invitation's expiry in Unix seconds, or None if it is not an invitation of this cluster."""
     name = credential.id.removeprefix(INVITATION)
     if len(name) != _ID_CHARACTERS or name == credential.id:
         return None
@@ -99,56 +99,56 @@ def task_credential(secret: bytes, pin: str, task: int, fencing_token: int, prin
 
 
 def task_in(credential: Credential) -> int | None:
-    """The task that a credential names; None if it is of another kind."""
+    """Return the task id in a task credential, or None for other credentials."""
     if len(credential.id) != len(TASK) + 13 or not credential.id.startswith(TASK):
         return None
-    task = int.from_bytes(_raw(credential.id.removeprefix(TASK)), "big")
+    task = int.from_bytes(_from_base32(credential.id.removeprefix(TASK)), "big")
     return task if task < 2**63 else None
 
 
 def read(text: str) -> Credential | None:
-    """The credential in a line of text; None if it is none."""
+    """Parse a credential, or return None if the text is malformed."""
     found = _CREDENTIAL.fullmatch(text)
     return Credential(*found.groups()) if found else None
 
 
 def mint(pin: str) -> Credential:
-    """A new credential. Whoever has it is let in once the cluster was given its hash."""
+    """Generate a random credential. It becomes valid once its hash is committed."""
     return Credential(pin, base32(os.urandom(_ID_BYTES)), base32(os.urandom(SECRET_BYTES)))
 
 
 def halves(text: str) -> tuple[str, str]:
-    """A credential as what a page keeps of it, and what its cookie does."""
+    """Split a credential into the dashboard's half and the cookie's half."""
     whole = read(text)
     assert whole is not None
-    drawn = base32(os.urandom(SECRET_BYTES))
-    return f"raftos_{PAGE}_{whole.id}_{_combined(whole.secret, drawn)}", drawn
+    mask = base32(os.urandom(SECRET_BYTES))
+    return f"raftos_{PAGE}_{whole.id}_{_xor(whole.secret, mask)}", mask
 
 
 def whole(half: str, cookie: str) -> str:
-    """The credential of two halves; empty if they are none. Whether it is a right one, they do not tell."""
+    """Join two halves into a credential, without verifying it. Return "" if either is malformed."""
     found = read(half.replace(f"_{PAGE}_", f"_{PLAIN}_", 1))
     if found is None or not _HALF.fullmatch(cookie):
         return ""
-    return str(Credential(PLAIN, found.id, _combined(found.secret, cookie)))
+    return str(Credential(PLAIN, found.id, _xor(found.secret, cookie)))
 
 
-def _combined(one: str, other: str) -> str:
-    return base32(bytes(a ^ b for a, b in zip(_raw(one), _raw(other), strict=True)))
+def _xor(one: str, other: str) -> str:
+    return base32(bytes(a ^ b for a, b in zip(_from_base32(one), _from_base32(other), strict=True)))
 
 
 def code(secret: bytes, login: str, request_id: bytes) -> str:
-    """A code for a login, by the id of its token. The cluster takes a request id once, and so the code."""
+    """Derive a login code for the token id `login`. Deduplication of `request_id` makes it single-use."""
     name = f"{login}-{base32(request_id)}"
     return f"{name}-{base32(derive(secret, f'raftos code {name}', SECRET_BYTES))}"
 
 
 def read_code(text: str, secret: bytes) -> tuple[str, bytes] | None:
-    """The login and the request id in a code; None if it is none, or not one of this cluster."""
+    """Return a login code's token id and request id, or None if this cluster did not issue it."""
     found = _CODE.fullmatch(text)
     if found is None:
         return None
-    login, request_id = found[1], _raw(found[2])
+    login, request_id = found[1], _from_base32(found[2])
     return (
         (login, request_id)
         if hmac.compare_digest(text.encode(), code(secret, login, request_id).encode())
@@ -157,28 +157,28 @@ def read_code(text: str, secret: bytes) -> tuple[str, bytes] | None:
 
 
 def access_key(login: str) -> str:
-    """The name under which S3 knows a login, by the id of its token."""
+    """Return the S3 access key for the token id `login`."""
     return f"RAFTOS{login.upper()}"
 
 
 def login_of(key: str) -> str | None:
-    """The id of the token behind an access key; None if it is none."""
+    """Return the token id in an S3 access key, or None if the key is malformed."""
     found = _ACCESS_KEY.fullmatch(key)
     return found[1].lower() if found else None
 
 
 def s3_secret(secret: bytes, login: str) -> str:
-    """The key that goes with an access key: members have to know it, as signatures are made with it."""
+    """Derive a login's S3 secret key. SigV4 is symmetric, so members need the key itself, not a hash."""
     return base32(derive(secret, f"raftos s3 {login}", _S3_SECRET_BYTES))
 
 
 def hashed(credential: Credential) -> str:
-    """All that the cluster keeps of a credential. It was drawn, not thought of, so a quick hash will do."""
+    """Return the hash that the cluster stores for a credential. Secrets are random, so SHA-256 suffices."""
     return hashlib.sha256(credential.secret.encode()).hexdigest()
 
 
 def pin_of(authority_pem: str) -> str:
-    """The pin of an authority's certificate, the first where there are several; `plain` without any."""
+    """Return the pin of the first CA certificate in the PEM text, or `plain` if there is none."""
     found = CERTIFICATE.search(authority_pem)
     if found is None:
         return PLAIN
@@ -187,18 +187,18 @@ def pin_of(authority_pem: str) -> str:
 
 
 def overlap(one_pem: str, other_pem: str) -> bool:
-    """Whether both have a certificate in common, or neither has any."""
+    """Whether two PEM texts share a certificate, or neither contains one."""
     found = set(CERTIFICATE.findall(one_pem)), set(CERTIFICATE.findall(other_pem))
     return not found[0].isdisjoint(found[1]) or found == (set(), set())
 
 
 def pinned(text: str, authority_pem: str) -> str:
-    """A credential that names this authority. Any other text, or one without an authority, stays as it is."""
+    """Return the credential with this CA's pin. Return `text` unchanged if it is none or there is no CA."""
     found = read(text)
     return str(msgspec.structs.replace(found, pin=pin_of(authority_pem))) if found and authority_pem else text
 
 
-def _raw(text: str) -> bytes:
+def _from_base32(text: str) -> bytes:
     return base64.b32decode(text.upper() + "=" * (-len(text) % 8))
 
 

@@ -1,6 +1,6 @@
-"""Hashes of passwords (Argon2id, RFC 9106): 64 MiB and a fifth of a second for each guess.
+"""Password hashing (Argon2id, RFC 9106). Each hash costs 64 MiB and about 0.2 s.
 
-Whoever sets a password makes the hash and sends that alone; a member compares.
+The client that sets a password sends only its hash; a member verifies logins against it.
 """
 
 from __future__ import annotations
@@ -14,27 +14,27 @@ if TYPE_CHECKING:
 
 @cache
 def _hasher() -> PasswordHasher:
-    from argon2 import PasswordHasher  # Of all commands and members few ever need it.
+    from argon2 import PasswordHasher  # Imported lazily: few commands and members need it.
 
     return PasswordHasher(time_cost=3, memory_cost=64 * 1024, parallelism=1)
 
 
 def hashed(password: str) -> str:
-    """A new hash, salt and parameters included."""
+    """Hash a password with a new salt. The result includes the salt and the parameters."""
     return _hasher().hash(password)
 
 
 def is_right(password: str, hash_: str | None) -> bool:
-    """Whether a hash is that of a password. It takes as long where there is no hash to compare with."""
+    """Whether the password matches the hash. Takes equally long without a hash, to hide unknown users."""
     from argon2.exceptions import Argon2Error, InvalidHashError
 
     try:
-        _hasher().verify(hash_ or _nobodys(), password)
+        _hasher().verify(hash_ or _dummy_hash(), password)
     except (Argon2Error, InvalidHashError):
         return False
     return hash_ is not None
 
 
 @cache
-def _nobodys() -> str:
+def _dummy_hash() -> str:
     return hashed("")

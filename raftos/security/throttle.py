@@ -1,14 +1,14 @@
 """Counts, logs and rate-limits failed authentication attempts.
 
-Whoever shows wrong credentials again and again from one address is told to wait. A right one is let in,
-whatever came before it: an address may be that of a whole office.
+An address that repeatedly presents invalid credentials is told to wait. A valid credential is always
+accepted, because many users may share an address.
 
-| kind         | what was refused                                                |
+| kind         | what was rejected                                               |
 |--------------|-----------------------------------------------------------------|
-| `connection` | a connection that never began to speak as it has to             |
-| `credential` | a token or a password that is none of this cluster              |
-| `permission` | a request that the role of its token does not allow             |
-| `peer`       | whoever came to the port for peers and is none                  |
+| `connection` | a connection that failed its handshake or exceeded a limit      |
+| `credential` | an invalid token or password                                    |
+| `permission` | a request that the token's role does not allow                  |
+| `peer`       | a connection to the peer port that is not from a member         |
 """
 
 from __future__ import annotations
@@ -24,44 +24,46 @@ Kind = Literal["connection", "credential", "permission", "peer"]
 
 REPEAT_S = 60.0
 ALLOWED = 10
-"""Wrong credentials from one address at once; one more each second."""
+"""The burst of invalid credentials allowed per address; the allowance refills at one per second."""
 MAX_REMEMBERED = 10_000
-"""Addresses, or reasons: strangers can make up both."""
+"""Maximum tracked addresses, and logged reasons. Unauthenticated clients control both."""
 
 _log = structlog.get_logger(__name__)
 
 
 class AuthThrottle:
-    """The refusals of one member since it started. `clock` gives monotonic seconds."""
+    """Tracks a member's rejected requests since startup. `clock` returns monotonic seconds."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.counts: Counter[Kind] = Counter()
         self._clock = clock
         self._logged: dict[tuple[Kind, str, str], float] = {}
-        self._debts: dict[str, tuple[float, float]] = {}
-        """By address, how many wrong credentials count still, and as of when."""
+        self._buckets: dict[str, tuple[float, float]] = {}
+        """A leaky bucket per address: its level of recent failures, and when that was updated."""
 
     def count_peer(self) -> None:
-        """Count a stranger at the port for peers, whom the links log themselves."""
+        """Count a rejected connection to the peer port. The peer transport logs it itself."""
         self.counts["peer"] += 1
 
     def note(self, kind: Kind, address: str, reason: str) -> None:
-        """Count one, and log it unless the same was logged in the last minute."""
+        """Count a rejection, and log it unless an identical one was logged in the last minute."""
         self.counts[kind] += 1
-        now_s, what = self._clock(), (kind, address, reason)
-        if now_s - self._logged.get(what, -REPEAT_S) < REPEAT_S:
+        now_s, key = self._clock(), (kind, address, reason)
+        if now_s - self._logged.get(key, -REPEAT_S) < REPEAT_S:
             return
         if len(self._logged) >= MAX_REMEMBERED:
             self._logged.clear()
-        self._logged[what] = now_s
+        self._logged[key] = now_s
         _log.warning("refused", kind=kind, remote=address, reason=reason)
 
     def wait_s(self, address: str) -> int:
-        """Note a wrong credential; for how many seconds to wait before the next, 0 while there are few."""
+        """Record an invalid credential, and return the seconds to wait before the next try; 0 within the
+        burst.
+        """
         now_s = self._clock()
-        debt, since_s = self._debts.pop(address, (0.0, now_s))
-        debt = max(0.0, debt - (now_s - since_s)) + 1
-        if len(self._debts) >= MAX_REMEMBERED:
-            del self._debts[next(iter(self._debts))]
-        self._debts[address] = (min(debt, 6.0 * ALLOWED), now_s)
-        return max(0, int(debt) - ALLOWED)
+        level, since_s = self._buckets.pop(address, (0.0, now_s))
+        level = max(0.0, level - (now_s - since_s)) + 1
+        if len(self._buckets) >= MAX_REMEMBERED:
+            del self._buckets[next(iter(self._buckets))]
+        self._buckets[address] = (min(level, 6.0 * ALLOWED), now_s)
+        return max(0, int(level) - ALLOWED)

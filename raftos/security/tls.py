@@ -1,14 +1,14 @@
-"""The contexts for TLS: who shows a certificate, and what the other side checks.
+"""TLS contexts: which side presents a certificate, and what the other side verifies.
 
-| connection       | shown by          | looked at                                    | version  |
-|------------------|-------------------|----------------------------------------------|----------|
-| member to member | both              | the other is signed by the cluster's authority | 1.3    |
-| client to API    | the member        | the same; the client proves itself within    | 1.3      |
-| others to API    | the member        | as they like: names, dates                   | from 1.2 |
+| connection            | certificate from | verification                                    | version  |
+|-----------------------|------------------|-------------------------------------------------|----------|
+| member to member      | both sides       | signed by the cluster's CA                      | 1.3      |
+| raftos client to API  | the member       | the same; the client then sends its credential  | 1.3      |
+| other clients to API  | the member       | up to the client: names, dates                  | from 1.2 |
 
-Our own do not look at dates. No wrong clock can cut a link without TLS, and none shall with it; a certificate
-lives as long as the process that made it, and is worth no more than the secret. Nor do they look at names:
-the authority signs members alone.
+raftos ignores certificate dates, so that a wrong clock cannot break a connection. This is safe because a
+certificate's key lives only in the process that made it, and grants no more than the secret. It also ignores
+names, because the CA signs only members.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ import ssl
 from typing import NamedTuple
 
 _IGNORE_DATES = ssl.VerifyFlags(0x200000)
-"""X509_V_FLAG_NO_CHECK_TIME of OpenSSL, which Python has no name for."""
-_SENTENCES = {
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not expose."""
+_FAILURE_REASONS = {
     "CERTIFICATE_VERIFY_FAILED": "its certificate was not issued by this cluster",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it presented no certificate",
     "WRONG_VERSION_NUMBER": "it does not use TLS",
@@ -29,21 +29,23 @@ _SENTENCES = {
 
 
 class Links(NamedTuple):
-    """The two ends of a link between members."""
+    """The server and client TLS contexts for connections between members."""
 
     accepting: ssl.SSLContext
     dialling: ssl.SSLContext
 
 
 def trusting(authority_pem: str) -> ssl.SSLContext:
-    """For whoever connects and knows the cluster by this certificate, or by several in one text."""
+    """Return a client context that trusts the CA certificates in `authority_pem`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    return _believing(context, authority_pem)
+    return _trust(context, authority_pem)
 
 
 def believing_anybody() -> ssl.SSLContext:
-    """For asking who is there, and nothing else: it may be an impostor."""
+    """Return a client context without verification. Use it only to fetch a CA certificate, never for
+    secrets.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -51,22 +53,22 @@ def believing_anybody() -> ssl.SSLContext:
 
 
 def accepting(authority_pem: str) -> ssl.SSLContext:
-    """For the port for peers: whoever connects shows a certificate as well."""
+    """Return the server context for the peer port, which requires a client certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_REQUIRED
     context.num_tickets = 0
-    return _believing(context, authority_pem)
+    return _trust(context, authority_pem)
 
 
 def serving() -> ssl.SSLContext:
-    """For the API, where a credential says who asks."""
+    """Return the server context for the API, where clients authenticate with credentials instead."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.num_tickets = 0
     return context
 
 
-def _believing(context: ssl.SSLContext, authority_pem: str) -> ssl.SSLContext:
+def _trust(context: ssl.SSLContext, authority_pem: str) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_flags |= _IGNORE_DATES
     context.load_verify_locations(cadata=authority_pem)
@@ -74,6 +76,6 @@ def _believing(context: ssl.SSLContext, authority_pem: str) -> ssl.SSLContext:
 
 
 def why(error: ssl.SSLError) -> str:
-    """Why there was no TLS, as a few words about "it" that are the same every time."""
+    """Return a short, stable description of a TLS failure, in which "it" is the remote side."""
     reason = error.reason or "the connection was interrupted"
-    return _SENTENCES.get(reason, f"TLS failed: {reason.lower().replace('_', ' ')}")
+    return _FAILURE_REASONS.get(reason, f"TLS failed: {reason.lower().replace('_', ' ')}")

@@ -1,4 +1,4 @@
-"""A state file as a bad disk leaves it."""
+"""Simulates disk corruption in a state file."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def overwrite(path: Path, table: str) -> None:
-    """Fill the first page of one table with what SQLite never writes. Nobody may have the file open."""
+    """Overwrite a table's root page with garbage. The database must not be open."""
     with closing(sqlite3.connect(path)) as db:
         (root,) = db.execute("SELECT rootpage FROM sqlite_schema WHERE name = ?", (table,)).fetchone()
         (page_bytes,) = db.execute("PRAGMA page_size").fetchone()

@@ -1,4 +1,4 @@
-"""A machine as it is a few moments after its cluster began: every feature level is enabled."""
+"""Enables every feature level on a state machine, as happens shortly after bootstrap."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftos.state.tally import CLUSTER_LEVEL
 
 
 def enabled(machine: Machine) -> Machine:
-    """The same machine, without the entries that would have led there."""
+    """Enable the latest feature level directly, without log entries, and return the state machine."""
     machine._writer.tallies.values[CLUSTER_LEVEL] = LEVEL
     machine._db.execute("BEGIN")
     migrate(machine._db, LEVEL)

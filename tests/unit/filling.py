@@ -1,4 +1,4 @@
-"""A disk without room, as a file meets it."""
+"""Simulates a full disk."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def hardly_any_room(size_bytes: int = 0) -> Iterator[None]:
-    """No file may grow beyond that meanwhile, which fails in the same place as a full disk does."""
+    """Limit file sizes to `size_bytes` within the block, so that writes fail as on a full disk."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, before[1]))
     try:

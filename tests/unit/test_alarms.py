@@ -1,4 +1,4 @@
-"""Alarms as a table: what is seen, and what is raised."""
+"""A table of alarm inputs, and the alarms that they raise."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ VOTERS = ("m1", "m2", "m3")
 READINGS = {voter: Reading(report({9: A})) for voter in VOTERS}
 
 
-def picture(**seen: Any) -> AlarmInputs:
-    """Three members, all well, but for what is said."""
+def picture(**overrides: Any) -> AlarmInputs:
+    """Return the alarm inputs of a healthy three-member cluster, with the given fields overridden."""
     usual: dict[str, Any] = {
         "config": CONFIG,
         "tallies": {STATE_BYTES: 0},
@@ -47,16 +47,16 @@ def picture(**seen: Any) -> AlarmInputs:
         "readings": READINGS,
         "clock": "m1",
     }
-    return AlarmInputs(**usual | seen)
+    return AlarmInputs(**usual | overrides)
 
 
-def says(**said: Any) -> dict[str, Reading]:
-    """Member m3 says this of itself, and the others that all is well."""
-    return {**READINGS, "m3": Reading(report({9: A}, **said))}
+def says(**fields: Any) -> dict[str, Reading]:
+    """Return readings in which m3's report has these fields, and the other members are healthy."""
+    return {**READINGS, "m3": Reading(report({9: A}, **fields))}
 
 
 def ticks(ahead_ms: int, doubt_ms: int = 10, leader_ms: int = 0) -> dict[str, Reading]:
-    """The clocks of m3 and of the leader m1, as somebody reads them."""
+    """Return readings in which m3's clock is `ahead_ms` ahead of the clock of the leader, m1."""
     usual = report({9: A})
     return {
         **READINGS,
@@ -136,39 +136,37 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
 
 
 @pytest.mark.parametrize(("seen", "expected"), TABLE)
-def test_what_is_seen_and_what_is_raised(
+def test_inputs_raise_the_expected_alarms(
     seen: dict[str, Any], expected: list[tuple[str, str | None]]
 ) -> None:
-    """Each with the member it is about, and a sentence that says what to do."""
     found = raised(picture(**seen))
     assert [(each.alarm, each.node or None) for each in found] == expected
     assert all(len(each.message) > 20 or each.alarm == "CORRUPT" for each in found)
 
 
-def test_every_known_alarm_is_in_the_table() -> None:
-    """And what the rules can raise is known, so that metrics show it also while it is not raised."""
+def test_table_covers_every_alarm() -> None:
+    """`NAMES` must be complete, so that the metrics also show inactive alarms."""
     tried = {alarm for _, expected in TABLE for alarm, _ in expected}
     assert tried == set(NAMES)
     assert len(RULES) == 12
 
 
-def test_suspects_are_both_named() -> None:
-    """Nobody may act on a guess."""
+def test_corrupt_alarm_names_all_suspects() -> None:
     [alarm] = raised(picture(judgement=Judgement({}, {"m2": 64, "m1": 64})))
     assert "n1 and n2" in alarm.message
     assert "no state has a majority" in alarm.message
 
 
-def test_lagging_takes_its_time_and_ends_at_once() -> None:
-    """Far behind for five seconds; one that is silent meanwhile is not forgiven, one that is gone is."""
-    heard, belong = Heard(CONFIG), set(VOTERS)
+def test_lagging_is_raised_after_a_delay_and_cleared_immediately() -> None:
+    """An unresponsive member stays lagging, but a removed one does not."""
+    tracker, member_ids = Heard(CONFIG), set(VOTERS)
 
     def at(now_s: float, applied: int | None) -> dict[str, int]:
         readings = {"m1": Reading(report({1_000: A}))}
         if applied is not None:
             readings["m3"] = Reading(report({9: A}, commit_index=9, applied_index=applied))
-        heard.note(readings, now_s, belong)
-        return dict(heard.lagging)
+        tracker.note(readings, now_s, member_ids)
+        return dict(tracker.lagging)
 
     assert at(0.0, 899) == {}
     assert at(4.9, 899) == {}
@@ -177,14 +175,13 @@ def test_lagging_takes_its_time_and_ends_at_once() -> None:
     assert at(6.0, 900) == {}
     assert at(7.0, 899) == {}
     assert at(12.0, 899) == {"m3": 101}
-    heard.forget()
-    assert heard.lagging == {}
+    tracker.forget()
+    assert tracker.lagging == {}
     assert at(13.0, 899) == {}
     assert at(18.0, 899) == {"m3": 101}
-    belong.remove("m3")
+    member_ids.remove("m3")
     assert at(18.5, None) == {}
 
 
 def test_alarm_names_are_stable() -> None:
-    """Scripts and dashboards rely on them."""
     assert alarms.NAMES[:2] == ("NOSPACE", "SPACE_LOW")

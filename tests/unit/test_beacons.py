@@ -1,4 +1,4 @@
-"""Beacons of three members: who knows what, for how long, and whom they believe."""
+"""Beacons among three members: replication, expiry, conflicts and limits."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MINUTE_MS = 60_000
 
 
 class World:
-    """Three members' beacons on one clock, which the test moves."""
+    """The beacon stores of three members, sharing a fake clock."""
 
     def __init__(self, directory: Path) -> None:
         self.now_s = 1_000.0
@@ -32,7 +32,7 @@ class World:
         self.m1, self.m2, self.m3 = map(self.start, NAMES)
 
     def start(self, name: str) -> Beacons:
-        """A member that knows nothing yet, in the place of one that did."""
+        """Start or restart a member with an empty beacon store."""
         consensus = self.cluster.members[name]
         made = Beacons(name, consensus, now=lambda: self.now_s)
 
@@ -54,7 +54,7 @@ class World:
             await member.beat()
 
     def states(self, topic: str = "t") -> list[dict[str, str]]:
-        """What each member lists: name -> state."""
+        """Return each member's view of a topic, as name -> state."""
         return [{one.name: one.state for one in member.listed(topic)} for member in self.members]
 
     def close(self) -> None:
@@ -65,18 +65,18 @@ class World:
 
 
 def run(directory: Path, scenario: Callable[[World], Awaitable[None]]) -> None:
-    async def whole() -> None:
+    async def main() -> None:
         world = World(directory)
         try:
             await scenario(world)
         finally:
             world.close()
 
-    asyncio.run(whole())
+    asyncio.run(main())
 
 
 async def soon(condition: Callable[[], bool]) -> None:
-    """Wait for what timers do by themselves."""
+    """Wait up to 5 s for `condition` to hold."""
     for _ in range(500):
         if condition():
             return
@@ -84,8 +84,7 @@ async def soon(condition: Callable[[], bool]) -> None:
     pytest.fail("not within 5 s")
 
 
-def test_what_is_announced_anywhere_is_known_everywhere(tmp_path: Path) -> None:
-    """A moment later, by itself, with the member it came in by; each topic apart, by name."""
+def test_beacons_replicate_to_all_members(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         world.m1.announce("t", "bob", "typing", 5_000)
@@ -101,8 +100,7 @@ def test_what_is_announced_anywhere_is_known_everywhere(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_changes_of_a_moment_go_together(tmp_path: Path) -> None:
-    """A hundred announcements cost one message for each peer, not a hundred."""
+def test_announcements_are_batched_into_one_message_per_peer(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         for number in range(100):
@@ -113,8 +111,7 @@ def test_changes_of_a_moment_go_together(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_many_are_told_in_several_messages(tmp_path: Path) -> None:
-    """None is large, and nothing is left out."""
+def test_large_batches_are_split_into_several_messages(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         for number in range(2 * beacons.MAX_TOLD + 1):
@@ -125,8 +122,7 @@ def test_many_are_told_in_several_messages(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_beacon_fades_at_the_same_age_everywhere(tmp_path: Path) -> None:
-    """Until its time to live is over it is listed with its age; announced again it lives on."""
+def test_beacon_expires_at_the_same_age_on_all_members(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         world.m1.announce("t", "ada", "here", 5_000)
@@ -144,8 +140,8 @@ def test_a_beacon_fades_at_the_same_age_everywhere(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_what_faded_takes_no_room_after_a_minute(tmp_path: Path) -> None:
-    """It is kept until then, so that an older one of the name does not come back."""
+def test_expired_beacon_is_deleted_after_a_minute(tmp_path: Path) -> None:
+    """It is retained until then, so that an older beacon of the same name cannot reappear."""
 
     async def scenario(world: World) -> None:
         world.m1.announce("t", "ada", "", 1)
@@ -160,8 +156,7 @@ def test_what_faded_takes_no_room_after_a_minute(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_the_last_announcement_of_a_name_counts(tmp_path: Path) -> None:
-    """Also when its client moved to another member, and came back."""
+def test_latest_announcement_wins_across_members(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         for member, state in [(world.m1, "a"), (world.m3, "b"), (world.m1, "c"), (world.m2, "d")]:
@@ -173,8 +168,7 @@ def test_the_last_announcement_of_a_name_counts(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_members_that_heard_two_at_once_agree_on_one(tmp_path: Path) -> None:
-    """Whichever of them it is."""
+def test_concurrent_announcements_converge(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         world.m1.announce("t", "ada", "a", MINUTE_MS)
@@ -186,8 +180,7 @@ def test_members_that_heard_two_at_once_agree_on_one(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_short_life_ends_a_long_one(tmp_path: Path) -> None:
-    """Announcing for a millisecond is how to leave, wherever one was announced before."""
+def test_short_ttl_withdraws_an_earlier_beacon(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         world.m1.announce("t", "ada", "here", MINUTE_MS)
@@ -200,8 +193,7 @@ def test_a_short_life_ends_a_long_one(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_member_heard_again_learns_what_it_missed(tmp_path: Path) -> None:
-    """Each side of a partition keeps its own; after it both know both, and what faded stays away."""
+def test_beacons_converge_after_a_partition(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         world.m1.announce("t", "left", "here", MINUTE_MS)
@@ -220,8 +212,8 @@ def test_a_member_heard_again_learns_what_it_missed(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_restarted_member_is_told_everything_again(tmp_path: Path) -> None:
-    """What its own clients announced before fades by its time to live; what they announce now is believed."""
+def test_restarted_member_receives_all_beacons_again(tmp_path: Path) -> None:
+    """Its own earlier beacons expire by their TTL, and its new announcements override them."""
 
     async def scenario(world: World) -> None:
         world.m1.announce("t", "ada", "", MINUTE_MS)
@@ -242,10 +234,10 @@ def test_a_restarted_member_is_told_everything_again(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_member_whose_clock_was_set_back_is_believed_at_the_second_try(
+def test_second_announcement_wins_after_the_clock_is_set_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its counter starts below what its peers know of its earlier life, and they say so."""
+    """The restarted member's counter starts too low, until its peers' acknowledgements raise it."""
 
     async def scenario(world: World) -> None:
         world.m3.announce("t", "ada", "old", MINUTE_MS)
@@ -263,15 +255,14 @@ def test_a_member_whose_clock_was_set_back_is_believed_at_the_second_try(
     run(tmp_path, scenario)
 
 
-def test_a_peer_that_does_not_answer_holds_nobody_up(tmp_path: Path) -> None:
-    """One message at a time waits for it, and the others know everything meanwhile."""
+def test_unresponsive_peer_does_not_delay_the_others(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
-        asked = 0
+        request_count = 0
 
         async def hang(_peer_id: str, _body: bytes) -> bytes:
-            nonlocal asked
-            asked += 1
+            nonlocal request_count
+            request_count += 1
             await asyncio.sleep(5)
             raise Unreachable("too late")
 
@@ -279,13 +270,12 @@ def test_a_peer_that_does_not_answer_holds_nobody_up(tmp_path: Path) -> None:
         for number in range(5):
             world.m1.announce("t", f"n{number}", "", 5_000)
             await soon(lambda number=number: f"n{number}" in world.states()[1])  # type: ignore[misc]
-        assert asked == 1
+        assert request_count == 1
 
     run(tmp_path, scenario)
 
 
 def test_idle_members_send_nothing(tmp_path: Path) -> None:
-    """A cluster without beacons does not pay for them."""
 
     async def scenario(world: World) -> None:
         await world.beat()
@@ -312,10 +302,9 @@ WRONG: list[tuple[tuple[str, str, str, int], type[InvalidInput], str]] = [
 
 
 @pytest.mark.parametrize(("given", "error", "word"), WRONG)
-def test_what_cannot_be_announced(
+def test_invalid_announcement_names_the_field(
     tmp_path: Path, given: tuple[str, str, str, int], error: type[InvalidInput], word: str
 ) -> None:
-    """Refused with the name of the field, and nothing is shown."""
 
     async def scenario(world: World) -> None:
         with pytest.raises(error, match=word):
@@ -325,8 +314,7 @@ def test_what_cannot_be_announced(
     run(tmp_path, scenario)
 
 
-def test_a_topic_has_a_limited_number_of_names(tmp_path: Path) -> None:
-    """One more is refused, one that is there is not; after a minute there is room again."""
+def test_names_per_topic_are_limited(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         for number in range(beacons.MAX_NAMES):
@@ -343,8 +331,7 @@ def test_a_topic_has_a_limited_number_of_names(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_the_limit_on_all_beacons_holds_for_what_peers_say_too(tmp_path: Path) -> None:
-    """A full table takes nothing in, and says so to its own clients."""
+def test_total_limit_also_applies_to_beacons_from_peers(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         for number in range(beacons.MAX_BEACONS - 1):
@@ -360,8 +347,7 @@ def test_the_limit_on_all_beacons_holds_for_what_peers_say_too(tmp_path: Path) -
     run(tmp_path, scenario)
 
 
-def test_what_no_member_would_say_is_refused(tmp_path: Path) -> None:
-    """A message that cannot be read is an error of the one who asks, and changes nothing."""
+def test_malformed_peer_message_is_rejected(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
         for body in (b"", b"\xc1", b"\x91\x91\xa1t", b"\x80"):

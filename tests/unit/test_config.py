@@ -1,4 +1,4 @@
-"""The settings of a member: what is refused, and what a member that joined later may leave out."""
+"""Validation of a member's configuration and addresses."""
 
 from __future__ import annotations
 
@@ -36,8 +36,7 @@ OTHER = tuple(voter for voter in CONFIG.voters if voter.name == "n2")
         ({"clock_skew_ms": -1}, "clock_skew_ms has to be at least 0"),
     ],
 )
-def test_a_wrong_setting_is_one_sentence_that_names_it(changes: dict[str, Any], sentence: str) -> None:
-    """Before anything is opened."""
+def test_invalid_setting_is_named_in_the_error(changes: dict[str, Any], sentence: str) -> None:
     with pytest.raises(StartupError, match=sentence):
         validate(msgspec.structs.replace(CONFIG, **changes))
 
@@ -53,8 +52,8 @@ def test_a_wrong_setting_is_one_sentence_that_names_it(changes: dict[str, Any], 
         {"scan_interval_ms": 1_000, "down_after_ms": 1_000, "request_timeout_ms": 1},
     ],
 )
-def test_what_is_right_passes_unchanged(changes: dict[str, Any]) -> None:
-    """A member that joined later is not one of the voters it finds the cluster by; there may be none left."""
+def test_valid_config_passes_unchanged(changes: dict[str, Any]) -> None:
+    """A member that joined later is not among its initial voters, and that list may be empty."""
     config = msgspec.structs.replace(CONFIG, **changes)
     assert validate(config) is config
 
@@ -72,8 +71,8 @@ def test_what_is_right_passes_unchanged(changes: dict[str, Any]) -> None:
         pytest.param("h:" + "9" * 5_000, id="long"),
     ],
 )
-def test_what_is_no_address_is_one_sentence(address: str) -> None:
-    """Also where a digit is one to Unicode only, or a number too long for Python."""
+def test_malformed_address_is_rejected(address: str) -> None:
+    """This includes non-ASCII digits, and numbers too long for `int`."""
     with pytest.raises(StartupError, match="is not host:port"):
         split_address(address)
 

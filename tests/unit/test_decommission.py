@@ -1,4 +1,4 @@
-"""A member may go once others have all that it keeps: a table of what is seen meanwhile."""
+"""The conditions under which a leaving member's chunks are safely replicated elsewhere."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ TAKEN = GroupHolders(2, 3, ("m2", "m3", "m4"), ("m1",), 9)
         (TAKEN, StoreReport(revision=9), ""),
     ],
 )
-def test_a_member_goes_only_once_nobody_lacks_anything(
+def test_member_can_leave_only_when_no_chunks_are_missing(
     group: GroupHolders, others: StoreReport, why: str
 ) -> None:
-    """Whatever the leaving one reports of itself."""
+    """The leaving member's own report is ignored."""
     found = left("m1", [group], {"m1": StoreReport(), "m2": StoreReport(revision=9), "m4": others})
     assert why in found
     assert bool(found) == bool(why)
 
 
-def test_silence_does_not_mean_that_nothing_is_lacking() -> None:
-    """One that is busy fetching may not answer; one of three that is down for good holds nobody up."""
+def test_removal_needs_reports_from_a_majority_of_replicas() -> None:
+    """A member busy fetching may not report, but one of three being down does not block removal."""
     alone = GroupHolders(0, 1, ("m4",), ("m1",), 9)
     known = {"m1": StoreReport(revision=9), "m2": StoreReport(revision=9), "m4": StoreReport(revision=9)}
     assert not left("m1", [alone, TAKEN], known)

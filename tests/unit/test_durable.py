@@ -1,4 +1,4 @@
-"""Files that survive a power cut."""
+"""Durable, atomic file writes."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from raftos.common.durable import DRAFT, write_file
 from tests.unit.filling import hardly_any_room
 
 
-def test_content_is_on_the_disk_before_it_has_its_name_and_the_name_before_the_call_returns(
+def test_file_is_synced_before_the_rename_and_the_directory_after(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A power cut would otherwise leave an empty file, or none although its content was relied on."""
+    """Otherwise a power cut could leave an empty or missing file."""
     file, fsync = tmp_path / "file.json", os.fsync
     synced: list[tuple[bool, bool]] = []
 
@@ -29,7 +29,7 @@ def test_content_is_on_the_disk_before_it_has_its_name_and_the_name_before_the_c
     assert synced == [(False, False), (True, True)]
 
 
-def test_a_full_disk_leaves_what_was_there_and_nothing_else(tmp_path: Path) -> None:
+def test_full_disk_keeps_the_old_file_and_leaves_no_temp_file(tmp_path: Path) -> None:
     file = tmp_path / "file.json"
     write_file(file, b"before")
     with hardly_any_room(), pytest.raises(OSError, match="too large"):
@@ -37,8 +37,7 @@ def test_a_full_disk_leaves_what_was_there_and_nothing_else(tmp_path: Path) -> N
     assert (file.read_bytes(), list(tmp_path.iterdir())) == (b"before", [file])
 
 
-def test_nobody_else_can_read_it_whatever_lay_in_its_way(tmp_path: Path) -> None:
-    """One that was struck down, or a link that somebody put there to have another file written."""
+def test_file_is_private_and_a_symlink_at_the_temp_path_is_not_followed(tmp_path: Path) -> None:
     file, elsewhere = tmp_path / "file.json", tmp_path / "elsewhere"
     elsewhere.write_bytes(b"not ours")
     (tmp_path / f"file.json{DRAFT}").symlink_to(elsewhere)

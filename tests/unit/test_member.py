@@ -1,4 +1,4 @@
-"""The service of one member: what is gathered, what is shared, what is said of others."""
+"""A member's request handling: batching, registration, status, corruption, request ids and clocks."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ def soon() -> float:
     return time.monotonic() + 5
 
 
-def test_writes_of_one_turn_become_two_proposals(tmp_path: Path) -> None:
-    """Sixty-four clients with one write each: the first leaves at once, the others together."""
+def test_concurrent_writes_become_two_proposals(tmp_path: Path) -> None:
+    """The first write is proposed immediately, and the other 63 together."""
 
     async def scenario(api: Api) -> None:
         member = api.member
         api.consensus.cluster.delay_s = 0.01
-        deadline = soon()  # One for all: those that are far apart are proposed apart.
+        deadline = soon()  # Share one deadline, because distant deadlines are batched separately.
 
         async def put(number: int) -> Outcome:
             command = kv.Put(f"k{number}", b"v")
@@ -68,8 +68,8 @@ def test_writes_of_one_turn_become_two_proposals(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_reads_of_one_turn_share_one_barrier_and_keep_their_answers_apart(tmp_path: Path) -> None:
-    """Point reads and scans together; an error is one reader's only."""
+def test_concurrent_reads_share_one_barrier(tmp_path: Path) -> None:
+    """Each reader still gets its own result or error."""
 
     async def scenario(api: Api) -> None:
         member = api.member
@@ -89,8 +89,7 @@ def test_reads_of_one_turn_share_one_barrier_and_keep_their_answers_apart(tmp_pa
     run(tmp_path, scenario)
 
 
-def test_calls_with_distant_deadlines_are_answered_apart(tmp_path: Path) -> None:
-    """A patient caller does not wait less because an impatient one came along, nor the reverse."""
+def test_calls_with_distant_deadlines_are_batched_separately(tmp_path: Path) -> None:
     seen: list[tuple[list[int], float]] = []
 
     async def answer(items: list[int], deadline: float) -> list[int]:
@@ -98,9 +97,9 @@ def test_calls_with_distant_deadlines_are_answered_apart(tmp_path: Path) -> None
         return items
 
     async def scenario() -> None:
-        gathering = CallBatcher(answer)
+        batcher = CallBatcher(answer)
         results = await asyncio.gather(
-            gathering.call([1], 10.0), gathering.call([2, 3], 10.001), gathering.call([4], 20.0)
+            batcher.call([1], 10.0), batcher.call([2, 3], 10.001), batcher.call([4], 20.0)
         )
         assert list(results) == [[1], [2, 3], [4]]
 
@@ -108,7 +107,7 @@ def test_calls_with_distant_deadlines_are_answered_apart(tmp_path: Path) -> None
     assert sorted(seen) == [([1, 2, 3], 10.0), ([4], 20.0)]
 
 
-def test_every_caller_hears_of_a_failure_in_its_own_exception(tmp_path: Path) -> None:
+def test_each_caller_gets_its_own_exception_object(tmp_path: Path) -> None:
     """A shared exception object would mix up the callers' tracebacks."""
 
     async def scenario(api: Api) -> None:
@@ -121,15 +120,15 @@ def test_every_caller_hears_of_a_failure_in_its_own_exception(tmp_path: Path) ->
     run(tmp_path, scenario)
 
 
-def test_a_bug_is_a_fault_for_every_caller() -> None:
-    """Nobody is cancelled for it: that would look like the caller's own wish."""
+def test_bug_is_a_fault_for_every_caller() -> None:
+    """Cancelling the callers instead would look like their own cancellation."""
 
     async def answer(_items: list[int], _deadline: float) -> list[int]:
         raise KeyError("a bug")
 
     async def scenario() -> None:
-        gathering = CallBatcher(answer)
-        calls = [gathering.call([number], 10.0) for number in range(2)]
+        batcher = CallBatcher(answer)
+        calls = [batcher.call([number], 10.0) for number in range(2)]
         errors = await asyncio.gather(*calls, return_exceptions=True)
         assert [type(error) for error in errors] == [Fault] * 2
         assert "KeyError" in str(errors[0])
@@ -137,8 +136,7 @@ def test_a_bug_is_a_fault_for_every_caller() -> None:
     asyncio.run(scenario())
 
 
-def test_a_caller_that_gave_up_does_not_disturb_the_others(tmp_path: Path) -> None:
-    """Its connection closed while the write was under way."""
+def test_cancelled_caller_does_not_affect_the_others(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         api.cluster.delay_s = 0.02
@@ -154,8 +152,7 @@ def test_a_caller_that_gave_up_does_not_disturb_the_others(tmp_path: Path) -> No
     run(tmp_path, scenario)
 
 
-def test_a_member_registers_itself_once_and_again_when_something_changed(tmp_path: Path) -> None:
-    """What the cluster knows already is not written again."""
+def test_register_writes_only_when_something_changed(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.member.register()
@@ -171,8 +168,7 @@ def test_a_member_registers_itself_once_and_again_when_something_changed(tmp_pat
     run(tmp_path, scenario)
 
 
-def test_a_member_whose_name_is_taken_says_so(tmp_path: Path) -> None:
-    """Two members with one name would be confused by everybody."""
+def test_register_fails_if_the_name_is_taken(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         other = members.Register("other", "n1", "", "", "", LEVEL)
@@ -183,8 +179,7 @@ def test_a_member_whose_name_is_taken_says_so(tmp_path: Path) -> None:
     run(tmp_path, scenario, young=True)
 
 
-def test_a_member_that_was_marked_down_is_shown_so_only_while_it_is_silent(tmp_path: Path) -> None:
-    """What is heard now counts more than what was agreed a while ago."""
+def test_member_marked_down_is_shown_alive_while_it_responds(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         for member in api.members.values():
@@ -198,8 +193,7 @@ def test_a_member_that_was_marked_down_is_shown_so_only_while_it_is_silent(tmp_p
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_member_cut_off_still_answers_for_itself(tmp_path: Path) -> None:
-    """Status works without a quorum, and names no leader that is not heard."""
+def test_status_works_without_a_quorum(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         api.cluster.cut("id-n1")
@@ -213,8 +207,7 @@ def test_a_member_cut_off_still_answers_for_itself(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"gossip", b"reports", b"beacons", b"beacons \xc1"])
-def test_a_question_of_another_version_is_refused_and_harms_nothing(tmp_path: Path, body: bytes) -> None:
-    """The peer hears a sentence; what both versions know is still answered."""
+def test_unknown_or_malformed_peer_request_is_rejected(tmp_path: Path, body: bytes) -> None:
 
     async def scenario(api: Api) -> None:
         with pytest.raises(InvalidInput, match="this version"):
@@ -224,8 +217,7 @@ def test_a_question_of_another_version_is_refused_and_harms_nothing(tmp_path: Pa
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_stale_reads_grow_older_while_the_member_is_cut_off(tmp_path: Path) -> None:
-    """Age counts from the last moment this member knew itself up to date."""
+def test_stale_read_age_grows_during_a_partition(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         assert api.member.reads.age_ms() == 0
@@ -238,8 +230,7 @@ def test_stale_reads_grow_older_while_the_member_is_cut_off(tmp_path: Path) -> N
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_member_that_is_cut_off_raises_the_alarm_by_itself(tmp_path: Path) -> None:
-    """Whoever scrapes its metrics hears of a lost majority, though there is no leader to speak for all."""
+def test_partitioned_member_raises_no_quorum_itself(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         assert not api.member.alarms()
@@ -249,8 +240,7 @@ def test_a_member_that_is_cut_off_raises_the_alarm_by_itself(tmp_path: Path) -> 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_member_that_is_gone_lags_no_more(tmp_path: Path) -> None:
-    """It was far behind when it was removed; no status says so of it, however old the leader's memory."""
+def test_removed_member_raises_no_lagging_alarm(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.member.monitor.receive()
@@ -266,11 +256,11 @@ def test_a_member_that_is_gone_lags_no_more(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-# A state that is wrong.
+# Diverged state.
 
 
 def diverge(api: Api, name: str) -> None:
-    """Give one member another entry than the others have at the same index."""
+    """Apply a different entry on one member than the others have at the same index."""
     api.cluster.cut(f"id-{name}")
     now_ms = api.consensus.cluster_time_ms()
     api.cluster.agree([encode_request(new_request_id(now_ms), kv.Put("a", b"right"))], now_ms)
@@ -281,19 +271,18 @@ def diverge(api: Api, name: str) -> None:
 
 
 async def refusals(member: Member) -> list[str]:
-    """What a member says to a write, to reads and to a watcher; fails if it serves one of them."""
-    said = [
+    """Assert that a member rejects a write, reads and a watch with NotReady; return the messages."""
+    outcomes = [
         *await member.submit(MEMBER, [(None, kv.Put("b", b""))], soon()),
         *await member.query(MEMBER, [kv.Get("a")], "linearizable", soon()),
         *await member.query(MEMBER, [kv.Get("a")], "stale", soon()),
         *await asyncio.gather(member.reads.past_events(0, 1_000), return_exceptions=True),
     ]
-    assert [type(each) for each in said] == [NotReady] * 4
-    return [str(each) for each in said]
+    assert [type(each) for each in outcomes] == [NotReady] * 4
+    return [str(each) for each in outcomes]
 
 
-def test_a_member_whose_state_is_wrong_is_found_out_and_serves_no_more(tmp_path: Path) -> None:
-    """The leader compares, and tells; the member says to everybody what to do."""
+def test_diverged_member_is_detected_and_stops_serving(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         diverge(api, "n3")
@@ -310,8 +299,7 @@ def test_a_member_whose_state_is_wrong_is_found_out_and_serves_no_more(tmp_path:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_leader_whose_state_is_wrong_gives_way(tmp_path: Path) -> None:
-    """It is the one that compares, and judges itself like any other."""
+def test_diverged_leader_detects_itself_and_steps_down(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         diverge(api, "n1")
@@ -324,8 +312,7 @@ def test_a_leader_whose_state_is_wrong_gives_way(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_two_members_that_differ_are_suspect_and_go_on(tmp_path: Path) -> None:
-    """Nobody knows which is right, so neither is stopped; both say so."""
+def test_two_differing_members_are_suspect_and_keep_serving(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         diverge(api, "n2")
@@ -340,22 +327,20 @@ def test_two_members_that_differ_are_suspect_and_go_on(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("asked", ["id-n1", "id-n2"])
-def test_a_verdict_counts_from_the_leader_alone_and_if_it_is_true(tmp_path: Path, asked: str) -> None:
-    """A wrong claim, or one of an index long gone, changes nothing."""
+def test_verdict_is_ignored_unless_verified_and_from_the_leader(tmp_path: Path, asked: str) -> None:
 
     async def scenario(api: Api) -> None:
         stamp = api.machine.state_hash
-        teller = api.members[asked.removeprefix("id-")].consensus
+        sender = api.members[asked.removeprefix("id-")].consensus
         claims = [Verdict(0, stamp), Verdict(7, b"x" * 16)] if asked == "id-n1" else [Verdict(0, b"x" * 16)]
         for claim in claims:
-            await teller.ask("id-n3", b"verdict " + encode_verdict(claim), 1)
+            await sender.ask("id-n3", b"verdict " + encode_verdict(claim), 1)
         assert api.members["n3"].lost is None
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_states_are_compared_under_load_too(tmp_path: Path) -> None:
-    """Members at different indexes are compared where both have been."""
+def test_members_at_different_indexes_are_compared_at_a_common_one(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         diverge(api, "n3")
@@ -370,13 +355,13 @@ def test_states_are_compared_under_load_too(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-# A clock that stood still while the cluster had nothing to agree on.
+# Stale cluster time, after the log has been idle.
 
 BEHIND_MS = REFUSED_AFTER_MS + 60_000
 
 
-def test_a_member_whose_clock_stood_still_registers_itself(tmp_path: Path) -> None:
-    """Its first id is too old for the others; the entry that says so sets the clock."""
+def test_member_with_stale_cluster_time_can_register(tmp_path: Path) -> None:
+    """Its first request id has expired, and applying the rejected entry updates its clock."""
 
     async def scenario(api: Api) -> None:
         member = api.members["n2"]
@@ -399,10 +384,10 @@ def test_a_member_whose_clock_stood_still_registers_itself(tmp_path: Path) -> No
         (REFUSED_AFTER_MS - 200, 0.4, False),
     ],
 )
-def test_an_id_that_may_have_been_taken_is_never_replaced(
+def test_id_that_expired_in_flight_is_not_replaced(
     tmp_path: Path, behind_ms: int, delay_s: float, taken: bool
 ) -> None:
-    """An id that became too old on its way was not when it left: it may have been applied and forgotten."""
+    """Such an id was valid when sent, so the command may already have been applied."""
 
     async def scenario(api: Api) -> None:
         api.consensus.behind_ms, api.cluster.delay_s = behind_ms, delay_s
@@ -412,10 +397,10 @@ def test_an_id_that_may_have_been_taken_is_never_replaced(
     run(tmp_path, scenario)
 
 
-def test_a_refusal_that_comes_before_its_entry_is_understood(
+def test_expired_id_is_renewed_when_the_response_precedes_the_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The leader answers at once; this member applies the entry, and knows the time, a moment later."""
+    """The leader responds before this member applies the entry that updates its clock."""
 
     async def scenario(api: Api) -> None:
         propose, barrier = api.consensus.propose, api.consensus.read_barrier
@@ -437,11 +422,10 @@ def test_a_refusal_that_comes_before_its_entry_is_understood(
     run(tmp_path, scenario)
 
 
-# Who may.
+# Authorization.
 
 
-def test_the_door_asks_who_is_there(tmp_path: Path) -> None:
-    """A request that no gate let in gets nothing, and some commands are for members alone."""
+def test_unauthenticated_requests_and_internal_commands_are_rejected(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         writes = [(None, kv.Put("a", b"")), (None, members.Forget("x")), (None, kv.Put("b", b""))]
@@ -458,8 +442,7 @@ def test_the_door_asks_who_is_there(tmp_path: Path) -> None:
 # Feature levels.
 
 
-def test_a_new_cluster_has_everything_once_a_member_has_registered(tmp_path: Path) -> None:
-    """Nobody waits for the others; and registering again changes nothing."""
+def test_first_registration_enables_the_latest_level(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         assert "just bootstrapped" in (api.member.not_ready() or "")
@@ -471,8 +454,8 @@ def test_a_new_cluster_has_everything_once_a_member_has_registered(tmp_path: Pat
     run(tmp_path, scenario, names=["n1", "n2", "n3"], young=True)
 
 
-def test_a_command_above_the_enabled_level_is_refused_at_the_edge(tmp_path: Path) -> None:
-    """With the members that hold it up; nothing is proposed."""
+def test_command_above_the_enabled_level_is_rejected(tmp_path: Path) -> None:
+    """The error names the members that need an upgrade."""
 
     class Later(kv.Put, frozen=True, tag="kv.later"):
         since: ClassVar[int] = 2
@@ -497,10 +480,10 @@ def test_a_command_above_the_enabled_level_is_refused_at_the_edge(tmp_path: Path
 @pytest.mark.parametrize(
     ("ahead_ms", "delay_s"), [(0, 0.0), (0, 0.2), (5_000, 0.0), (5_000, 0.2), (-5_000, 0.2)]
 )
-def test_a_clock_is_judged_by_what_the_way_cannot_explain(
+def test_network_latency_is_not_mistaken_for_clock_skew(
     tmp_path: Path, ahead_ms: int, delay_s: float
 ) -> None:
-    """A slow answer is no wrong clock: the difference is known as well as half of the round trip."""
+    """The offset is known only to within half of the round-trip time."""
 
     async def scenario(api: Api) -> None:
         peer = api.members["n2"].consensus
@@ -510,9 +493,9 @@ def test_a_clock_is_judged_by_what_the_way_cannot_explain(
 
         async def late(asker: str, body: bytes) -> bytes:
             await asyncio.sleep(delay_s)
-            said = decode_report(await answer(asker, body))
-            assert said.wall_ms is not None
-            return encode_report(msgspec.structs.replace(said, wall_ms=said.wall_ms + ahead_ms))
+            report = decode_report(await answer(asker, body))
+            assert report.wall_ms is not None
+            return encode_report(msgspec.structs.replace(report, wall_ms=report.wall_ms + ahead_ms))
 
         peer.handler = late
         reading = (await api.member.monitor.readings())["id-n2"]

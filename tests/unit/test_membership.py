@@ -1,4 +1,4 @@
-"""Joining, promoting and removing, asked of one member of a cluster in memory."""
+"""Joining, promoting and removing members of an in-memory cluster."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def soon() -> float:
 
 
 async def registered(api: Api) -> MembershipService:
-    """The service of the first member, once every member has registered itself."""
+    """Register all members, and return the first member's membership service."""
     for member in api.members.values():
         await member.register()
     return MembershipService(api.member)
@@ -54,8 +54,7 @@ def roles(view: Any) -> dict[str, str]:
     return {item.name: item.role for item in view.items}
 
 
-def test_a_newcomer_is_told_where_everybody_is(tmp_path: Path) -> None:
-    """It is known by its name, is sent the log, and hears the addresses of the others."""
+def test_join_adds_the_member_and_returns_all_addresses(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -71,8 +70,7 @@ def test_a_newcomer_is_told_where_everybody_is(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=THREE)
 
 
-def test_joining_twice_changes_nothing_the_second_time(tmp_path: Path) -> None:
-    """The answer to the first may have been lost; the second is the same."""
+def test_join_is_idempotent(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -84,8 +82,8 @@ def test_joining_twice_changes_nothing_the_second_time(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_join_that_stopped_after_its_first_step_is_finished_by_the_next(tmp_path: Path) -> None:
-    """The name is known, the configuration was not changed yet: shown as outside, then let in."""
+def test_interrupted_join_is_completed_by_a_retry(tmp_path: Path) -> None:
+    """After the first step the name is registered, but the member is not in the configuration."""
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -101,8 +99,7 @@ def test_a_join_that_stopped_after_its_first_step_is_finished_by_the_next(tmp_pa
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_change_waits_for_the_one_under_way(tmp_path: Path) -> None:
-    """Two members that join at the same moment both get in."""
+def test_change_waits_for_the_one_in_progress(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -128,10 +125,9 @@ def test_a_change_waits_for_the_one_under_way(tmp_path: Path) -> None:
         (Join("id-n4", "n4", "127.0.0.1:0", "http://127.0.0.1:1"), "port from 1"),
     ],
 )
-def test_a_newcomer_that_cannot_be_found_or_named_is_refused(
+def test_join_with_an_invalid_id_name_or_address_writes_nothing(
     tmp_path: Path, newcomer: Join, sentence: str
 ) -> None:
-    """Before anything is written."""
 
     async def scenario(api: Api) -> None:
         with pytest.raises(InvalidInput, match=sentence):
@@ -141,8 +137,7 @@ def test_a_newcomer_that_cannot_be_found_or_named_is_refused(
     run(tmp_path, scenario)
 
 
-def test_a_name_that_is_taken_is_refused_before_the_configuration_changes(tmp_path: Path) -> None:
-    """Two members of one name would be confused by everybody."""
+def test_duplicate_name_is_rejected_before_the_configuration_changes(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -153,10 +148,10 @@ def test_a_name_that_is_taken_is_refused_before_the_configuration_changes(tmp_pa
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_cluster_that_is_full_takes_no_name_for_a_newcomer(
+def test_full_cluster_rejects_a_join_without_reserving_the_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Refused before it is announced, the name is free; who is in may ask again."""
+    """An existing member can still repeat its join."""
     monkeypatch.setattr(membership, "MAX_PEERS", 4)
 
     async def scenario(api: Api) -> None:
@@ -172,8 +167,8 @@ def test_a_cluster_that_is_full_takes_no_name_for_a_newcomer(
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_member_that_joins_votes_once_its_machine_is_there(tmp_path: Path) -> None:
-    """With everything that was written before; a learner stays one until it is promoted."""
+def test_joined_member_votes_once_it_has_caught_up(tmp_path: Path) -> None:
+    """A learner stays a learner until it is promoted."""
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -199,8 +194,7 @@ def test_a_member_that_joins_votes_once_its_machine_is_there(tmp_path: Path) -> 
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_removed_member_is_forgotten_and_its_name_is_free(tmp_path: Path) -> None:
-    """Removed again, by name or by id, it says that nothing changed; its id never comes back."""
+def test_removal_is_idempotent_and_frees_the_name_but_not_the_id(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -218,8 +212,7 @@ def test_a_removed_member_is_forgotten_and_its_name_is_free(tmp_path: Path) -> N
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_name_that_a_removal_left_behind_is_no_hindrance(tmp_path: Path) -> None:
-    """It stopped before its last step, and the next member of that name does not wait for the leader."""
+def test_name_left_by_an_interrupted_removal_can_be_reused(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -236,8 +229,7 @@ def test_a_name_that_a_removal_left_behind_is_no_hindrance(tmp_path: Path) -> No
     run(tmp_path, scenario, names=THREE)
 
 
-def test_the_leader_hands_over_before_it_is_removed(tmp_path: Path) -> None:
-    """Whoever is asked, the leader itself included."""
+def test_leader_transfers_leadership_before_it_is_removed(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = MembershipService(api.members["n2"])
@@ -250,8 +242,7 @@ def test_the_leader_hands_over_before_it_is_removed(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=THREE)
 
 
-def test_the_last_voter_stays(tmp_path: Path) -> None:
-    """And leads on."""
+def test_last_voter_cannot_be_removed(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -262,8 +253,7 @@ def test_the_last_voter_stays(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_removal_that_leaves_no_majority_is_refused_with_names(tmp_path: Path) -> None:
-    """Consensus knows ids alone; people read names."""
+def test_removal_that_loses_the_quorum_is_rejected(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -275,8 +265,8 @@ def test_a_removal_that_leaves_no_majority_is_refused_with_names(tmp_path: Path)
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_removal_that_leaves_no_member_to_spare_needs_force(tmp_path: Path) -> None:
-    """Five with one silent: without another one nobody could fail. The silent one may go."""
+def test_removal_that_loses_fault_tolerance_needs_force(tmp_path: Path) -> None:
+    """The unresponsive member itself can be removed without force."""
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -289,8 +279,7 @@ def test_a_removal_that_leaves_no_member_to_spare_needs_force(tmp_path: Path) ->
     run(tmp_path, scenario, names=["n1", "n2", "n3", "n4", "n5"])
 
 
-def test_a_name_without_a_place_is_removed_and_a_place_without_a_name_is_shown(tmp_path: Path) -> None:
-    """What a join or a start left half done."""
+def test_half_joined_and_unregistered_members_are_handled(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         member, service = api.member, MembershipService(api.member)
@@ -310,8 +299,7 @@ def test_a_name_without_a_place_is_removed_and_a_place_without_a_name_is_shown(t
     run(tmp_path, scenario, names=THREE)
 
 
-def test_without_a_majority_nothing_changes(tmp_path: Path) -> None:
-    """And it is known that nothing did."""
+def test_membership_requests_fail_without_a_quorum(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -328,20 +316,20 @@ def test_without_a_majority_nothing_changes(tmp_path: Path) -> None:
 
 
 def unreadable(api: Api, monkeypatch: pytest.MonkeyPatch, kinds: tuple[type, ...]) -> None:
-    """The disk of the member that is asked gives these answers no more."""
+    """Make queries of these types fail with a disk error on the first member."""
     for reader in (api.member.reads._loop_reader, api.member.reads._thread_reader):
-        honest = reader.query
+        original = reader.query
 
-        def query(asked: Any, honest: Any = honest) -> Any:
+        def query(asked: Any, original: Any = original) -> Any:
             if isinstance(asked, kinds):
                 raise NotReady("this member cannot read its state: disk I/O error; try another member")
-            return honest(asked)
+            return original(asked)
 
         monkeypatch.setattr(reader, "query", query)
 
 
-def test_a_member_that_cannot_read_its_state_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It names no member less than there are, and calls none unknown; another one can be asked."""
+def test_unreadable_state_fails_membership_requests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The member must not return a partial list, or report a member as unknown."""
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -361,8 +349,9 @@ def test_a_member_that_cannot_read_its_state_says_so(tmp_path: Path, monkeypatch
     run(tmp_path, scenario, names=THREE)
 
 
-def test_whether_a_member_was_removed_is_not_guessed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The list of those that were removed cannot be read."""
+def test_remove_fails_if_the_removed_list_is_unreadable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
@@ -373,10 +362,10 @@ def test_whether_a_member_was_removed_is_not_guessed(tmp_path: Path, monkeypatch
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_member_that_hears_late_of_the_new_leader_removes_the_old_one(
+def test_removal_survives_learning_of_the_new_leader_late(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It asks the old one again, which leads no more and says so: no reason to give up."""
+    """The member repeats the transfer, and the former leader rejects it."""
 
     async def scenario(api: Api) -> None:
         await registered(api)
@@ -401,41 +390,38 @@ def test_a_member_that_hears_late_of_the_new_leader_removes_the_old_one(
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_busy_follower_is_asked_again_to_take_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """That it was too slow once is no reason to give a removal up."""
+def test_timed_out_leadership_transfer_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def scenario(api: Api) -> None:
         service, transfer = await registered(api), api.consensus.transfer
-        troubles = [Busy("id-n2 did not take over in time; the leader is unchanged")]
+        errors = [Busy("id-n2 did not take over in time; the leader is unchanged")]
 
         async def asked(target: str | None, deadline: float) -> str:
-            if troubles:
-                raise troubles.pop()
+            if errors:
+                raise errors.pop()
             return await transfer(target, deadline)
 
         monkeypatch.setattr(api.consensus, "transfer", asked)
         assert (await service.remove(Remove("n1"), ME, soon())).changed
-        assert not troubles
+        assert not errors
 
     run(tmp_path, scenario, names=THREE)
 
 
-def test_a_leader_that_cannot_hand_over_is_not_removed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Consensus says why by ids, the answer by names; out of reach, the deadline ends it."""
+def test_leader_is_not_removed_if_the_transfer_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The error uses member names instead of ids, and retries stop at the deadline."""
 
     async def scenario(api: Api) -> None:
         service = await registered(api)
-        troubles: list[RaftosError] = [Unreachable("nobody answers"), Busy("id-n2 did not take over in time")]
+        errors: list[RaftosError] = [Unreachable("nobody answers"), Busy("id-n2 did not take over in time")]
 
         async def asked(_target: str | None, _deadline: float) -> str:
-            raise troubles[-1]
+            raise errors[-1]
 
         monkeypatch.setattr(api.consensus, "transfer", asked)
         with pytest.raises(Conflict, match=r"^n2 did not take over"):
             await service.remove(Remove("n1"), ME, time.monotonic() + 0.2)
-        troubles.pop()
+        errors.pop()
         with pytest.raises(Unreachable):
             await service.remove(Remove("n1"), ME, time.monotonic() + 0.2)
         assert api.cluster.leader_id == "id-n1"

@@ -1,4 +1,4 @@
-"""The verdict on a state outlives the process, whatever the disk does meanwhile."""
+"""The corruption marker survives restarts and disk failures."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ import pytest
 from raftos.member.health.quarantine import FILE_NAME, Quarantine
 
 
-def test_a_state_is_trusted_until_it_is_not_and_then_for_good(tmp_path: Path) -> None:
-    """The first reason is kept, with what to do about it."""
+def test_first_corruption_reason_survives_a_restart(tmp_path: Path) -> None:
     trust = Quarantine(tmp_path)
     assert trust.lost is None
     trust.lose("it differs at entry 64")
@@ -22,14 +21,13 @@ def test_a_state_is_trusted_until_it_is_not_and_then_for_good(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"\xff\x00", b'{"reason": 5}'])
-def test_a_verdict_that_cannot_be_read_is_one_all_the_same(tmp_path: Path, content: bytes) -> None:
-    """That the file is there says enough."""
+def test_unreadable_marker_still_means_corrupt(tmp_path: Path, content: bytes) -> None:
     (tmp_path / FILE_NAME).write_bytes(content)
     assert "damaged" in (Quarantine(tmp_path).lost or "")
 
 
-def test_a_half_written_verdict_is_none(tmp_path: Path) -> None:
-    """The name appears after the sync: the process stopped before, and the next look finds it out anew."""
+def test_half_written_marker_is_ignored(tmp_path: Path) -> None:
+    """The process stopped before the rename; the next check detects the corruption again."""
     (tmp_path / "corrupt.json.new").write_bytes(b'{"rea')
     trust = Quarantine(tmp_path)
     assert trust.lost is None
@@ -37,8 +35,8 @@ def test_a_half_written_verdict_is_none(tmp_path: Path) -> None:
     assert "it differs" in (Quarantine(tmp_path).lost or "")
 
 
-def test_a_verdict_that_the_disk_does_not_take_is_written_later(tmp_path: Path) -> None:
-    """Until then it holds in this process."""
+def test_failed_marker_write_is_retried(tmp_path: Path) -> None:
+    """Until then, the verdict holds in memory."""
     folder = tmp_path / "data"
     trust = Quarantine(folder)
     trust.lose("it differs")
@@ -50,8 +48,7 @@ def test_a_verdict_that_the_disk_does_not_take_is_written_later(tmp_path: Path) 
     assert "it differs" in (Quarantine(folder).lost or "")
 
 
-def test_without_a_directory_nothing_is_kept() -> None:
-    """As in tests of what is above."""
+def test_marker_is_only_in_memory_without_a_directory() -> None:
     trust = Quarantine()
     trust.lose("it differs")
     trust.keep()

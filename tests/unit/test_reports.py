@@ -1,4 +1,4 @@
-"""Comparing states: who is wrong, who is suspect, and who is merely elsewhere in the log."""
+"""The comparison of state hashes: which members are wrong, suspect, or merely at another index."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ VOTERS = ("m1", "m2", "m3")
 Stamps = dict[int, bytes]
 
 
-def report(stamps: Stamps, *, lost: str | None = None, **said: object) -> Report:
-    """A member that noted these hashes; the last is where it stands."""
+def report(stamps: Stamps, *, lost: str | None = None, **fields: object) -> Report:
+    """Build a member's report with these hashes by index; the highest index is its applied index."""
     index = max(stamps)
     values: dict[str, object] = {
         "role": Role.FOLLOWER,
@@ -34,7 +34,7 @@ def report(stamps: Stamps, *, lost: str | None = None, **said: object) -> Report
         "level": LEVEL,
         "wall_ms": 5,
         "lagging": {},
-        **said,
+        **fields,
     }
     return msgspec.convert(values, Report)
 
@@ -57,32 +57,30 @@ def report(stamps: Stamps, *, lost: str | None = None, **said: object) -> Report
         ([{64: A}], {}, {}),
     ],
 )
-def test_states_are_compared_at_every_index_that_two_members_have(
+def test_states_are_compared_at_every_shared_index(
     noted: list[Stamps], wrong: dict[str, Verdict], suspects: dict[str, int]
 ) -> None:
-    """A majority of the voters is right; without one nobody is. The fourth member learns, and is judged."""
+    """The hash of a majority of the voters is correct. m4 is a learner, which is checked too."""
     reports = {f"m{number}": report(stamps) for number, stamps in enumerate(noted, 1)}
     judged = judge(reports, VOTERS)
     assert (judged.wrong, judged.suspects) == (wrong, suspects)
 
 
-def test_learners_make_no_majority() -> None:
-    """Two voters that differ stay suspect, whatever those say who have no vote."""
+def test_learners_do_not_count_towards_the_majority() -> None:
     reports = {"m1": report({64: A}), "m2": report({64: B}), "m4": report({64: A}), "m5": report({64: A})}
     judged = judge(reports, VOTERS)
     assert not judged.wrong
     assert set(judged.suspects) == {"m1", "m2", "m4", "m5"}
 
 
-def test_who_is_known_to_be_wrong_accuses_nobody() -> None:
-    """Its hashes count no more."""
+def test_member_known_to_be_corrupt_is_ignored() -> None:
     reports = {"m1": report({64: A}), "m2": report({64: A}), "m3": report({64: B}, lost="it differs")}
     judged = judge(reports, VOTERS)
     assert (judged.wrong, judged.suspects) == ({}, {})
 
 
-def test_a_full_report_is_small() -> None:
-    """It travels to every member several times a second."""
+def test_full_report_is_small() -> None:
+    """Reports are sent several times a second."""
     stamps = {64 * at: A for at in range(1, 66)}
     assert len(encode_report(report(stamps))) < 2_500
 
@@ -91,10 +89,9 @@ def test_a_full_report_is_small() -> None:
     ("hashes", "wrong"),
     [((A, A, B), set()), ((A, A, A, B), {"m4"}), ((A, B, B, B, C), {"m1", "m5"}), ((A, A, B, B), set())],
 )
-def test_a_majority_is_one_of_all_voters_not_of_those_heard(
+def test_majority_is_of_all_voters_not_of_those_responding(
     hashes: tuple[bytes, ...], wrong: set[str]
 ) -> None:
-    """Of five, two against one decide nothing."""
     reports = {f"m{number}": report({64: state_hash}) for number, state_hash in enumerate(hashes, 1)}
     judged = judge(reports, ("m1", "m2", "m3", "m4", "m5"))
     assert set(judged.wrong) == wrong

@@ -120,9 +120,9 @@ def subjects_of(batches: Sequence[EventBatch]) -> frozenset[str]:
     return frozenset(subjects)
 
 
-def render(batches: Sequence[EventBatch], wanted: Filter) -> bytes:
+def render(batches: Sequence[EventBatch], event_filter: Filter) -> bytes:
     """Render the events in these log entries that the filter accepts."""
-    return b"".join(_render_entry(entry, wanted) for entry in batches)
+    return b"".join(_render_entry(entry, event_filter) for entry in batches)
 
 
 def _render_entry(entry: EventBatch, event_filter: Filter) -> bytes:

@@ -208,9 +208,9 @@ def finding(request: RangeRequest) -> Json:
     }
 
 
-def putting(wanted: PutRequest) -> etcd.Put:
+def putting(request: PutRequest) -> etcd.Put:
     return etcd.Put(
-        wanted.key, wanted.value, wanted.lease, wanted.prev_kv, wanted.ignore_value, wanted.ignore_lease
+        request.key, request.value, request.lease, request.prev_kv, request.ignore_value, request.ignore_lease
     )
 
 

@@ -72,9 +72,9 @@ class AccessService:
             ENROLL.by(self.enroll),
         )
 
-    async def log_in(self, wanted: LogIn, who: Identity, deadline: float) -> LoggedIn:
+    async def log_in(self, request: LogIn, who: Identity, deadline: float) -> LoggedIn:
         """Verify a user's password, and return a new token. Raises Unauthorized, Unavailable."""
-        token = await self.token_for(wanted, LOGIN_TTL_MS, who.address, deadline)
+        token = await self.token_for(request, LOGIN_TTL_MS, who.address, deadline)
         return await self._login_response(token, deadline)
 
     async def token_for(
@@ -108,13 +108,13 @@ class AccessService:
         request_id = new_request_id(self._member.consensus.cluster_time_ms())
         return Code(self._member.credentials.code(who.token or keys.ADMINISTRATOR, request_id))
 
-    async def enter(self, wanted: Enter, who: Identity, deadline: float) -> LoggedIn:
+    async def enter(self, request: Enter, who: Identity, deadline: float) -> LoggedIn:
         """Exchange a login code for a token. Raises Unauthorized, Unavailable.
 
         The code contains the request id of the command that creates the token, so request deduplication makes
         it single-use across all members.
         """
-        found = self._member.credentials.read_code(wanted.code)
+        found = self._member.credentials.read_code(request.code)
         if found is None or created_ms(found[1]) < self._member.consensus.cluster_time_ms() - CODE_TTL_MS:
             raise Unauthorized(_STALE_CODE)
         login, request_id = found
@@ -129,7 +129,7 @@ class AccessService:
         if isinstance(outcome, RaftosError):
             raise outcome
         response = await self._login_response(token, deadline)
-        self._member.writes.done(msgspec.structs.replace(who, name=response.name), LOGIN.name, wanted, None)
+        self._member.writes.done(msgspec.structs.replace(who, name=response.name), LOGIN.name, request, None)
         return response
 
     async def jwt(self, request: GetJwt, who: Identity, _deadline: float) -> Jwt:

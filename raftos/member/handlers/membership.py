@@ -119,14 +119,14 @@ class MembershipService:
         await self._change(configuration.Promote(found.id), deadline)
         return _change_response(found, "voter", changed=True)
 
-    async def remove(self, wanted: Remove, _who: Identity, deadline: float) -> Changed:
+    async def remove(self, request: Remove, _who: Identity, deadline: float) -> Changed:
         """Remove a member permanently, transferring leadership first if it is the leader.
 
         Raises NotFound, Conflict, Moving (its files are not all replicated elsewhere yet), Unavailable.
         """
-        found = await self._find(wanted.target, deadline)
+        found = await self._find(request.target, deadline)
         if found.role != "none":
-            if not wanted.force:
+            if not request.force:
                 await self._check_fault_tolerance(found)
                 await empty(self._member, found.id, found.name, deadline)
             await self._transfer_leadership(found, deadline)

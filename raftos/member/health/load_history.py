@@ -72,9 +72,9 @@ class LoadHistory:
             raise InvalidInput("this version cannot decode the history request")
         return _encode(self._since(int(body)))
 
-    async def show(self, wanted: ShowHistory, _who: Identity, _deadline: float) -> History:
+    async def show(self, request: ShowHistory, _who: Identity, _deadline: float) -> History:
         """Return the history for the dashboard's charts, downsampled to about `MAX_SAMPLES` samples."""
-        rows = self._since(wanted.since_ms)
+        rows = self._since(request.since_ms)
         names = sorted({name for row in rows for name in row.nodes})
         step = -(-len(rows) * len(names) // MAX_SAMPLES) or 1
         rows = rows[::-step][::-1]

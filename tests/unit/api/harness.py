@@ -1,4 +1,4 @@
-"""A whole API under test: a real machine, real sockets, agreement in memory."""
+"""A test harness for the HTTP API: a real state machine and real sockets, with in-memory consensus."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.unit.enabling import enabled
 
 SECRET = bytes(range(32))
 TOKEN = str(administrator(SECRET))
-USUAL = {"authorization": f"Bearer {TOKEN}", "content-type": "application/json"}
+DEFAULT_HEADERS = {"authorization": f"Bearer {TOKEN}", "content-type": "application/json"}
 
 
 class Response:
@@ -47,7 +47,7 @@ class Response:
 
     @property
     def code(self) -> str:
-        """The code of an error in its one shape; fails for any other answer."""
+        """The error code. Fails unless the body has the standard error format."""
         error = self.json["error"]
         assert list(error) == ["code", "message", "retryable", "leader"]
         return str(error["code"])
@@ -58,7 +58,7 @@ class Response:
 
 
 class Peer:
-    """A client that writes bytes and reads whole responses."""
+    """A raw HTTP client that writes bytes and reads whole responses."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -68,7 +68,7 @@ class Peer:
         self.writer.write(data)
 
     async def response(self, *, to_head: bool = False) -> Response:
-        """The next answer; one to HEAD has the length of a body, and none."""
+        """Read the next response. With `to_head`, expect no body despite its Content-Length."""
         head = (await self.reader.readuntil(b"\r\n\r\n")).decode()
         first, *lines = head.strip().split("\r\n")
         headers = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
@@ -96,7 +96,7 @@ def members_config(directory: Path, names: list[str], name: str) -> Config:
 
 
 class Api:
-    """One member of a cluster in memory with its API on a real port: `async with Api(tmp_path) as api`."""
+    """An in-memory cluster whose first member serves the API: `async with Api(tmp_path) as api`."""
 
     def __init__(
         self,
@@ -106,12 +106,12 @@ class Api:
         young: bool = False,
         keeps_files: bool = False,
     ) -> None:
-        """`young`: the cluster has just begun, and has enabled no feature level."""
+        """With `young`, the cluster is newly bootstrapped and has enabled no feature level."""
         self.keeps_files = keeps_files
         names = names or ["n1"]
         age = (lambda machine: machine) if young else enabled
         self.sound = True
-        """Whether the invariants have to hold in the end; a test that damages a state says no."""
+        """Whether to check the state's invariants on exit. Tests that corrupt a state clear this."""
         self.cluster = MemoryCluster()
         self.machines = {name: age(Machine(directory / name)) for name in names}
         self.members: dict[str, Member] = {}
@@ -166,14 +166,14 @@ class Api:
             self.machines[name].close()
 
     async def hold_files(self) -> None:
-        """Have the member hold every group of files alone; it has to keep files."""
+        """Assign every placement group to the first member alone. Requires `keeps_files`."""
         placings = tuple(files.Placing(group, 0, ("id-n1",)) for group in range(files.GROUPS))
         for start in range(0, files.GROUPS, files.MAX_PLACED):
             await self.member.submit_own(files.Place(placings[start : start + files.MAX_PLACED]), 1e9)
 
     @property
     def connections(self) -> set[Connection]:
-        """Those that are open, as the server has them."""
+        """The server's open connections."""
         return self._server._connections
 
     async def connect(self) -> Peer:
@@ -182,9 +182,9 @@ class Api:
     async def request(
         self, method: str, target: str, body: bytes = b"", headers: dict[str, str | None] | None = None
     ) -> Response:
-        """One request; `headers` replace the usual ones, None leaves one out."""
-        wanted = {"host": f"127.0.0.1:{self.port}", **USUAL, **(headers or {})}
-        lines = "".join(f"{name}: {value}\r\n" for name, value in wanted.items() if value is not None)
+        """Send one request. `headers` override the defaults, and a None value omits a header."""
+        merged = {"host": f"127.0.0.1:{self.port}", **DEFAULT_HEADERS, **(headers or {})}
+        lines = "".join(f"{name}: {value}\r\n" for name, value in merged.items() if value is not None)
         head = f"{method} {target} HTTP/1.1\r\n{lines}Content-Length: {len(body)}\r\n\r\n"
         self._peer.send(head.encode() + body)
         response = await self._peer.response(to_head=method == "HEAD")
@@ -200,7 +200,7 @@ class Api:
         return await self.request("POST", target, json.dumps(value).encode(), headers)
 
     async def batch(self, items: list[Any], **extra: Any) -> list[Any]:
-        """A batch in msgpack; its results."""
+        """Send a msgpack batch, and return its results."""
         body = msgspec.msgpack.encode({"items": items, **extra})
         response = await self.request("POST", "/v1/batch", body, {"content-type": "application/msgpack"})
         assert response.status == 200, response.body
@@ -218,8 +218,8 @@ def run(
 ) -> None:
     """Run a scenario against a fresh API."""
 
-    async def whole() -> None:
+    async def main() -> None:
         async with Api(directory, names=names, young=young) as api:
             await scenario(api)
 
-    asyncio.run(whole())
+    asyncio.run(main())

@@ -1,4 +1,4 @@
-"""Alarms as operators meet them: in the status, in `/readyz`, as gauges, and on a member's own state."""
+"""Alarms as reported by the status, `/readyz` and the metrics, and the scan of a member's own state."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from tests.unit.api.harness import Api, run
 
 
 async def gauges(api: Api) -> dict[str, float]:
-    """The alarms of one member, as a scrape finds them."""
+    """Scrape `/metrics`, and return the alarm gauges by name."""
     lines = (await api.get("/metrics")).body.decode().splitlines()
     rows = [line.split() for line in lines if line.startswith("raftos_alarm{")]
     return {name.split('"')[1]: float(value) for name, value in rows}
 
 
-def test_every_known_alarm_is_a_gauge_raised_or_not(tmp_path: Path) -> None:
-    """A dashboard finds it before it is needed. The leader knows of others once it has heard of them."""
+def test_every_alarm_has_a_gauge_even_when_inactive(tmp_path: Path) -> None:
+    """The leader raises alarms about other members after polling them."""
 
     async def scenario(api: Api) -> None:
         assert await gauges(api) == dict.fromkeys(NAMES, 0.0)
@@ -31,8 +31,7 @@ def test_every_known_alarm_is_a_gauge_raised_or_not(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_member_that_is_not_trusted_says_so_everywhere(tmp_path: Path) -> None:
-    """In /readyz, in the status of any member, in its metrics; and no request is served."""
+def test_corrupt_member_reports_it_and_serves_no_requests(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.post("/v1/kv/put", {"key": "a", "value": "1"})
@@ -52,8 +51,7 @@ def test_a_member_that_is_not_trusted_says_so_everywhere(tmp_path: Path) -> None
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_scan_finds_damage_and_leaves_a_sound_state_alone(tmp_path: Path) -> None:
-    """A page of the file is overwritten, as a bad disk does; the member stops serving by itself."""
+def test_scan_detects_corrupt_pages_and_accepts_a_healthy_state(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         for number in range(200):
@@ -63,7 +61,7 @@ def test_a_scan_finds_damage_and_leaves_a_sound_state_alone(tmp_path: Path) -> N
         assert api.member.not_ready() is None
         api.machine.checkpoint()
         api.sound = False
-        _spoil(tmp_path / "n1" / storage.FILE_NAME)
+        _corrupt(tmp_path / "n1" / storage.FILE_NAME)
         await scanning.scan()
         assert "is damaged" in (api.member.lost or "")
         assert (await api.get("/readyz")).status == 503
@@ -71,8 +69,8 @@ def test_a_scan_finds_damage_and_leaves_a_sound_state_alone(tmp_path: Path) -> N
     run(tmp_path, scenario)
 
 
-def _spoil(file: Path) -> None:
-    """Write nonsense over every second page but the first ones, which say what is in the file."""
+def _corrupt(file: Path) -> None:
+    """Overwrite every second page with garbage, except the first pages, which hold the schema."""
     with file.open("r+b") as opened:
         size = file.stat().st_size
         for start in range(4096 * 8, size, 8192):

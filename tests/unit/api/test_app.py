@@ -1,4 +1,4 @@
-"""The API of one member, on a real port, over a real machine; agreement is in memory."""
+"""A member's HTTP API, on a real port and a real state machine, with in-memory consensus."""
 
 from __future__ import annotations
 
@@ -19,8 +19,7 @@ from raftos.state.domains.table import COMMANDS, OFFERED
 from tests.unit.api.harness import Api, run
 
 
-def test_a_put_can_be_read_back(tmp_path: Path) -> None:
-    """The first thing anybody tries; every answer carries cluster time."""
+def test_put_can_be_read_back_with_cluster_time(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         put = await api.post("/v1/kv/put", {"key": "a b/ü", "value": "one"})
@@ -38,8 +37,7 @@ def test_a_put_can_be_read_back(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_values_that_are_no_text_travel_as_base64(tmp_path: Path) -> None:
-    """The same field both ways."""
+def test_binary_values_are_sent_as_base64(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.post("/v1/kv/put", {"key": "a", "value_base64": "/w=="})
@@ -51,8 +49,8 @@ def test_values_that_are_no_text_travel_as_base64(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_repeated_request_is_answered_as_the_first_time(tmp_path: Path) -> None:
-    """The same id is applied once; with another body it is a conflict."""
+def test_repeated_request_id_returns_the_first_result(tmp_path: Path) -> None:
+    """The same id with a different body is a conflict."""
 
     async def scenario(api: Api) -> None:
         request_id = format_request_id(new_request_id(time.time_ns() // 1_000_000))
@@ -68,8 +66,8 @@ def test_a_repeated_request_is_answered_as_the_first_time(tmp_path: Path) -> Non
     run(tmp_path, scenario)
 
 
-def test_a_first_write_at_a_member_whose_clock_stood_still(tmp_path: Path) -> None:
-    """Nothing was written for ten minutes. The id was made here, so the caller hears nothing of it."""
+def test_write_succeeds_at_a_member_with_stale_cluster_time(tmp_path: Path) -> None:
+    """The member renews an expired id that it generated, but not one from the client."""
 
     async def scenario(api: Api) -> None:
         api.consensus.behind_ms = 11 * 60_000
@@ -115,8 +113,7 @@ BAD_REQUESTS: list[tuple[str, str, dict[str, Any] | bytes, int, str, str]] = [
 ]
 
 
-def test_bad_input_is_refused_by_name_and_changes_nothing(tmp_path: Path) -> None:
-    """Each has its status, its code and a sentence that names what is wrong."""
+def test_bad_input_is_rejected_by_name_and_changes_nothing(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.post("/v1/kv/put", {"key": "kept", "value": "as it is"})
@@ -131,8 +128,7 @@ def test_bad_input_is_refused_by_name_and_changes_nothing(tmp_path: Path) -> Non
     run(tmp_path, scenario)
 
 
-def test_a_wrong_method_says_which_are_allowed(tmp_path: Path) -> None:
-    """RFC 9110 asks for the Allow header."""
+def test_wrong_method_returns_the_allow_header(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         assert (await api.request("PUT", "/v1/kv/put")).headers["allow"] == "POST"
@@ -141,8 +137,8 @@ def test_a_wrong_method_says_which_are_allowed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content_type", [None, "text/plain", "application/x-www-form-urlencoded"])
-def test_a_body_needs_a_content_type_no_browser_form_sends(tmp_path: Path, content_type: str | None) -> None:
-    """Otherwise any web page could post without asking."""
+def test_form_content_types_are_rejected(tmp_path: Path, content_type: str | None) -> None:
+    """Otherwise any web page could post without a CORS preflight."""
 
     async def scenario(api: Api) -> None:
         for target in ("/v1/kv/put", "/v1/batch", "/v1/leader/transfer"):
@@ -152,15 +148,14 @@ def test_a_body_needs_a_content_type_no_browser_form_sends(tmp_path: Path, conte
     run(tmp_path, scenario)
 
 
-def test_strangers_get_nothing_but_health(tmp_path: Path) -> None:
-    """Without the secret every route is 401, and only health checks and the pages answer."""
+def test_only_open_routes_work_without_a_credential(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         assert (await api.get("/unknown", authorization=None)).status == 404
         for target in api.app.routes:
             response = await api.get(target, authorization=None)
             if target in OPEN_ROUTES:
-                # There is no TLS; and who logs in sends a POST.
+                # Without TLS there is no CA certificate, and the login routes need POST.
                 without = {"/authority.pem": 404, "/v1/login": 405, "/v1/login/enter": 405}
                 assert response.status == without.get(target, 200)
             else:
@@ -173,8 +168,7 @@ def test_strangers_get_nothing_but_health(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("timeout_ms", ["0", "-1", "60001", "soon", "1e3", "", "9" * 5_000])
-def test_a_timeout_outside_its_limits_is_invalid(tmp_path: Path, timeout_ms: str) -> None:
-    """1 ms to a minute."""
+def test_out_of_range_timeout_is_invalid(tmp_path: Path, timeout_ms: str) -> None:
 
     async def scenario(api: Api) -> None:
         response = await api.get("/v1/kv/get?key=a", **{"raftos-timeout-ms": timeout_ms})
@@ -183,8 +177,8 @@ def test_a_timeout_outside_its_limits_is_invalid(tmp_path: Path, timeout_ms: str
     run(tmp_path, scenario)
 
 
-def test_failures_to_agree_have_their_codes_and_stale_reads_go_on(tmp_path: Path) -> None:
-    """503 for what was never proposed, 504 for what may be applied, both retryable."""
+def test_consensus_failures_have_error_codes_and_stale_reads_work(tmp_path: Path) -> None:
+    """503 means never proposed, and 504 possibly applied; both are retryable."""
 
     async def scenario(api: Api) -> None:
         put = {"key": "a", "value": "1"}
@@ -210,8 +204,7 @@ def test_failures_to_agree_have_their_codes_and_stale_reads_go_on(tmp_path: Path
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_the_timeout_of_a_request_bounds_its_wait(tmp_path: Path) -> None:
-    """Agreement that takes too long is given up in time."""
+def test_request_timeout_bounds_the_wait_for_a_commit(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         api.cluster.delay_s = 60
@@ -223,8 +216,7 @@ def test_the_timeout_of_a_request_bounds_its_wait(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_readiness_tells_the_truth(tmp_path: Path) -> None:
-    """Ready only with a quorum and without trouble; alive all the time."""
+def test_readiness_requires_a_quorum_and_no_trouble(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         assert (await api.get("/readyz")).json == {"ready": True}
@@ -239,8 +231,8 @@ def test_readiness_tells_the_truth(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_member_without_a_vote_or_about_to_stop_is_not_ready(tmp_path: Path) -> None:
-    """Orchestrators replace the next member once this one is ready: it has to count by then."""
+def test_joining_or_stopping_member_is_not_ready(tmp_path: Path) -> None:
+    """Orchestrators replace the next member once this one is ready, so it must be a voter by then."""
 
     async def scenario(api: Api) -> None:
         whole = api.cluster.configuration
@@ -254,8 +246,7 @@ def test_a_member_without_a_vote_or_about_to_stop_is_not_ready(tmp_path: Path) -
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_probes_are_answered_under_any_host(tmp_path: Path) -> None:
-    """They come by the address of a machine that does not know it; all else stays behind the gate."""
+def test_probes_accept_any_host_header(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         for path in ("/livez", "/readyz"):
@@ -265,8 +256,7 @@ def test_probes_are_answered_under_any_host(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_status_lists_every_voter_reachable_or_not(tmp_path: Path) -> None:
-    """The shape that scripts rely on; what an unreachable member did not say is null."""
+def test_status_lists_unreachable_voters_with_null_values(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.member.register()
@@ -291,8 +281,7 @@ def test_status_lists_every_voter_reachable_or_not(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_leadership_is_shown_and_handed_over_by_name(tmp_path: Path) -> None:
-    """`leader show` and `leader transfer`."""
+def test_leader_is_shown_and_transferred_by_name(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         shown = (await api.get("/v1/leader")).json
@@ -303,8 +292,7 @@ def test_leadership_is_shown_and_handed_over_by_name(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_member_that_cannot_lead_is_named(tmp_path: Path) -> None:
-    """By the name that people know, though agreement knows it by its id."""
+def test_failed_transfer_reports_the_name_instead_of_the_id(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         api.cluster.cut("id-n3")
@@ -316,7 +304,7 @@ def test_a_member_that_cannot_lead_is_named(tmp_path: Path) -> None:
 
 
 def test_metrics_count_requests_by_route_and_status(tmp_path: Path) -> None:
-    """In Prometheus' text format; paths that a client made up do not become series."""
+    """Unknown paths do not create new series."""
 
     async def scenario(api: Api) -> None:
         await api.post("/v1/kv/put", {"key": "a", "value": "1"})
@@ -339,8 +327,8 @@ def test_metrics_count_requests_by_route_and_status(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_bug_is_a_fault_and_not_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The connection goes on, and nothing of the inside is shown."""
+def test_bug_in_a_write_returns_a_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The connection survives, and the exception's text is not exposed."""
 
     async def scenario(api: Api) -> None:
         def broken(*_: object) -> object:
@@ -355,8 +343,8 @@ def test_a_bug_is_a_fault_and_not_the_end(tmp_path: Path, monkeypatch: pytest.Mo
     run(tmp_path, scenario)
 
 
-def test_a_bug_in_a_query_is_a_fault_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Queries are answered together, in a task of their own; each caller hears of it."""
+def test_bug_in_a_query_returns_a_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Queries run in a shared batch task, whose failure must reach each caller."""
 
     async def scenario(api: Api) -> None:
         def broken(_query: object) -> object:
@@ -371,8 +359,8 @@ def test_a_bug_in_a_query_is_a_fault_too(tmp_path: Path, monkeypatch: pytest.Mon
     run(tmp_path, scenario)
 
 
-def test_what_members_alone_propose_is_no_route(tmp_path: Path) -> None:
-    """A caller could let the cluster forget a member that lives; `/v1/cluster/remove` looks first."""
+def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
+    """A client could otherwise delete a live member's record, bypassing `/v1/cluster/remove`."""
     internal = COMMANDS.keys() - OFFERED.keys()
     assert internal == {
         "members.announce", "members.register", "members.mark", "members.forget", "cluster.enable",
@@ -409,10 +397,10 @@ def test_what_members_alone_propose_is_no_route(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_strangers_fill_no_memory_with_long_requests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Above a limit for all together the oldest goes, and whoever was answered holds nothing."""
+def test_buffered_request_bodies_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Above the limit the oldest connections are aborted; answered requests hold no memory."""
     monkeypatch.setattr(server, "MAX_HELD_BYTES", 1_000_000)
-    monkeypatch.setattr(server, "LOOK_S", 0.05)
+    monkeypatch.setattr(server, "CHECK_INTERVAL_S", 0.05)
     size = 300_000
     head = "POST /v1/kv/put HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nContent-Length: {size}\r\n\r\n"
 

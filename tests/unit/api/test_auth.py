@@ -1,4 +1,4 @@
-"""The gate: a table of Host and Origin; and the identities behind credentials."""
+"""The Host and Origin checks, and the resolution of credentials to identities."""
 
 from __future__ import annotations
 
@@ -39,8 +39,7 @@ def request(**headers: str) -> Request:
         ({}, Denied),
     ],
 )
-def test_pages_of_others_go_no_further(headers: dict[str, str], refusal: type[RaftosError] | None) -> None:
-    """Neither one that rebound its name to this address, nor one that sends requests across."""
+def test_foreign_host_or_origin_is_denied(headers: dict[str, str], refusal: type[RaftosError] | None) -> None:
     with nullcontext() if refusal is None else pytest.raises(refusal):
         Gate("127.0.0.1", 4001).admit(request(**headers))
 
@@ -60,10 +59,9 @@ def test_pages_of_others_go_no_further(headers: dict[str, str], refusal: type[Ra
         ({}, Denied),
     ],
 )
-def test_a_host_without_a_port_means_port_80(
+def test_host_without_a_port_means_port_80(
     headers: dict[str, str], refusal: type[RaftosError] | None
 ) -> None:
-    """Clients leave that port out, of Host and Origin; another port, or another name, is denied as ever."""
     with nullcontext() if refusal is None else pytest.raises(refusal):
         Gate("127.0.0.1", 80).admit(request(**headers))
 
@@ -77,10 +75,9 @@ def test_a_host_without_a_port_means_port_80(
         ({"host": "balancer.example", "origin": "https://evil.example"}, Denied),
     ],
 )
-def test_with_tls_a_member_answers_to_any_name(
+def test_tls_accepts_any_host_but_no_foreign_origin(
     headers: dict[str, str], refusal: type[RaftosError] | None
 ) -> None:
-    """Load balancers and tunnels have their own; a page of another origin is denied all the same."""
     with nullcontext() if refusal is None else pytest.raises(refusal):
         Gate("10.1.2.3", 4001, tls=True).admit(request(**headers))
 
@@ -98,13 +95,12 @@ def test_with_tls_a_member_answers_to_any_name(
         f"Bearer {SECRET.hex()}",
     ],
 )
-def test_a_wrong_credential_is_nobodys(authorization: str) -> None:
-    """The secret itself is none either: it never has to cross a wire."""
+def test_invalid_credential_has_no_identity(authorization: str) -> None:
+    """The cluster secret itself is not a credential either, so it never has to be sent."""
     assert Credentials([SECRET]).identify(token_of(request(authorization=authorization))) is None
 
 
-def test_while_the_secret_changes_the_administrator_has_two_credentials() -> None:
-    """Both are believed, whichever secret is in use."""
+def test_both_admin_tokens_work_during_secret_rotation() -> None:
     for secret in (SECRET, OTHER):
         token = token_of(request(authorization=f"Bearer {administrator(secret)}"))
         assert Credentials([SECRET, OTHER]).identify(token) is HOLDER

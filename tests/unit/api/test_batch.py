@@ -20,8 +20,8 @@ def get(key: str, **extra: Any) -> dict[str, Any]:
     return {"query": {"type": "kv.get", "key": key}, **extra}
 
 
-def test_a_batch_answers_each_item_in_its_place(tmp_path: Path) -> None:
-    """Commands first, then the queries of the same batch, which see them."""
+def test_batch_returns_results_in_item_order(tmp_path: Path) -> None:
+    """Commands run first, so the queries of the same batch see them."""
 
     async def scenario(api: Api) -> None:
         results = await api.batch([get("a"), put("a", b"\xff"), get("a", consistency="stale"), put("b")])
@@ -36,8 +36,7 @@ def test_a_batch_answers_each_item_in_its_place(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_the_writes_of_a_batch_are_one_proposal_and_its_reads_one_barrier(tmp_path: Path) -> None:
-    """That is what makes batches fast."""
+def test_batch_uses_one_proposal_and_one_read_barrier(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.batch([item for number in range(50) for item in (put(f"k{number}"), get(f"k{number}"))])
@@ -46,8 +45,7 @@ def test_the_writes_of_a_batch_are_one_proposal_and_its_reads_one_barrier(tmp_pa
     run(tmp_path, scenario)
 
 
-def test_json_and_msgpack_mean_the_same(tmp_path: Path) -> None:
-    """The answer comes in the format of the question."""
+def test_json_batch_gets_a_json_response(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         request_id = format_request_id(new_request_id(time.time_ns() // 1_000_000))
@@ -64,8 +62,8 @@ def test_json_and_msgpack_mean_the_same(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_batch_at_a_member_whose_clock_stood_still(tmp_path: Path) -> None:
-    """Ids that were made here are made anew; one that the caller made is refused as it is."""
+def test_batch_renews_generated_ids_after_stale_cluster_time(tmp_path: Path) -> None:
+    """An expired id from the client is rejected instead."""
 
     async def scenario(api: Api) -> None:
         api.consensus.behind_ms = 11 * 60_000
@@ -78,8 +76,7 @@ def test_a_batch_at_a_member_whose_clock_stood_still(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_wrong_item_gets_its_error_and_the_others_go_on(tmp_path: Path) -> None:
-    """A batch is the work of callers who do not know of each other."""
+def test_invalid_item_does_not_affect_the_others(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         for wrong in (
@@ -104,8 +101,7 @@ def test_a_wrong_item_gets_its_error_and_the_others_go_on(tmp_path: Path) -> Non
     run(tmp_path, scenario)
 
 
-def test_refusals_of_the_domain_stay_in_their_place(tmp_path: Path) -> None:
-    """A conflict of one is not the trouble of another."""
+def test_rejected_command_does_not_affect_the_others(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         taken = {"command": {"type": "kv.put", "key": "a", "value": b"", "expect_version": 9}}
@@ -116,8 +112,7 @@ def test_refusals_of_the_domain_stay_in_their_place(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_without_a_quorum_only_the_stale_reads_answer(tmp_path: Path) -> None:
-    """Each item that needed agreement carries the error."""
+def test_only_stale_reads_succeed_without_a_quorum(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.batch([put("a")])
@@ -132,8 +127,7 @@ def test_without_a_quorum_only_the_stale_reads_answer(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_what_is_no_batch_is_refused_as_a_whole(tmp_path: Path) -> None:
-    """Not msgpack, or msgpack of another shape."""
+def test_malformed_batch_is_rejected_as_a_whole(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         for body in (b"", b"\xc1", msgspec.msgpack.encode([1]), msgspec.msgpack.encode({"items": [1]})):

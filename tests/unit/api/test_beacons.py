@@ -1,4 +1,4 @@
-"""The routes of beacons: what is announced over HTTP is listed over HTTP."""
+"""The HTTP routes for announcing and listing beacons."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from tests.unit.api.harness import Api, run
 ADA = {"topic": "chat/general", "name": "ada", "state": "typing", "ttl_ms": 5_000}
 
 
-def test_what_was_announced_is_listed(tmp_path: Path) -> None:
-    """By name, with the name of the member and how old it is; other topics are left out."""
+def test_announced_beacons_are_listed_by_topic(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         announced = await api.post("/v1/beacons", ADA)
@@ -30,8 +29,8 @@ def test_what_was_announced_is_listed(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_nobody_speaks_for_members(tmp_path: Path) -> None:
-    """By these topics clients of etcd's API learn where members are, and bring them their tokens."""
+def test_clients_cannot_announce_on_member_topics(tmp_path: Path) -> None:
+    """Clients of the etcd API discover members through these topics, and send their tokens there."""
 
     async def scenario(api: Api) -> None:
         forged = {**ADA, "topic": TOPIC, "state": "http://evil.example"}
@@ -42,7 +41,6 @@ def test_nobody_speaks_for_members(tmp_path: Path) -> None:
 
 
 def test_beacons_need_no_leader(tmp_path: Path) -> None:
-    """A member that is cut off keeps what its own clients say, and shows it."""
 
     async def scenario(api: Api) -> None:
         api.cluster.cut("id-n1")
@@ -52,8 +50,7 @@ def test_beacons_need_no_leader(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_the_members_of_a_cluster_tell_each_other(tmp_path: Path) -> None:
-    """Over the same way as their reports."""
+def test_beacons_replicate_to_all_members(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.post("/v1/beacons", ADA)
@@ -82,10 +79,9 @@ WRONG: list[tuple[dict[str, Any], int, str]] = [
 
 
 @pytest.mark.parametrize(("change", "status", "word"), WRONG)
-def test_an_announcement_that_is_wrong(
+def test_invalid_announcement_is_rejected(
     tmp_path: Path, change: dict[str, Any], status: int, word: str
 ) -> None:
-    """400 or 413, with the name of what is wrong."""
 
     async def scenario(api: Api) -> None:
         refused = await api.post("/v1/beacons", {**ADA, **change})
@@ -105,8 +101,7 @@ def test_an_announcement_that_is_wrong(
         (f"/v1/beacons?topic={'t' * 257}", 413),
     ],
 )
-def test_a_listing_that_is_wrong(tmp_path: Path, target: str, status: int) -> None:
-    """A topic is required, and has the same limits as where it is announced."""
+def test_listing_requires_a_valid_topic(tmp_path: Path, target: str, status: int) -> None:
 
     async def scenario(api: Api) -> None:
         assert (await api.get(target)).status == status
@@ -114,8 +109,7 @@ def test_a_listing_that_is_wrong(tmp_path: Path, target: str, status: int) -> No
     run(tmp_path, scenario)
 
 
-def test_too_many_names_are_refused(tmp_path: Path) -> None:
-    """429: the request is right, but there is no room."""
+def test_too_many_names_in_a_topic_are_rejected(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         for number in range(1_000):

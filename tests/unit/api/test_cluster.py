@@ -17,8 +17,8 @@ NAMES = ["n1", "n2", "n3"]
 N4 = {"id": "id-n4", "name": "n4", "peer_address": "127.0.0.1:4104", "endpoint": "http://127.0.0.1:4004"}
 
 
-def test_a_member_joins_is_promoted_and_removed(tmp_path: Path) -> None:
-    """Each answer says what is so now; asked again it changes nothing."""
+def test_member_joins_is_promoted_and_is_removed(tmp_path: Path) -> None:
+    """Repeating the removal changes nothing."""
 
     async def scenario(api: Api) -> None:
         joined = await api.post("/v1/cluster/join", {**N4, "role": "learner"})
@@ -48,10 +48,9 @@ def test_a_member_joins_is_promoted_and_removed(tmp_path: Path) -> None:
         ("remove", {"target": "nobody"}, 404, "not_found"),
     ],
 )
-def test_what_cannot_be_done_is_refused(
+def test_invalid_membership_request_is_rejected(
     tmp_path: Path, path: str, body: dict[str, object], status: int, code: str
 ) -> None:
-    """With the one error shape."""
 
     async def scenario(api: Api) -> None:
         answer = await api.post(f"/v1/cluster/{path}", body)
@@ -60,8 +59,7 @@ def test_what_cannot_be_done_is_refused(
     run(tmp_path, scenario, names=NAMES)
 
 
-def test_a_change_under_way_is_waited_for_until_the_deadline(tmp_path: Path) -> None:
-    """Then it is a conflict of its own kind."""
+def test_change_returns_busy_if_another_outlasts_its_deadline(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         api.cluster.changing = True
@@ -73,13 +71,14 @@ def test_a_change_under_way_is_waited_for_until_the_deadline(tmp_path: Path) -> 
 
 async def fill(api: Api, megabytes: int) -> None:
     for number in range(megabytes):
-        value = random.Random(number).randbytes(500_000).hex()  # A snapshot is compressed.
+        # Random data, because snapshots are compressed.
+        value = random.Random(number).randbytes(500_000).hex()
         stored = await api.post("/v1/kv/put", {"key": f"k{number}", "value": value})
         assert stored.status == 200
 
 
-def test_a_snapshot_is_one_body_of_known_length(tmp_path: Path) -> None:
-    """Behind a barrier unless it may be stale; nothing is held once it was read."""
+def test_snapshot_has_a_known_length_and_is_released(tmp_path: Path) -> None:
+    """Only a linearizable snapshot needs a read barrier."""
 
     async def scenario(api: Api) -> None:
         await fill(api, 3)
@@ -96,8 +95,8 @@ def test_a_snapshot_is_one_body_of_known_length(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_without_a_majority_there_is_a_stale_snapshot_only(tmp_path: Path) -> None:
-    """A full disk has none at all."""
+def test_only_a_stale_snapshot_works_without_a_quorum(tmp_path: Path) -> None:
+    """With a full disk, no snapshot is available."""
 
     async def scenario(api: Api) -> None:
         api.cluster.cut("id-n1")
@@ -109,11 +108,10 @@ def test_without_a_majority_there_is_a_stale_snapshot_only(tmp_path: Path) -> No
     run(tmp_path, scenario, names=NAMES)
 
 
-def test_readers_of_snapshots_are_counted_and_let_go(tmp_path: Path) -> None:
-    """One too many is refused; a reader that leaves in the middle makes room and holds nothing."""
+def test_snapshot_downloads_are_limited_and_freed_on_disconnect(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
-        await fill(api, 10)  # More than the sockets hold, so that nobody has all of it yet.
+        await fill(api, 10)  # More than the socket buffers hold, so that no download completes.
         head = (
             f"GET /v1/snapshot HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\n"
             f"Authorization: Bearer {TOKEN}\r\n\r\n"
@@ -136,15 +134,14 @@ def test_readers_of_snapshots_are_counted_and_let_go(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_snapshot_that_breaks_off_is_never_taken_for_whole(tmp_path: Path) -> None:
-    """The connection ends before the length that was said."""
+def test_truncated_snapshot_ends_before_its_content_length(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await fill(api, 1)
-        honest = api.consensus.snapshot
+        original = api.consensus.snapshot
 
         async def shrinking(deadline: float) -> object:
-            snapshot = await honest(deadline)
+            snapshot = await original(deadline)
             snapshot.size_bytes += 1
             return snapshot
 
@@ -159,21 +156,19 @@ def test_a_snapshot_that_breaks_off_is_never_taken_for_whole(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("trouble", "logged"),
     [
-        (SnapshotFailed("an error of the disk"), "a snapshot was not sent to its end"),
-        (RuntimeError("a bug"), "a connection ended in a bug"),
+        (SnapshotFailed("an error of the disk"), "snapshot download aborted: cannot read the snapshot"),
+        (RuntimeError("a bug"), "internal error while serving a connection"),
     ],
 )
-def test_a_snapshot_that_cannot_be_read_ends_the_connection(
-    tmp_path: Path, trouble: Exception, logged: str
-) -> None:
-    """In the middle, after the head; nobody waits for the rest, the file is let go, and the log says why."""
+def test_snapshot_read_error_aborts_the_connection(tmp_path: Path, trouble: Exception, logged: str) -> None:
+    """The snapshot is released, and the error is logged."""
 
     async def scenario(api: Api) -> None:
         await fill(api, 1)
-        honest = api.consensus.snapshot
+        original = api.consensus.snapshot
 
         async def failing(deadline: float) -> object:
-            snapshot = await honest(deadline)
+            snapshot = await original(deadline)
             read = snapshot.read
 
             def read_once(offset: int, size: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Text in, typed values out, and back: bytes survive JSON under one rule."""
+"""Conversion between JSON and typed values, including the encoding of bytes."""
 
 from __future__ import annotations
 
@@ -39,29 +39,25 @@ PLAIN: st.SearchStrategy[Any] = st.recursive(
 
 
 @given(key=st.text(), value=st.binary(), old=st.none() | st.binary())
-def test_bytes_come_back_as_they_were_sent(key: str, value: bytes, old: bytes | None) -> None:
-    """UTF-8 or not, a value that was answered can be sent again and means the same."""
+def test_bytes_round_trip_through_json(key: str, value: bytes, old: bytes | None) -> None:
     put = Put(key, value, old)
     text = msgspec.json.encode(codec.readable(codec.plain(put)))
     assert codec.typed(codec.decode_object(text), Put) == put
 
 
 @given(PLAIN)
-def test_every_plain_value_becomes_json(value: Any) -> None:
-    """Whatever a domain answers, there is a JSON text for it."""
+def test_every_plain_value_can_be_encoded_as_json(value: Any) -> None:
     msgspec.json.encode(codec.readable(value))
 
 
-def test_text_stays_readable_and_the_rest_is_named() -> None:
-    """UTF-8 stays under its name, other bytes move to `_base64`."""
+def test_utf8_stays_text_and_other_bytes_become_base64() -> None:
     assert codec.readable({"value": b"hi", "items": [{"value": b"\xff"}]}) == {
         "value": "hi",
         "items": [{"value_base64": "/w=="}],
     }
 
 
-def test_bytes_inside_lists_and_unions_are_found() -> None:
-    """A transaction's writes carry values too."""
+def test_bytes_inside_lists_and_unions_are_decoded() -> None:
     many = codec.typed(
         {"writes": [{"op": "put", "key": "a", "value_base64": "/w=="}, {"op": "drop", "key": "b"}],
          "first": {"op": "put", "key": "c", "value": "ü"}},
@@ -85,22 +81,19 @@ def test_bytes_inside_lists_and_unions_are_found() -> None:
         ({"key": "k", "value": {"value": "v"}}, "`value`"),
     ],
 )
-def test_a_wrong_field_is_named(value: dict[str, Any], named: str) -> None:
-    """Missing, unknown, of a wrong type or not base64: the sentence says which."""
+def test_error_names_the_invalid_field(value: dict[str, Any], named: str) -> None:
     with pytest.raises(InvalidInput) as caught:
         codec.typed(value, Put)
     assert named in caught.value.message
 
 
 @pytest.mark.parametrize("body", [b"", b"{", b"[]", b"1", b'"text"', b"\xff\xfe", b'{"a": "\xff"}', b"null"])
-def test_a_body_that_is_no_object_is_invalid(body: bytes) -> None:
-    """Not JSON, or JSON of another shape."""
+def test_body_must_be_a_json_object(body: bytes) -> None:
     with pytest.raises(InvalidInput):
         codec.decode_object(body)
 
 
-def test_numbers_and_flags_are_read_from_parameters() -> None:
-    """A URL has only text; the query's type says what it stands for."""
+def test_numbers_and_booleans_are_parsed_from_parameters() -> None:
 
     class Listing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         prefix: str = ""
@@ -115,14 +108,13 @@ def test_numbers_and_flags_are_read_from_parameters() -> None:
 
 
 @pytest.mark.parametrize("query", ["a=1&a=2", "a=%ff", "&".join(f"a{n}=1" for n in range(40))])
-def test_parameters_that_cannot_be_meant_are_invalid(query: str) -> None:
-    """Given twice, not UTF-8, or far too many."""
+def test_duplicate_non_utf8_or_excess_parameters_are_invalid(query: str) -> None:
     with pytest.raises(InvalidInput):
         codec.parameters(query)
 
 
 @pytest.mark.parametrize("text", ["", "x", 7, None, "a3bb189e-8bf9-4c3b-9a5d-1d2f3c4b5a69", ["a"]])
-def test_a_request_id_is_a_version_7_uuid(text: Any) -> None:
-    """Any other UUID carries no creation time."""
+def test_request_id_must_be_a_version_7_uuid(text: Any) -> None:
+    """Other UUID versions carry no creation time."""
     with pytest.raises(InvalidInput, match="request_id"):
         codec.request_id(text)

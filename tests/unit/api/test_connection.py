@@ -1,4 +1,4 @@
-"""One HTTP connection, on real sockets and with raw bytes: what a client library would never send."""
+"""The HTTP connection, tested with raw bytes on real sockets, including input that no library would send."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ from tests.unit.api.harness import Peer
 Scenario = Callable[[Peer], Awaitable[None]]
 
 
-def converse(scenario: Scenario, *, delay_s: float = 0.0) -> None:
-    """Run a scenario against a server that answers with what it was asked."""
+def serve_echo(scenario: Scenario, *, delay_s: float = 0.0) -> None:
+    """Run a scenario against a server that echoes each request."""
 
     async def echo(request: Request) -> Response:
         await asyncio.sleep(delay_s)
@@ -39,7 +39,7 @@ def converse(scenario: Scenario, *, delay_s: float = 0.0) -> None:
 
 
 def serve(scenario: Scenario, answer: Callable[[Request], Awaitable[Response]]) -> None:
-    """Run a scenario against a server with these answers."""
+    """Run a scenario against a server that handles requests with `answer`."""
 
     async def run() -> None:
         connections: set[Connection] = set()
@@ -54,19 +54,17 @@ def serve(scenario: Scenario, answer: Callable[[Request], Awaitable[Response]]) 
     asyncio.run(run())
 
 
-def test_a_connection_serves_one_request_after_another() -> None:
-    """Keep-alive is the rule in HTTP/1.1."""
+def test_connection_is_kept_alive_between_requests() -> None:
 
     async def scenario(peer: Peer) -> None:
         for number in range(3):
             peer.send(b"GET /a?n=%d HTTP/1.1\r\nHost: x\r\n\r\n" % number)
             assert (await peer.response()).body == b"GET /a?n=%d " % number
 
-    converse(scenario)
+    serve_echo(scenario)
 
 
 def test_pipelined_requests_are_answered_in_order() -> None:
-    """Forty requests in one packet come back in their order, though each takes a while."""
 
     async def scenario(peer: Peer) -> None:
         peer.send(b"".join(b"GET /%d HTTP/1.1\r\nHost: x\r\n\r\n" % number for number in range(40)))
@@ -74,11 +72,10 @@ def test_pipelined_requests_are_answered_in_order() -> None:
             b"GET /%d? " % number for number in range(40)
         ]
 
-    converse(scenario, delay_s=0.001)
+    serve_echo(scenario, delay_s=0.001)
 
 
-def test_a_body_may_come_in_pieces_or_in_chunks() -> None:
-    """Neither packet borders nor chunked encoding change what a handler sees."""
+def test_body_may_be_fragmented_or_chunked() -> None:
 
     async def scenario(peer: Peer) -> None:
         for byte in b"POST /p HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello":
@@ -91,15 +88,14 @@ def test_a_body_may_come_in_pieces_or_in_chunks() -> None:
         )
         assert (await peer.response()).body == b"POST /p? hello"
 
-    converse(scenario)
+    serve_echo(scenario)
 
 
 @pytest.mark.parametrize(
     "request_head",
     [b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"GET / HTTP/1.0\r\nHost: x\r\n\r\n"],
 )
-def test_a_client_that_wants_to_close_is_told_and_closed(request_head: bytes) -> None:
-    """`Connection: close`, and HTTP/1.0."""
+def test_connection_close_and_http_1_0_close_the_connection(request_head: bytes) -> None:
 
     async def scenario(peer: Peer) -> None:
         peer.send(request_head)
@@ -107,7 +103,7 @@ def test_a_client_that_wants_to_close_is_told_and_closed(request_head: bytes) ->
         assert (response.status, response.headers["connection"]) == (200, "close")
         assert await peer.closed()
 
-    converse(scenario)
+    serve_echo(scenario)
 
 
 @pytest.mark.parametrize(
@@ -130,8 +126,7 @@ def test_a_client_that_wants_to_close_is_told_and_closed(request_head: bytes) ->
         ),
     ],
 )
-def test_what_is_no_request_is_refused_in_the_usual_shape(sent: bytes, status: int, code: str) -> None:
-    """Malformed or too large: one answer, then the connection ends."""
+def test_malformed_or_oversized_request_gets_a_json_error(sent: bytes, status: int, code: str) -> None:
 
     async def scenario(peer: Peer) -> None:
         peer.send(sent)
@@ -139,11 +134,10 @@ def test_what_is_no_request_is_refused_in_the_usual_shape(sent: bytes, status: i
         assert (response.status, response.headers["connection"], response.code) == (status, "close", code)
         peer.writer.close()
 
-    converse(scenario)
+    serve_echo(scenario)
 
 
-def test_an_oversize_chunked_body_is_refused_while_it_is_sent() -> None:
-    """The client hears 413 although it has not finished, instead of a reset."""
+def test_oversized_chunked_body_gets_413_during_the_upload() -> None:
 
     async def scenario(peer: Peer) -> None:
         peer.send(b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -153,11 +147,10 @@ def test_an_oversize_chunked_body_is_refused_while_it_is_sent() -> None:
             await peer.writer.drain()
         assert (await peer.response()).status == 413
 
-    converse(scenario)
+    serve_echo(scenario)
 
 
-def test_a_client_that_asks_first_is_told_to_continue() -> None:
-    """`Expect: 100-continue`, as curl sends it with larger bodies."""
+def test_expect_header_gets_100_continue() -> None:
 
     async def scenario(peer: Peer) -> None:
         peer.send(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n")
@@ -165,11 +158,10 @@ def test_a_client_that_asks_first_is_told_to_continue() -> None:
         peer.send(b"ok")
         assert (await peer.response()).body == b"POST /? ok"
 
-    converse(scenario)
+    serve_echo(scenario)
 
 
-def test_a_head_request_gets_no_body() -> None:
-    """The next response on the connection would be misread otherwise."""
+def test_head_response_has_no_body() -> None:
 
     async def scenario(peer: Peer) -> None:
         peer.send(b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\nGET /next HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -177,22 +169,20 @@ def test_a_head_request_gets_no_body() -> None:
         assert b"Content-Length: 8\r\n" in head
         assert (await peer.response()).body == b"GET /next? "
 
-    converse(scenario)
+    serve_echo(scenario)
 
 
-def test_an_upgrade_is_declined_by_answering_the_request() -> None:
-    """We speak HTTP/1.1 only; the connection ends, because what follows is not ours."""
+def test_upgrade_request_is_served_and_the_connection_closed() -> None:
 
     async def scenario(peer: Peer) -> None:
         peer.send(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
         assert (await peer.response()).status == 200
         assert await peer.closed()
 
-    converse(scenario)
+    serve_echo(scenario)
 
 
-def test_finish_lets_the_request_at_hand_end() -> None:
-    """A stopping daemon answers what it has begun."""
+def test_finish_completes_the_current_request() -> None:
 
     async def scenario(peer: Peer) -> None:
         peer.send(b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -220,8 +210,8 @@ def test_finish_lets_the_request_at_hand_end() -> None:
     asyncio.run(run())
 
 
-def test_finish_lets_a_request_that_took_the_shortcut_end() -> None:
-    """The connection is idle for the parser, and yet somebody waits for an answer."""
+def test_finish_completes_a_fast_path_request() -> None:
+    """The connection looks idle to the parser while the request is in flight."""
 
     class Slow:
         def take(self, connection: Connection, _head: bytes, body: bytes) -> bool:
@@ -252,7 +242,7 @@ def test_finish_lets_a_request_that_took_the_shortcut_end() -> None:
 
 
 def stream(scenario: Scenario, run: Callable[[Outlet], Awaitable[None]]) -> None:
-    """Run a scenario against a server that answers everything with one stream."""
+    """Run a scenario against a server that streams every response with `run`."""
 
     async def answer(_request: Request) -> Response:
         return StreamAnswer(200, b"", "text/plain", run=run)
@@ -260,8 +250,8 @@ def stream(scenario: Scenario, run: Callable[[Outlet], Awaitable[None]]) -> None
     serve(scenario, answer)
 
 
-def test_a_stream_is_sent_piece_by_piece_and_ends_the_connection() -> None:
-    """In chunks, because nobody knows how long it gets; what the client still sends is not looked at."""
+def test_stream_of_unknown_length_is_chunked_and_closes() -> None:
+    """Pipelined requests after it are ignored."""
 
     async def run(outlet: Outlet) -> None:
         for piece in (b"one ", b"two"):
@@ -278,8 +268,7 @@ def test_a_stream_is_sent_piece_by_piece_and_ends_the_connection() -> None:
     stream(scenario, run)
 
 
-def test_a_stream_whose_reader_leaves_is_cancelled() -> None:
-    """So that nothing is kept for somebody who is gone."""
+def test_stream_is_cancelled_when_the_client_disconnects() -> None:
     left = asyncio.Event()
 
     async def run(_outlet: Outlet) -> None:
@@ -297,8 +286,7 @@ def test_a_stream_whose_reader_leaves_is_cancelled() -> None:
     stream(scenario, run)
 
 
-def test_a_reader_that_takes_nothing_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Waiting for it ends, and what was buffered is thrown away."""
+def test_stalled_stream_reader_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "STALLED_S", 0.05)
     dropped = asyncio.Event()
 
@@ -319,8 +307,7 @@ def test_a_reader_that_takes_nothing_is_dropped(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("trouble", [ValueError("a bug"), asyncio.CancelledError()])
-def test_a_stream_that_breaks_off_is_never_taken_for_whole(trouble: BaseException) -> None:
-    """The connection ends, without the chunk that says that it was all."""
+def test_failed_stream_has_no_final_chunk(trouble: BaseException) -> None:
 
     async def run(outlet: Outlet) -> None:
         outlet.write(chunk(b"one"))
@@ -336,8 +323,7 @@ def test_a_stream_that_breaks_off_is_never_taken_for_whole(trouble: BaseExceptio
     stream(scenario, run)
 
 
-def test_an_answer_that_is_given_up_ends_the_connection() -> None:
-    """Its own task was cancelled, not the connection: nobody waits for ever."""
+def test_cancelled_handler_closes_the_connection() -> None:
 
     async def given_up(_request: Request) -> Response:
         raise asyncio.CancelledError
@@ -350,8 +336,8 @@ def test_an_answer_that_is_given_up_ends_the_connection() -> None:
     serve(scenario, given_up)
 
 
-def test_who_drips_or_says_nothing_is_sent_away() -> None:
-    """A head has 10 s, a body 30 and a silence 75, however many bytes arrive; what is served has time."""
+def test_slow_and_idle_clients_time_out() -> None:
+    """Trickling bytes does not extend a timeout, and a request being served has none."""
 
     async def scenario() -> None:
         async def slow(_request: Request) -> Response:

@@ -1,4 +1,4 @@
-"""The bytes of files over HTTP, as any client sends and reads them; one member, real sockets, a real disk."""
+"""File uploads and downloads over HTTP, with one member, real sockets and a real disk."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ SHORT = b"<script>alert(1)</script>"
 
 
 def run(directory: Path, scenario: Callable[[Api], Awaitable[None]]) -> None:
-    """Run a scenario against a member that holds every group alone."""
+    """Run a scenario against a member that is the only replica of every placement group."""
 
-    async def whole() -> None:
+    async def main() -> None:
         async with Api(directory, keeps_files=True) as api:
             await api.hold_files()
             await scenario(api)
 
-    asyncio.run(whole())
+    asyncio.run(main())
 
 
-def test_a_file_comes_back_whole_and_in_parts(tmp_path: Path) -> None:
-    """Of any length, by every range that HTTP knows; and a page among the files can do nothing."""
+def test_file_can_be_downloaded_whole_and_by_range(tmp_path: Path) -> None:
+    """HTML files are served sandboxed."""
 
     async def scenario(api: Api) -> None:
         for content in (b"", SHORT, LONG):
@@ -64,9 +64,9 @@ def test_a_file_comes_back_whole_and_in_parts(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_long_stream_goes_through_several_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where one ends between chunks that would be claimed together."""
-    monkeypatch.setattr(files, "MAX_CHUNKS", 6)  # Of the receiver alone: 400 would be 1.6 GB.
+def test_large_upload_spans_several_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A segment may end between chunks that would be claimed together."""
+    monkeypatch.setattr(files, "MAX_CHUNKS", 6)  # Only for the receiver: the real 400 would need 1.6 GB.
     content = LONG[: 2 * CHUNK_BYTES] * 4 + SHORT
 
     async def scenario(api: Api) -> None:
@@ -80,8 +80,8 @@ def test_a_long_stream_goes_through_several_segments(tmp_path: Path, monkeypatch
     run(tmp_path, scenario)
 
 
-def test_a_chunk_is_stored_while_the_next_one_is_long_in_coming(tmp_path: Path) -> None:
-    """A slow client keeps no more memory than it has to."""
+def test_chunk_is_stored_without_waiting_for_the_next(tmp_path: Path) -> None:
+    """A slow client then holds no more memory than necessary."""
 
     async def scenario(api: Api) -> None:
         fills = 0
@@ -106,8 +106,8 @@ def test_a_chunk_is_stored_while_the_next_one_is_long_in_coming(tmp_path: Path) 
     run(tmp_path, scenario)
 
 
-def test_short_files_are_made_whatever_comes_with_another_one(tmp_path: Path) -> None:
-    """They are committed together, and headers that cannot be kept would refuse all of them."""
+def test_invalid_headers_do_not_fail_other_small_uploads(tmp_path: Path) -> None:
+    """Small files are committed in batches, which one invalid file must not reject."""
 
     async def scenario(api: Api) -> None:
         def write(name: str, value: str) -> Awaitable[object]:
@@ -115,7 +115,7 @@ def test_short_files_are_made_whatever_comes_with_another_one(tmp_path: Path) ->
             sha256 = hashlib.sha256(content).hexdigest()
             return api.files.uploads.write_short(MEMBER, f"/{name}", content, sha256, headers={"a": value})
 
-        await write("first", "fine")  # The others go to the same group.
+        await write("first", "fine")  # The following uploads use the same placement group.
         values = ["fine", "two\twords", "fine", "x" * files.MAX_HEADERS_BYTES] * 25
         writes = [write(f"{at}", each) for at, each in enumerate(values)]
         made = await asyncio.gather(*writes, return_exceptions=True)
@@ -124,8 +124,7 @@ def test_short_files_are_made_whatever_comes_with_another_one(tmp_path: Path) ->
     run(tmp_path, scenario)
 
 
-def test_of_two_writers_that_name_a_version_one_wins(tmp_path: Path) -> None:
-    """If-Match, If-None-Match, and a deletion that names what it deletes."""
+def test_conditional_writes_and_deletes_check_the_etag(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         new: dict[str, str | None] = {"if-none-match": "*"}
@@ -156,10 +155,9 @@ def test_of_two_writers_that_name_a_version_one_wins(tmp_path: Path) -> None:
         ("/f", {"authorization": "Bearer nonsense"}, 401),
     ],
 )
-def test_a_bad_upload_leaves_nothing(
+def test_rejected_upload_leaves_no_file_or_chunk(
     tmp_path: Path, path: str, headers: dict[str, str | None], status: int
 ) -> None:
-    """Neither a file, nor a chunk on the disk."""
 
     async def scenario(api: Api) -> None:
         assert (await api.request("PUT", f"{URL}{path}", b"content", headers)).status == status
@@ -173,10 +171,10 @@ def test_a_bad_upload_leaves_nothing(
     run(tmp_path, scenario)
 
 
-def test_a_disk_that_cannot_be_read_for_a_moment_loses_no_only_copy(
+def test_transient_read_error_does_not_lose_the_only_replica(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Chunks that were set aside are looked at again, and taken back if they are right."""
+    """Quarantined chunks are checked again, and restored if they are intact."""
     real, failures = os.preadv, [errno.EIO]
 
     def preadv(descriptor: int, buffers: list[memoryview], offset: int) -> int:
@@ -199,8 +197,8 @@ def test_a_disk_that_cannot_be_read_for_a_moment_loses_no_only_copy(
     run(tmp_path, scenario)
 
 
-def test_a_damaged_copy_that_nobody_needs_is_no_alarm_for_ever(tmp_path: Path) -> None:
-    """Its file was deleted while this member was down."""
+def test_unreferenced_damaged_chunk_is_deleted(tmp_path: Path) -> None:
+    """This happens when its file was deleted while the member was down."""
 
     async def scenario(api: Api) -> None:
         disk, name = api.files.store.disk, name_of(SHORT)
@@ -216,8 +214,8 @@ def test_a_damaged_copy_that_nobody_needs_is_no_alarm_for_ever(tmp_path: Path) -
     run(tmp_path, scenario)
 
 
-def test_a_group_that_is_to_be_looked_through_again_is(tmp_path: Path) -> None:
-    """Also where a look from its beginning is under way, which has passed the chunk that went."""
+def test_rescan_requested_during_a_scan_restarts_it(tmp_path: Path) -> None:
+    """The scan in progress may have already passed the chunk that was lost."""
 
     async def scenario(api: Api) -> None:
         assert (await api.request("PUT", f"{URL}/a", SHORT)).status == 200

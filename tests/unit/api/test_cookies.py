@@ -1,4 +1,4 @@
-"""Logins of browsers: a cookie is half a token, and a code is good once."""
+"""Browser logins: split tokens in cookies, and single-use login codes."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ ANN = {"user": "ann", "password": "correct", "cookie": True}
 
 
 def cookie_of(answer: Response) -> str:
-    """The cookie as a browser sends it back."""
+    """Return the response's cookie as a browser would send it back."""
     return answer.headers["set-cookie"].partition(";")[0]
 
 
 async def page(api: Api, path: str = "/v1/login/enter", wanted: Any = None) -> dict[str, str | None]:
-    """The headers of a page that has just logged in; without a request as the administrator."""
+    """Log a browser in, by default as the administrator, and return its request headers."""
     if wanted is None:
         wanted = {**(await api.post("/v1/login/code", {})).json, "cookie": True}
     answer = await api.post(path, wanted, authorization=None)
@@ -33,8 +33,8 @@ async def page(api: Api, path: str = "/v1/login/enter", wanted: Any = None) -> d
     return {"cookie": cookie_of(answer), "authorization": f"Bearer {answer.json['token']}"}
 
 
-def test_a_cookie_alone_opens_nothing(tmp_path: Path) -> None:
-    """Nor does what the page has, nor halves of two logins; the two that belong together do, anywhere."""
+def test_only_matching_cookie_and_token_halves_authenticate(tmp_path: Path) -> None:
+    """The two halves work at any member."""
 
     async def scenario(api: Api) -> None:
         await agreed(api, PutUser("ann", "operator", passwords.hashed("correct")))
@@ -54,8 +54,7 @@ def test_a_cookie_alone_opens_nothing(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2"])
 
 
-def test_pages_of_others_achieve_nothing_with_the_cookie(tmp_path: Path) -> None:
-    """Not even with both halves: browsers say where a page is from."""
+def test_cross_site_requests_are_denied_even_with_both_halves(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         own = await page(api)
@@ -69,8 +68,7 @@ def test_pages_of_others_achieve_nothing_with_the_cookie(tmp_path: Path) -> None
     run(tmp_path, scenario)
 
 
-def test_logging_out_clears_the_cookie(tmp_path: Path) -> None:
-    """And revokes the token, for whoever has kept both halves."""
+def test_logout_clears_the_cookie_and_revokes_the_token(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         own = await page(api)
@@ -90,10 +88,8 @@ def test_logging_out_clears_the_cookie(tmp_path: Path) -> None:
         (True, "db1.example", "raftos-443=", True),
     ],
 )
-def test_no_script_reads_the_cookie_and_no_other_cluster_replaces_it(
-    tls: bool, host: str, begins: str, secure: bool
-) -> None:
-    """Clusters on one host have other ports; with TLS the cookie crosses no wire in the clear."""
+def test_cookie_is_http_only_and_named_by_port(tls: bool, host: str, begins: str, secure: bool) -> None:
+    """With TLS it is also Secure."""
     request = Request(headers={b"host": host.encode()})
     given = LoggedIn(str(keys.mint(keys.PLAIN)), "ann", "viewer", None)
     _, header = Sessions(tls=tls).begin(request, LogIn("ann", "x", cookie=True), given)
@@ -102,8 +98,8 @@ def test_no_script_reads_the_cookie_and_no_other_cluster_replaces_it(
     assert ("; Secure" in header) is secure
 
 
-def test_a_code_lets_one_browser_in(tmp_path: Path) -> None:
-    """Under the same name, once and within a minute, also if that one has logged out; the audit knows."""
+def test_login_code_is_single_use_and_expires(tmp_path: Path) -> None:
+    """Logging out does not make it usable again, and the login is audited."""
 
     async def scenario(api: Api) -> None:
         noted: list[tuple[Any, ...]] = []
@@ -123,8 +119,7 @@ def test_a_code_lets_one_browser_in(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_browser_is_logged_out_with_the_login_that_let_it_in(tmp_path: Path) -> None:
-    """However it was let in: by that one, or by a browser that was."""
+def test_revoking_a_login_ends_the_browser_logins_derived_from_it(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         header = await token_of(api, "viewer")

@@ -1,4 +1,4 @@
-"""The dashboard's files, and the history it draws."""
+"""The dashboard's static files, and the load history that it charts."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ from tests.unit.api.harness import Api, run
 MOST_BYTES = 100_000
 
 
-def test_the_whole_page_is_small_and_comes_from_the_member(tmp_path: Path) -> None:
-    """Every file is there without a credential, and names nothing that is elsewhere."""
+def test_dashboard_is_small_open_and_self_contained(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         size_bytes = 0
@@ -36,15 +35,15 @@ def test_the_whole_page_is_small_and_comes_from_the_member(tmp_path: Path) -> No
     run(tmp_path, scenario)
 
 
-def test_every_module_names_files_that_exist() -> None:
-    """There is no build step that would find a wrong name."""
+def test_all_module_imports_exist() -> None:
+    """There is no build step that would catch a wrong path."""
     for file in dashboard.PAGE.rglob("*.js"):
         for name in re.findall(r'(?:from|import) ?"(\.[^"]+)"', file.read_text(encoding="utf-8")):
             assert (file.parent / name).is_file(), f"{file.name} imports {name}"
 
 
-def test_every_module_is_asked_for_at_once() -> None:
-    """A browser finds those that others import only one after the other; the page names all of them."""
+def test_index_preloads_every_module() -> None:
+    """Otherwise a browser would discover the imports one round trip at a time."""
     text = (dashboard.PAGE / "index.html").read_text(encoding="utf-8")
     named = re.findall(r'(?:src|modulepreload" href)="/page/(.*\.js)"', text)
     assert sorted(named) == sorted(
@@ -52,8 +51,8 @@ def test_every_module_is_asked_for_at_once() -> None:
     )
 
 
-def test_the_libraries_are_unchanged() -> None:
-    """vendor/README.md names their checksums; `python -m tools.page_libraries` wrote both."""
+def test_vendored_libraries_match_their_checksums() -> None:
+    """`python -m tools.page_libraries` writes the files and the checksums in vendor/README.md."""
     folder = dashboard.PAGE / "vendor"
     rows = re.findall(r"\| `(.*)` \| `([0-9a-f]{64})` \|", (folder / "README.md").read_text(encoding="utf-8"))
     assert {name for name, _ in rows} == {file.name for file in folder.glob("*.js")}
@@ -61,8 +60,7 @@ def test_the_libraries_are_unchanged() -> None:
         assert hashlib.sha256((folder / name).read_bytes()).hexdigest() == checksum
 
 
-def test_a_member_alone_remembers_that_it_led(tmp_path: Path) -> None:
-    """Asked for what is later than the newest sample, it has nothing to say."""
+def test_single_member_records_its_load_history(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         past = api.member.load_history
@@ -79,8 +77,8 @@ def test_a_member_alone_remembers_that_it_led(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 100, 1_000])
-def test_an_answer_stays_small_with_any_number_of_nodes(tmp_path: Path, nodes: int) -> None:
-    """Of many nodes only every third sample is told, the newest always."""
+def test_history_is_downsampled_for_many_nodes(tmp_path: Path, nodes: int) -> None:
+    """The newest sample is always included."""
 
     async def scenario(api: Api) -> None:
         past = api.member.load_history

@@ -1,4 +1,4 @@
-"""`/docs` is served from this member alone: known files, tight headers, small in memory."""
+"""Swagger UI at `/docs`: a fixed set of local files, strict headers, and little memory use."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ LARGE = "/docs/swagger-ui-bundle.js"
 
 
 @pytest.mark.parametrize("path", swagger.FILES)
-def test_every_file_of_the_page_is_served_without_a_secret(tmp_path: Path, path: str) -> None:
-    """With its type, and under a policy that lets nothing in from elsewhere."""
+def test_docs_files_are_open_and_have_a_strict_policy(tmp_path: Path, path: str) -> None:
 
     async def scenario(api: Api) -> None:
         response = await api.get(path, authorization=None)
@@ -35,16 +34,14 @@ def test_every_file_of_the_page_is_served_without_a_secret(tmp_path: Path, path:
     run(tmp_path, scenario)
 
 
-def test_the_page_asks_for_nothing_that_is_not_served() -> None:
-    """Its links and scripts are this member's own."""
+def test_page_references_only_served_files() -> None:
     page = (swagger.FOLDER / "docs.html").read_text(encoding="utf-8")
     wanted = set(re.findall(r'(?:src|href)="([^"]+)"', page))
     assert wanted == {*swagger.FILES, "/openapi.json"} - {"/docs"}
 
 
 @pytest.mark.parametrize("path", [LARGE, "/openapi.json"])
-def test_compressed_and_plain_are_the_same_content(tmp_path: Path, path: str) -> None:
-    """Whoever takes gzip gets it; the length is right either way."""
+def test_gzipped_and_plain_responses_have_the_same_content(tmp_path: Path, path: str) -> None:
 
     async def scenario(api: Api) -> None:
         packed = await api.get(path, **{"accept-encoding": "gzip, br"})
@@ -58,8 +55,7 @@ def test_compressed_and_plain_are_the_same_content(tmp_path: Path, path: str) ->
     run(tmp_path, scenario)
 
 
-def test_pages_of_other_origins_and_hosts_get_nothing(tmp_path: Path) -> None:
-    """Open means without a secret, not to every web page."""
+def test_foreign_host_or_origin_is_denied(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         for path in ("/docs", "/openapi.json"):
@@ -81,8 +77,7 @@ def test_pages_of_other_origins_and_hosts_get_nothing(tmp_path: Path) -> None:
         "/docs/swagger-ui.css.gz",
     ],
 )
-def test_no_other_name_leads_to_a_file(tmp_path: Path, path: str) -> None:
-    """There is a table of names, and nothing beside it."""
+def test_unlisted_paths_are_not_found(tmp_path: Path, path: str) -> None:
 
     async def scenario(api: Api) -> None:
         assert (await api.get(path)).code == "not_found"
@@ -90,8 +85,7 @@ def test_no_other_name_leads_to_a_file(tmp_path: Path, path: str) -> None:
     run(tmp_path, scenario)
 
 
-def test_files_are_read_on_demand_and_not_kept(tmp_path: Path) -> None:
-    """After the page was loaded the member holds less than 250 KiB more than before."""
+def test_files_are_not_cached_in_memory(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.get("/livez")
@@ -108,8 +102,8 @@ def test_files_are_read_on_demand_and_not_kept(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_the_files_of_swagger_ui_are_unchanged() -> None:
-    """web/README.md names their checksums; `python -m tools.swagger_ui` wrote both."""
+def test_swagger_ui_files_match_their_checksums() -> None:
+    """`python -m tools.swagger_ui` writes the files and the checksums in web/README.md."""
     rows = re.findall(
         r"\| `(.*)` \| `([0-9a-f]{64})` \|", (swagger.FOLDER / "README.md").read_text(encoding="utf-8")
     )

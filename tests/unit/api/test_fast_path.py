@@ -1,4 +1,4 @@
-"""Commands whose head was seen before: served as the first one was, and judged anew once that has to end."""
+"""The fast path for commands with repeated request headers, and the invalidation of its cache."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.api.harness import TOKEN, Api, Peer, Response, run
 
 
 def put(api: Api, key: str, **fields: Any) -> bytes:
-    """A request as one packet. All have the same head, as their bodies are as long."""
+    """Build a `kv.put` request. Bodies are padded to one length, so all requests have identical headers."""
     body = json.dumps({"key": key, "value": "1", **fields}).ljust(100)
     lines = [
         "POST /v1/kv/put HTTP/1.1", f"Host: 127.0.0.1:{api.port}", f"Authorization: Bearer {TOKEN}",
@@ -25,7 +25,7 @@ def put(api: Api, key: str, **fields: Any) -> bytes:
 
 
 def serve(tmp_path: Path, scenario: Callable[[Api, list[Peer]], Awaitable[None]], count: int = 1) -> None:
-    """Run a scenario with so many connections to a fresh API, which knows the head of `put` already."""
+    """Run a scenario with `count` connections to a fresh API that has cached the headers of `put`."""
 
     async def connected(api: Api) -> None:
         peers = [await api.connect() for _ in range(count)]
@@ -42,8 +42,8 @@ async def exchange(peer: Peer, request: bytes) -> Response:
     return await peer.response()
 
 
-def test_a_known_head_is_judged_again_only_once_it_was_forgotten(tmp_path: Path) -> None:
-    """The cluster has another secret meanwhile; so whatever is served has not met it."""
+def test_cached_headers_skip_authentication_until_cleared(tmp_path: Path) -> None:
+    """The secret is replaced, so only requests that skip authentication succeed."""
 
     async def scenario(api: Api, peers: list[Peer]) -> None:
         [peer] = peers
@@ -55,15 +55,15 @@ def test_a_known_head_is_judged_again_only_once_it_was_forgotten(tmp_path: Path)
         api.consensus.trouble = "the disk is full"
         full = await exchange(peer, put(api, "c"))
         assert (full.status, full.code, full.sentence) == (503, "not_ready", "the disk is full")
-        assert (await exchange(peer, put(api, "c", colour="red"))).code == "unauthorized"  # The long way.
+        # An invalid body takes the normal path.
+        assert (await exchange(peer, put(api, "c", colour="red"))).code == "unauthorized"
         api.app.repeated.forget()
         assert (await exchange(peer, put(api, "c"))).code == "unauthorized"
 
     serve(tmp_path, scenario)
 
 
-def test_every_request_is_counted(tmp_path: Path) -> None:
-    """With its route and status, whichever way it went."""
+def test_fast_path_requests_are_counted_in_metrics(tmp_path: Path) -> None:
 
     async def scenario(api: Api, peers: list[Peer]) -> None:
         [peer] = peers
@@ -78,8 +78,8 @@ def test_every_request_is_counted(tmp_path: Path) -> None:
     serve(tmp_path, scenario)
 
 
-def test_commands_of_many_connections_go_together_and_each_has_its_answer(tmp_path: Path) -> None:
-    """One proposal for those of one turn; a refusal is one client's only."""
+def test_commands_from_many_connections_are_batched(tmp_path: Path) -> None:
+    """Each client still gets its own result or error."""
 
     async def scenario(api: Api, peers: list[Peer]) -> None:
         before = api.consensus.proposals
@@ -95,8 +95,7 @@ def test_commands_of_many_connections_go_together_and_each_has_its_answer(tmp_pa
     serve(tmp_path, scenario, 16)
 
 
-def test_a_client_that_does_not_wait_gets_its_answers_in_order(tmp_path: Path) -> None:
-    """Requests that arrive before the answer to a known one, known themselves or not."""
+def test_pipelined_requests_are_answered_in_order(tmp_path: Path) -> None:
 
     async def scenario(api: Api, peers: list[Peer]) -> None:
         [peer] = peers
@@ -112,10 +111,9 @@ def test_a_client_that_does_not_wait_gets_its_answers_in_order(tmp_path: Path) -
     serve(tmp_path, scenario)
 
 
-def test_a_bug_is_a_fault_for_each_and_the_connections_go_on(
+def test_bug_returns_a_fault_and_keeps_the_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody waits for an answer that does not come."""
 
     async def scenario(api: Api, peers: list[Peer]) -> None:
         [peer] = peers
@@ -132,8 +130,8 @@ def test_a_bug_is_a_fault_for_each_and_the_connections_go_on(
     serve(tmp_path, scenario)
 
 
-def test_a_head_that_was_judged_before_a_change_is_not_learnt_after_it(tmp_path: Path) -> None:
-    """A token that is revoked while its command is under way would open this member for good."""
+def test_headers_authenticated_before_a_clear_are_not_cached(tmp_path: Path) -> None:
+    """Otherwise a token revoked while its command is in flight would stay valid."""
 
     async def scenario(api: Api, peers: list[Peer]) -> None:
         [peer] = peers

@@ -1,4 +1,4 @@
-"""Chunks are collected while uploads bring and drop the same contents: what is acknowledged stays."""
+"""Garbage collection racing with uploads of the same contents: acknowledged data must survive."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ WRONG = f"sha-256=:{'A' * 43}=:"
 """A digest that makes an upload fail once its chunks are stored, so that they are released."""
 
 
-def test_collecting_never_takes_a_chunk_from_a_file(tmp_path: Path) -> None:
-    """Three contents are stored and given up all the time, and a collector asks after them without a rest."""
+def test_gc_never_deletes_a_referenced_chunk(tmp_path: Path) -> None:
+    """Three contents are repeatedly uploaded and released while the collector runs continuously."""
     contents = [random.Random(seed).randbytes(size) for seed, size in enumerate((100, 70_000, 80_000))]
     names = [name_of(content) for content in contents]
 
@@ -35,10 +35,10 @@ def test_collecting_never_takes_a_chunk_from_a_file(tmp_path: Path) -> None:
                 await asyncio.sleep(0)
 
         collector = asyncio.create_task(collect())
-        dice, kept = random.Random(1), set[int]()
+        rng, kept = random.Random(1), set[int]()
         for step in range(60):
-            chosen = dice.randrange(3)
-            fails = len(kept) == 2 or dice.random() < 0.7
+            chosen = rng.randrange(3)
+            fails = len(kept) == 2 or rng.random() < 0.7
             url = f"{URL}/{'none' if fails else chosen}"
             answer = await api.request(
                 "PUT", url, contents[chosen], {"content-digest": WRONG if fails else None}
@@ -58,8 +58,7 @@ def test_collecting_never_takes_a_chunk_from_a_file(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_no_chunk_is_said_to_be_here_that_went_while_it_was_looked_for(tmp_path: Path) -> None:
-    """The disk sees the first of many, which is deleted before it has seen the last."""
+def test_has_omits_a_chunk_deleted_during_the_lookup(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         store, content = Store(tmp_path, floor_bytes=0), random.Random(1).randbytes(70_000)
@@ -67,7 +66,7 @@ def test_no_chunk_is_said_to_be_here_that_went_while_it_was_looked_for(tmp_path:
         async with store.from_clients.buffer() as buffer:
             buffer[: len(content)] = content
             await store.keep(name, buffer, len(content))
-        with store.disk.small._reading:  # Long chunks are looked for first, and then these.
+        with store.disk.small._reading:  # Large chunks are looked up first; block the lookup of small ones.
             answer = asyncio.ensure_future(store.has([name, bytes(32)]))
             await asyncio.sleep(0.1)
             with store.leaving([name]):
@@ -78,8 +77,8 @@ def test_no_chunk_is_said_to_be_here_that_went_while_it_was_looked_for(tmp_path:
     asyncio.run(scenario())
 
 
-def test_a_deletion_that_is_cancelled_is_waited_for_all_the_same(tmp_path: Path) -> None:
-    """Otherwise a chunk that comes meanwhile is synced, acknowledged and deleted."""
+def test_cancelled_deletion_still_waits_for_the_disk(tmp_path: Path) -> None:
+    """Otherwise a chunk uploaded meanwhile could be acknowledged and then deleted."""
 
     async def scenario() -> None:
         store, names = Store(tmp_path, floor_bytes=0), [bytes(32)]

@@ -1,4 +1,4 @@
-"""JWTs: worth the login behind them here, and a signature to everybody else."""
+"""JWTs: their rights at this API, their verification by other programs, and forgeries."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ def part(value: Any) -> str:
 
 
 def forged(head: dict[str, Any], key: bytes | None = None) -> str:
-    """What somebody may make who knows the public key, which is often taken for a shared secret."""
-    said = f"{part(head)}.{part(CLAIMS)}"
-    signature = hmac.digest(key, said.encode(), "sha256") if key else b""
-    return f"{said}.{base64.urlsafe_b64encode(signature).decode().rstrip('=')}"
+    """Forge a JWT with this header, optionally using the public key as an HMAC secret."""
+    signed_part = f"{part(head)}.{part(CLAIMS)}"
+    signature = hmac.digest(key, signed_part.encode(), "sha256") if key else b""
+    return f"{signed_part}.{base64.urlsafe_b64encode(signature).decode().rstrip('=')}"
 
 
 SIGNER = Signer([SECRET])
@@ -39,8 +39,8 @@ PUBLIC = msgspec.json.decode(SIGNER.public)["keys"][0]
 SIGNED = SIGNER.sign(CLAIMS)
 
 
-def test_a_right_one_is_right() -> None:
-    """Or the refusals below would show nothing."""
+def test_valid_jwt_is_accepted() -> None:
+    """The control for the rejection tests below."""
     assert SIGNER.read(SIGNED) == CLAIMS
 
 
@@ -65,8 +65,7 @@ def test_a_right_one_is_right() -> None:
         "unsigned", "changed", "another cluster", "expired", "no login", "dots", "no base64",
     ],
 )  # fmt: skip
-def test_a_wrong_one_opens_nothing(tmp_path: Path, wrong: str) -> None:
-    """Whatever it says of itself."""
+def test_invalid_jwt_is_rejected(tmp_path: Path, wrong: str) -> None:
 
     async def scenario(api: Api) -> None:
         assert await status_of(api, f"Bearer {wrong}") == 401
@@ -74,8 +73,8 @@ def test_a_wrong_one_opens_nothing(tmp_path: Path, wrong: str) -> None:
     run(tmp_path, scenario)
 
 
-def test_it_is_worth_the_login_behind_it(tmp_path: Path) -> None:
-    """For as long as that stands; and no login is made or ended with it, as others may have seen it."""
+def test_jwt_has_the_rights_and_lifetime_of_its_login(tmp_path: Path) -> None:
+    """It cannot create or end logins, because third parties may have seen it."""
 
     async def scenario(api: Api) -> None:
         header = await token_of(api, "viewer", ttl_ms=5_000)
@@ -92,8 +91,8 @@ def test_it_is_worth_the_login_behind_it(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_nothing_is_made_of_an_admin_s_that_outlasts_it(tmp_path: Path) -> None:
-    """No token, no member, which is told the cluster's secret, and no task that could read that."""
+def test_admin_jwt_cannot_gain_lasting_access(tmp_path: Path) -> None:
+    """It cannot create a token, join a member, or run a task that could read the cluster secret."""
 
     async def scenario(api: Api) -> None:
         bearer = f"Bearer {(await api.post('/v1/login/jwt', {})).json['jwt']}"
@@ -109,8 +108,7 @@ def test_nothing_is_made_of_an_admin_s_that_outlasts_it(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_others_check_it_with_the_published_key(tmp_path: Path) -> None:
-    """Which anybody may ask for."""
+def test_jwt_verifies_with_the_published_key(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         jwt = (await api.post("/v1/login/jwt", {"ttl_ms": 60_000})).json["jwt"]

@@ -1,4 +1,4 @@
-"""A member with a new disk gets its copies, and calls itself ready only then."""
+"""A member with a new disk fetches its replicas before it reports ready."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.api.test_content import URL
 
 
 async def place(api: Api, *holders: str) -> None:
-    """Have these members hold all groups."""
+    """Assign all placement groups to these members."""
     known = {each.group: each.revision for each in (await api.files.groups.ask(files.Groups())).items}
     placings = [files.Placing(group, known.get(group, 0), holders) for group in range(files.GROUPS)]
     for start in range(0, files.GROUPS, files.MAX_PLACED):
@@ -27,7 +27,7 @@ async def place(api: Api, *holders: str) -> None:
 
 
 async def register(api: Api) -> None:
-    """Say where the first member is; the second one has no API of its own."""
+    """Register both members with the first one's endpoint; the second has no API of its own."""
     for name in ("n1", "n2"):
         endpoint = f"http://127.0.0.1:{api.port}"
         known = members.Register(f"id-{name}", name, endpoint, "127.0.0.1:1", "1", LEVEL)
@@ -35,15 +35,15 @@ async def register(api: Api) -> None:
 
 
 def begin(api: Api, folder: Path) -> Files:
-    """Start the disk of the second member."""
+    """Start the second member's file store in `folder`."""
     access = Target((f"http://127.0.0.1:{api.port}",), TOKEN)
     disk = Files(api.members["n2"], folder, access, floor_bytes=0)
     disk.start()
     return disk
 
 
-def test_a_new_disk_is_filled_before_its_member_is_ready(tmp_path: Path) -> None:
-    """Neither before it was given anything to hold, nor because it was started again with half of it."""
+def test_new_disk_is_filled_before_its_member_is_ready(tmp_path: Path) -> None:
+    """It is not ready before it has an assignment, or after a restart with partial data."""
 
     async def scenario() -> None:
         async with Api(tmp_path, names=["n1", "n2"], keeps_files=True) as api:
@@ -68,8 +68,8 @@ def test_a_new_disk_is_filled_before_its_member_is_ready(tmp_path: Path) -> None
     asyncio.run(scenario())
 
 
-def test_chunks_that_are_lost_keep_no_others_from_being_copied(tmp_path: Path) -> None:
-    """Short ones are asked for together, and the first question may be for nothing but lost ones."""
+def test_lost_chunks_do_not_block_the_repair_of_others(tmp_path: Path) -> None:
+    """Small chunks are fetched in batches, and the first batch may contain only lost ones."""
     contents = [random.Random(seed).randbytes(60_000) for seed in range(60)]
     there = {name_of(content): content for content in contents[55:]}
 
@@ -94,10 +94,10 @@ def test_chunks_that_are_lost_keep_no_others_from_being_copied(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(("size_bytes", "claimed_bytes"), [(70_000, 99_000), (files.CHUNK_BYTES, 10)])
-def test_a_chunk_is_copied_whatever_size_was_claimed_for_it(
+def test_chunk_is_replicated_despite_a_wrong_claimed_size(
     tmp_path: Path, size_bytes: int, claimed_bytes: int
 ) -> None:
-    """A client that lies about its size must not keep those that have the same content to too few copies."""
+    """A client that lies about a size must not cost other files their replicas."""
     content = random.Random(1).randbytes(size_bytes)
 
     async def scenario() -> None:

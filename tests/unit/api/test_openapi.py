@@ -1,4 +1,4 @@
-"""`/openapi.json` says what the API does: every route, valid by the standard, true to real answers."""
+"""`/openapi.json` covers every route, is valid OpenAPI, and matches real responses."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def described(method: str, path: str) -> dict[str, Any]:
 
 
 def is_valid(value: Any, schema: dict[str, Any]) -> bool:
-    """Whether a value is what a schema of the document says."""
+    """Whether a value matches a schema from the document."""
     whole = {**schema, "components": DOCUMENT["components"]}
     return bool(OAS31Validator(whole).is_valid(value))
 
@@ -52,43 +52,41 @@ def body_of(path: str) -> dict[str, Any]:
 
 def answer_of(method: str, path: str) -> dict[str, Any]:
     found: dict[str, Any] = described(method, path)["responses"]["200"]["content"]["application/json"]
-    return found["schema"]  # type: ignore[no-any-return] # from a dictionary of anything
+    return found["schema"]  # type: ignore[no-any-return]  # the document is untyped
 
 
-async def the_whole_document(api: Api) -> dict[str, Any]:
+async def fetch_document(api: Api) -> dict[str, Any]:
     whole: dict[str, Any] = (await api.get("/openapi.json", authorization=None)).json
     return whole
 
 
 @pytest.mark.nightly
-def test_the_document_is_valid_openapi(tmp_path: Path) -> None:
-    """By the official schema of OpenAPI 3.1, references and examples included."""
+def test_document_is_valid_openapi(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
-        OpenAPIV31SpecValidator(await the_whole_document(api)).validate()
+        OpenAPIV31SpecValidator(await fetch_document(api)).validate()
 
     run(tmp_path, scenario)
 
 
-def test_every_route_is_described_and_nothing_else(tmp_path: Path) -> None:
-    """Path by path, method by method; the files of `/docs` share one entry, the dashboard has none."""
+def test_document_lists_exactly_the_served_routes(tmp_path: Path) -> None:
+    """The files of `/docs` share one entry, and the dashboard has none."""
 
     async def scenario(api: Api) -> None:
-        paths = (await the_whole_document(api))["paths"]
-        told = {(method.upper(), path) for path, methods in paths.items() for method in methods}
+        paths = (await fetch_document(api))["paths"]
+        documented = {(method.upper(), path) for path, methods in paths.items() for method in methods}
         served = {
             (method, re.sub(r"^/docs/.*", "/docs/{file}", path))
             for path, methods in api.app.routes.items()
             for method in methods
             if path not in dashboard.FILES
         }
-        assert told == served
+        assert documented == served
 
     run(tmp_path, scenario)
 
 
-def test_every_verb_of_a_service_is_served(tmp_path: Path) -> None:
-    """A verb in the table without a handler would be documented, and answered with 404."""
+def test_every_rpc_has_a_handler(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         verbs = [verb for verbs in SERVICES.values() for verb in verbs]
@@ -97,8 +95,7 @@ def test_every_verb_of_a_service_is_served(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_service_answers_in_the_content_type_it_was_asked_in(tmp_path: Path) -> None:
-    """As a batch does: in msgpack bytes need no rule."""
+def test_rpc_responds_in_the_content_type_of_the_request(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         body = msgspec.msgpack.encode({"topic": "t", "name": "ada", "state": "", "ttl_ms": 1})
@@ -111,11 +108,10 @@ def test_a_service_answers_in_the_content_type_it_was_asked_in(tmp_path: Path) -
     run(tmp_path, scenario)
 
 
-def test_only_what_needs_no_secret_says_so(tmp_path: Path) -> None:
-    """An operation is open in the document exactly if the API answers it to a stranger."""
+def test_documented_security_matches_the_api(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
-        whole = await the_whole_document(api)
+        whole = await fetch_document(api)
         assert whole["security"] == [{"secret": []}]
         for path, methods in whole["paths"].items():
             target = path.replace("{file}", "docs.js")
@@ -126,8 +122,7 @@ def test_only_what_needs_no_secret_says_so(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_operations_have_names_of_their_own() -> None:
-    """Generated clients name their functions after them."""
+def test_operation_ids_are_unique() -> None:
     names = [
         operation["operationId"] for methods in DOCUMENT["paths"].values() for operation in methods.values()
     ]
@@ -135,8 +130,7 @@ def test_operations_have_names_of_their_own() -> None:
 
 
 @pytest.mark.parametrize("tag", OFFERED)
-def test_the_example_of_a_command_can_be_sent(tag: str) -> None:
-    """It is what the schema says, and the domain accepts it."""
+def test_command_example_is_valid(tag: str) -> None:
     content = body_of(path_of(tag))
     assert is_valid(content["example"], content["schema"])
     command: Command = codec.typed(dict(content["example"]), OFFERED[tag])
@@ -144,8 +138,7 @@ def test_the_example_of_a_command_can_be_sent(tag: str) -> None:
 
 
 @pytest.mark.parametrize("tag", OFFERED)
-def test_a_command_takes_a_request_id_and_no_unknown_field(tag: str) -> None:
-    """As the API does; the type is in the path."""
+def test_command_schema_has_request_id_and_forbids_unknown_fields(tag: str) -> None:
     schema = body_of(path_of(tag))["schema"]
     assert {"request_id"} <= schema["properties"].keys()
     assert "type" not in schema["properties"]
@@ -153,21 +146,20 @@ def test_a_command_takes_a_request_id_and_no_unknown_field(tag: str) -> None:
 
 
 @pytest.mark.parametrize("tag", QUERIES)
-def test_the_parameters_of_a_query_can_be_sent(tag: str) -> None:
-    """All its fields and `consistency`; with the examples of what is required it is accepted."""
+def test_query_parameters_are_complete_and_examples_valid(tag: str) -> None:
     found = [part for part in described("get", path_of(tag))["parameters"] if "name" in part]
     assert {"$ref": "#/components/parameters/consistency"} in described("get", path_of(tag))["parameters"]
     names = {part["name"].removesuffix("_base64") for part in found if part["in"] == "query"}
     assert names == set(QUERIES[tag].__struct_fields__)
     examples = {part["name"]: str(part["example"]) for part in found if "example" in part}
     if tag == "members.get":
-        examples["name"] = "n1"  # It takes one of two, and requires neither alone.
+        examples["name"] = "n1"  # It needs one of two fields, so neither is marked as required.
     query: Query = codec.typed(examples, QUERIES[tag], from_text=True)
     query.validate()
 
 
 def too_large(schema: dict[str, Any]) -> Any:
-    """A value of this kind that no integer column holds; None for what has no integers."""
+    """Return a value that overflows an SQLite integer, or None if the schema has no integers."""
     kinds = [schema, *schema.get("anyOf", ())]
     if any("integer" in (kind.get("type") or ()) for kind in kinds):
         return 2**63
@@ -175,8 +167,8 @@ def too_large(schema: dict[str, Any]) -> Any:
 
 
 @pytest.mark.parametrize("tag", [*OFFERED, *QUERIES])
-def test_a_number_that_nothing_can_hold_is_refused(tag: str) -> None:
-    """Before it is proposed or asked for: further on it would end as a bug."""
+def test_integer_overflow_is_rejected_by_validation(tag: str) -> None:
+    """Such a number would otherwise cause a fault when it reaches SQLite."""
     if tag in OFFERED:
         schema, given = body_of(path_of(tag))["schema"], dict(body_of(path_of(tag))["example"])
         fields = schema["properties"]
@@ -192,27 +184,24 @@ def test_a_number_that_nothing_can_hold_is_refused(tag: str) -> None:
 
 
 @pytest.mark.parametrize("tag", [*OFFERED, *QUERIES])
-def test_the_example_of_an_answer_is_one(tag: str) -> None:
-    """Whoever writes a client from it is not misled."""
+def test_response_example_matches_its_schema(tag: str) -> None:
     method = "post" if tag in OFFERED else "get"
     content = described(method, path_of(tag))["responses"]["200"]["content"]["application/json"]
     assert is_valid(content["example"], content["schema"])
 
 
 @pytest.mark.parametrize("name", ["chat", "kv", "members", "quota"])
-def test_a_domain_is_introduced_by_the_sentence_that_opens_its_essay(name: str) -> None:
-    """It stands in the vocabulary."""
-    [said] = [tag["description"] for tag in DOCUMENT["tags"] if tag["name"] == name]
-    essay = import_module(f"raftos.state.domains.{name}.types").__doc__ or ""
-    assert essay.startswith(f"{said}\n\n")
+def test_domain_tag_uses_the_module_summary(name: str) -> None:
+    [summary] = [tag["description"] for tag in DOCUMENT["tags"] if tag["name"] == name]
+    docstring = import_module(f"raftos.state.domains.{name}.types").__doc__ or ""
+    assert docstring.startswith(f"{summary}\n\n")
 
 
-def test_every_status_of_an_error_is_described() -> None:
-    """With its codes, and in the one shape."""
+def test_every_error_status_and_code_is_described() -> None:
     assert {kind.http_status for kind in BY_CODE.values()} <= SAID.keys()
-    told = DOCUMENT["components"]["responses"]
+    documented = DOCUMENT["components"]["responses"]
     for code, kind in BY_CODE.items():
-        assert f"`{code}`" in told[f"error_{kind.http_status}"]["description"]
+        assert f"`{code}`" in documented[f"error_{kind.http_status}"]["description"]
 
 
 @pytest.mark.parametrize(
@@ -229,8 +218,7 @@ def test_every_status_of_an_error_is_described() -> None:
         ({"key": "", "value": "1"}, False),
     ],
 )
-def test_the_document_and_the_api_accept_the_same(tmp_path: Path, body: dict[str, Any], valid: bool) -> None:
-    """Bytes under one of their two names, limits, and no unknown field."""
+def test_schema_and_api_accept_the_same_requests(tmp_path: Path, body: dict[str, Any], valid: bool) -> None:
 
     async def scenario(api: Api) -> None:
         assert is_valid(body, body_of("/v1/kv/put")["schema"]) is valid
@@ -239,8 +227,7 @@ def test_the_document_and_the_api_accept_the_same(tmp_path: Path, body: dict[str
     run(tmp_path, scenario)
 
 
-def test_real_answers_are_what_the_document_says(tmp_path: Path) -> None:
-    """Values, bytes that are no text, lists, refusals and batches."""
+def test_real_responses_match_the_document(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         for body in ({"key": "a", "value": "1", "ttl_ms": 60_000}, {"key": "b", "value_base64": "/w=="}):
@@ -263,11 +250,10 @@ def test_real_answers_are_what_the_document_says(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "target", ["/v1/status", "/v1/leader", "/v1/beacons?topic=typing", "/livez", "/readyz"]
 )
-def test_what_follows_from_no_domain_is_described_as_it_is(tmp_path: Path, target: str) -> None:
-    """The entries written by hand are held against real answers as well."""
+def test_non_domain_responses_match_the_document(tmp_path: Path, target: str) -> None:
 
     async def scenario(api: Api) -> None:
-        whole = await the_whole_document(api)
+        whole = await fetch_document(api)
         announce = whole["paths"]["/v1/beacons"]["post"]["requestBody"]["content"]["application/json"]
         assert (await api.post("/v1/beacons", announce["example"])).status == 200
         operation = whole["paths"][target.partition("?")[0]]["get"]
@@ -278,7 +264,6 @@ def test_what_follows_from_no_domain_is_described_as_it_is(tmp_path: Path, targe
     run(tmp_path, scenario)
 
 
-def test_a_route_that_nothing_describes_is_noticed() -> None:
-    """A new route of api/app.py cannot be forgotten."""
+def test_undescribed_route_raises() -> None:
     with pytest.raises(KeyError):
         document({"/v1/new": {"GET": None}}, OPEN, "1")

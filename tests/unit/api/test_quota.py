@@ -1,4 +1,4 @@
-"""Quotas as operators meet them: set over HTTP, an alarm, gauges, and a member that stays ready."""
+"""Quotas over HTTP: rejected writes, the alarm, the gauges, and readiness."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ MIB = 1024 * 1024
 
 
 async def fill(api: Api) -> None:
-    """Allow 1 MiB and write a little more."""
+    """Set the state's quota to 1 MiB, and write slightly more than that."""
     limited = await api.post("/v1/quota/set", {"name": "state.bytes", "most": MIB})
     assert limited.json == {"name": "state.bytes", "value": 0, "most": MIB}
     for number in range(2):
         assert (await api.post("/v1/kv/put", {"key": f"k{number}", "value": "v" * (MIB // 2)})).status == 200
 
 
-def test_a_full_state_is_507_for_growing_writes_alone(tmp_path: Path) -> None:
-    """Also in a batch, item by item; after a delete it is over."""
+def test_full_state_rejects_only_growing_writes(tmp_path: Path) -> None:
+    """In a batch this applies per item, and a delete frees space for the next item."""
 
     async def scenario(api: Api) -> None:
         await fill(api)
@@ -38,8 +38,7 @@ def test_a_full_state_is_507_for_growing_writes_alone(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_the_status_raises_an_alarm_while_there_is_no_space(tmp_path: Path) -> None:
-    """Every member says so, from its own state, and stays ready: reads and deletes work."""
+def test_full_state_raises_nospace_but_stays_ready(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         assert (await api.get("/v1/status")).json["alarms"] == []
@@ -56,8 +55,8 @@ def test_the_status_raises_an_alarm_while_there_is_no_space(tmp_path: Path) -> N
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_quotas_are_gauges(tmp_path: Path) -> None:
-    """How much there is and how much there may be, by name; no bookkeeping among them."""
+def test_quotas_are_exported_as_gauges(tmp_path: Path) -> None:
+    """Internal tallies are not exported."""
 
     async def scenario(api: Api) -> None:
         await fill(api)

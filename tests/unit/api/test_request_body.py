@@ -1,4 +1,4 @@
-"""Large bodies: judged at the head, read no faster than they are stored, and the connection stays."""
+"""Streamed request and response bodies: early rejection, backpressure and connection reuse."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Scenario = Callable[[Peer], Awaitable[None]]
 
 @pytest.fixture(params=["asyncio", "uvloop", "uvloop with TLS"])
 def serve(request: pytest.FixtureRequest) -> Callable[[Scenario, Any], None]:
-    """Run a scenario against a server with these answers, on either event loop."""
+    """Return a function that runs a scenario against a handler, on asyncio, uvloop, or uvloop with TLS."""
     has_tls = "TLS" in request.param
     own = Certificates((bytes(32),), ["127.0.0.1"]).api if has_tls else None
     trust = tls.believing_anybody() if has_tls else None
@@ -39,7 +39,7 @@ def serve(request: pytest.FixtureRequest) -> Callable[[Scenario, Any], None]:
             await asyncio.wait_for(scenario(peer), 20)
             server.close()
             await asyncio.gather(*(found.finish() for found in list(connections)))
-        finally:  # uvloop waits for ever, when it is closed, for a connection that has something to send.
+        finally:  # Closing uvloop would hang on a connection with unsent data.
             server.close()
             for found in list(connections):
                 found.abort()
@@ -55,7 +55,7 @@ def serve(request: pytest.FixtureRequest) -> Callable[[Scenario, Any], None]:
 
 
 async def gathered(request: Request) -> Response:
-    """Answer with the body, read through one buffer that is used again and again."""
+    """Echo the request body, reading it through one reused buffer."""
     assert request.intake is not None
     buffer, body = memoryview(bytearray(BUFFER_BYTES)), bytearray()
     while got := await request.intake.fill(buffer):
@@ -63,8 +63,8 @@ async def gathered(request: Request) -> Response:
     return Response(200, bytes(body))
 
 
-def test_a_large_body_goes_through_a_small_buffer_and_the_connection_stays(serve: Any) -> None:
-    """Whether it comes at once, in pieces, in chunks, or with the next request right behind it."""
+def test_large_body_streams_through_a_small_buffer(serve: Any) -> None:
+    """The body may be whole, fragmented, chunked, or followed by a pipelined request."""
 
     async def scenario(peer: Peer) -> None:
         for size in (0, 1, BUFFER_BYTES, len(CONTENT)):
@@ -86,8 +86,7 @@ def test_a_large_body_goes_through_a_small_buffer_and_the_connection_stays(serve
     serve(scenario, gathered)
 
 
-def test_a_request_is_judged_before_its_body_is_sent(serve: Any) -> None:
-    """Whoever may not is told so instead of `100 Continue`; whoever may is told to go on."""
+def test_rejected_request_gets_an_error_instead_of_100_continue(serve: Any) -> None:
 
     async def answer(request: Request) -> Response:
         return error_answer(Denied("no")) if request.path == "/secret" else await gathered(request)
@@ -105,8 +104,7 @@ def test_a_request_is_judged_before_its_body_is_sent(serve: Any) -> None:
     serve(scenario, answer)
 
 
-def test_whoever_sends_on_all_the_same_reads_the_refusal(serve: Any) -> None:
-    """No reset takes the answer away from a client that is busy sending."""
+def test_client_that_keeps_sending_still_receives_the_error(serve: Any) -> None:
 
     async def scenario(peer: Peer) -> None:
         peer.send(HEAD % (b"a", 10**12, b"") + CONTENT * 4)
@@ -118,8 +116,7 @@ def test_whoever_sends_on_all_the_same_reads_the_refusal(serve: Any) -> None:
     serve(scenario, answer)
 
 
-def test_a_body_is_read_no_faster_than_it_is_stored(serve: Any) -> None:
-    """A sender of 64 MiB waits while nobody takes them."""
+def test_slow_handler_applies_backpressure(serve: Any) -> None:
     go = asyncio.Event()
 
     async def answer(request: Request) -> Response:
@@ -131,7 +128,7 @@ def test_a_body_is_read_no_faster_than_it_is_stored(serve: Any) -> None:
         for _ in range(64):
             peer.send(CONTENT)
         await asyncio.sleep(0.2)
-        if peer.writer.get_extra_info("ssl_object") is None:  # Within TLS what waits lies elsewhere.
+        if peer.writer.get_extra_info("ssl_object") is None:  # With TLS, unsent data is in another buffer.
             assert peer.writer.transport.get_write_buffer_size() > 32 * len(CONTENT)
         go.set()
         assert (await peer.response()).body == CONTENT * 64
@@ -139,8 +136,7 @@ def test_a_body_is_read_no_faster_than_it_is_stored(serve: Any) -> None:
     serve(scenario, answer)
 
 
-def test_a_sender_that_leaves_ends_its_handler(serve: Any) -> None:
-    """A part of the body is not taken for the whole."""
+def test_client_disconnect_aborts_the_handler(serve: Any) -> None:
     ended = asyncio.Event()
 
     async def answer(request: Request) -> Response:
@@ -159,8 +155,8 @@ def test_a_sender_that_leaves_ends_its_handler(serve: Any) -> None:
     serve(scenario, answer)
 
 
-def test_a_download_of_known_length_leaves_the_connection_open(serve: Any) -> None:
-    """Its memory may be used again once it is drained; one that fails in the middle breaks the connection."""
+def test_download_of_known_length_keeps_the_connection_open(serve: Any) -> None:
+    """The buffer is reusable once drained, and a failed download aborts the connection."""
 
     async def answer(request: Request) -> Response:
         async def run(outlet: Outlet) -> None:

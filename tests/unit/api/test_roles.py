@@ -1,4 +1,4 @@
-"""Roles at every door: each may do what stands on its page, whichever way it asks, and nothing else."""
+"""Authorization on every entry point: each role can do exactly what `rpc/roles.py` lists."""
 
 from __future__ import annotations
 
@@ -39,14 +39,13 @@ async def agreed(api: Api, command: Command) -> None:
 
 
 async def token_of(api: Api, role: Role, **more: Any) -> str:
-    """A new token, as the header that shows it."""
+    """Create a token with this role, and return it as an Authorization header value."""
     token = keys.mint(keys.PLAIN)
     await agreed(api, CreateToken(token.id, keys.hashed(token), "somebody", role, **more))
     return f"Bearer {token}"
 
 
-def test_everything_that_can_be_asked_for_names_its_role() -> None:
-    """Once, and nothing else has one: what is new has to take its place on the page."""
+def test_every_request_type_has_exactly_one_role() -> None:
     known = {*OFFERED, *QUERIES, *VERBS, *NAMED.values(), "events"}
     assert set(roles.NEEDED) == known
     assert sum(len(names.split()) for names in roles._ADDED.values()) == len(known)
@@ -59,8 +58,8 @@ def test_everything_that_can_be_asked_for_names_its_role() -> None:
         for role in ROLES
     ],
 )
-def test_each_route_is_open_to_the_roles_that_may(tmp_path: Path, role: Role) -> None:
-    """A request that makes no sense tells: it is refused as `invalid` only once it is allowed."""
+def test_each_route_allows_exactly_the_permitted_roles(tmp_path: Path, role: Role) -> None:
+    """The probe is a malformed request, which gets `invalid` instead of 403 only if it is authorized."""
 
     async def scenario(api: Api) -> None:
         header = await token_of(api, role)
@@ -91,8 +90,7 @@ async def status_of(api: Api, header: str, path: str = "/v1/kv/list", body: Any 
 
 
 @pytest.mark.parametrize("kind", ["application/json", "application/msgpack"])
-def test_a_batch_is_no_way_round(tmp_path: Path, kind: str) -> None:
-    """Each item is judged for itself: a viewer's reads are answered, its writes denied."""
+def test_batch_items_are_authorized_individually(tmp_path: Path, kind: str) -> None:
 
     async def scenario(api: Api) -> None:
         header = await token_of(api, "viewer")
@@ -109,8 +107,7 @@ def test_a_batch_is_no_way_round(tmp_path: Path, kind: str) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_revoked_token_opens_nothing_from_then_on(tmp_path: Path) -> None:
-    """Neither the long way nor the short one, for heads that were seen before; nor does an expired one."""
+def test_revoked_or_expired_token_is_rejected_on_both_paths(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         revoked, expiring = await token_of(api, "user"), await token_of(api, "user", ttl_ms=60_000)
@@ -129,8 +126,7 @@ def test_a_revoked_token_opens_nothing_from_then_on(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_stream_ends_with_its_login(tmp_path: Path) -> None:
-    """Revoked or expired, it hears nothing more; others go on."""
+def test_event_stream_ends_when_its_login_is_revoked_or_expires(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         revoked, expiring = await token_of(api, "viewer"), await token_of(api, "viewer", ttl_ms=60_000)
@@ -148,22 +144,21 @@ def test_a_stream_ends_with_its_login(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_user_speaks_under_its_own_name(tmp_path: Path) -> None:
-    """An operator may say for others what it likes."""
+def test_user_cannot_post_as_another_sender_but_operator_can(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         post = {"room": "r", "sender": "the boss", "text": "hello"}
         await api.post("/v1/chat/create", {"room": "r"})
         for role in ("user", "operator"):
             assert await status_of(api, await token_of(api, role), "/v1/chat/post", post) == 200
-        said = (await api.get("/v1/chat/history?room=r")).json["items"]
-        assert [message["sender"] for message in said] == ["somebody", "the boss"]
+        messages = (await api.get("/v1/chat/history?room=r")).json["items"]
+        assert [message["sender"] for message in messages] == ["somebody", "the boss"]
 
     run(tmp_path, scenario)
 
 
-def test_who_knows_the_password_gets_a_token_with_the_role_of_the_user(tmp_path: Path) -> None:
-    """It lasts until the user logs out; a wrong name and a wrong password are told apart by nobody."""
+def test_password_login_returns_a_token_with_the_users_role(tmp_path: Path) -> None:
+    """A wrong name and a wrong password get the same error, and logout revokes the token."""
 
     async def scenario(api: Api) -> None:
         await agreed(api, PutUser("ann", "operator", passwords.hashed("correct")))
@@ -191,8 +186,8 @@ def test_who_knows_the_password_gets_a_token_with_the_role_of_the_user(tmp_path:
     run(tmp_path, scenario)
 
 
-def test_who_guesses_passwords_holds_up_nobody_elsewhere(tmp_path: Path) -> None:
-    """Each address has one place in the line, whatever number of connections comes from there."""
+def test_password_guessing_does_not_delay_other_addresses(tmp_path: Path) -> None:
+    """Each address gets one slot in the queue, however many connections it opens."""
 
     async def scenario(api: Api) -> None:
         quick = PasswordHasher(time_cost=1, memory_cost=8 * 1024, parallelism=1).hash("correct")
@@ -216,26 +211,26 @@ def test_who_guesses_passwords_holds_up_nobody_elsewhere(tmp_path: Path) -> None
     run(tmp_path, scenario)
 
 
-def test_a_token_for_one_machine_lets_one_in(tmp_path: Path) -> None:
-    """However often that one asks, as when its join was cut off."""
+def test_single_use_join_token_admits_one_member(tmp_path: Path) -> None:
+    """That member can retry, for example after an interrupted join."""
 
     async def scenario(api: Api) -> None:
         header = await token_of(api, "member", uses=1)
         for machine, status in (("m1", 200), ("m1", 200), ("m2", 403)):
-            wanted = {
+            request = {
                 "id": machine,
                 "name": machine,
                 "peer_address": "127.0.0.1:1",
                 "endpoint": "http://127.0.0.1:1",
             }
-            assert await status_of(api, header, "/v1/cluster/join", wanted) == status
+            assert await status_of(api, header, "/v1/cluster/join", request) == status
         assert "m2" not in str((await api.get("/v1/cluster/members")).json)
 
     run(tmp_path, scenario)
 
 
-def test_an_invitation_can_be_revoked(tmp_path: Path) -> None:
-    """It follows from the secret and is kept nowhere, but its id is once it is revoked."""
+def test_invitation_can_be_revoked(tmp_path: Path) -> None:
+    """An invitation is not stored, so revoking it stores its id."""
 
     async def scenario(api: Api) -> None:
         token = keys.invitation(SECRET, keys.PLAIN, api.consensus.cluster_time_ms() // 1000 + 3600)
@@ -249,8 +244,8 @@ def test_an_invitation_can_be_revoked(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_task_of_a_user_never_runs_where_it_could_read_the_secret(tmp_path: Path) -> None:
-    """Whatever it asks for, and whatever is added to it; an admin's may, and nobody else adds to that."""
+def test_user_tasks_are_restricted_to_isolated_nodes(tmp_path: Path) -> None:
+    """An admin's tasks are not, so a user may not extend an admin's submission."""
 
     async def scenario(api: Api) -> None:
         submit = {"spec": {"argv": ["cat", "secret"], "where": {"isolated": "no"}}, "count": 1, "more": True}
@@ -270,28 +265,27 @@ def test_a_task_of_a_user_never_runs_where_it_could_read_the_secret(tmp_path: Pa
 
 
 @pytest.mark.parametrize("forged", [{}, {"relayed": True, "by_admin": True}, {"by_admin": True}])
-def test_a_command_that_could_read_the_secret_takes_an_admin(tmp_path: Path, forged: dict[str, bool]) -> None:
-    """Also one that claims to be passed on by another member, on behalf of an admin."""
+def test_exec_as_the_daemon_user_requires_admin(tmp_path: Path, forged: dict[str, bool]) -> None:
+    """Forging the `relayed` and `by_admin` fields does not help."""
 
     async def scenario() -> None:
         api = Api(tmp_path)
         own_user = pwd.getpwuid(os.geteuid()).pw_name
         api.member.config = msgspec.structs.replace(api.member.config, task_user=own_user)
         async with api:
-            wanted = {"node": "n1", "argv": ["true"], **forged}
-            refused = await api.post("/v1/exec", wanted, authorization=await token_of(api, "operator"))
+            request = {"node": "n1", "argv": ["true"], **forged}
+            refused = await api.post("/v1/exec", request, authorization=await token_of(api, "operator"))
             assert (refused.status, "daemon's own user" in refused.sentence) == (403, True)
 
     asyncio.run(scenario())
 
 
-def test_an_agent_reports_for_itself_alone(tmp_path: Path) -> None:
-    """With the credential it was given when it joined."""
+def test_agent_credential_is_limited_to_its_own_id(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         joining = await token_of(api, "agent", uses=1)
         own = (await api.post("/v1/agents/enroll", {"id": "m1"}, authorization=joining)).json["token"]
-        for header in (joining, f"Bearer {own}"):  # Or it would outlive its removal under another id.
+        for header in (joining, f"Bearer {own}"):  # Otherwise a removed agent could return under another id.
             assert await status_of(api, header, "/v1/agents/enroll", {"id": "m2"}) == 403
         await api.member.register()
         of_a_member = {"id": api.member.config.member_id}
@@ -299,15 +293,15 @@ def test_an_agent_reports_for_itself_alone(tmp_path: Path) -> None:
         for header in (joining, f"Bearer {own}"):
             assert await status_of(api, header, "/v1/agents/sync", {"agent": "m2"}) == 403
         assert await status_of(api, f"Bearer {own}", "/v1/kv/list") == 403
-        asked = [{"query": {"type": "tasks.show", "id": "7"}}, {"query": {"type": "kv.list"}}]
-        answer = await api.post("/v1/batch", {"items": asked}, authorization=f"Bearer {own}")
+        items = [{"query": {"type": "tasks.show", "id": "7"}}, {"query": {"type": "kv.list"}}]
+        answer = await api.post("/v1/batch", {"items": items}, authorization=f"Bearer {own}")
         assert [each["error"]["code"] for each in answer.json["results"]] == ["not_found", "denied"]
 
     run(tmp_path, scenario)
 
 
-def test_a_living_machine_keeps_its_id(tmp_path: Path) -> None:
-    """A token that lets machines in gives no other one its tasks; it returns once down, or by its own."""
+def test_live_agent_id_cannot_be_taken_over(tmp_path: Path) -> None:
+    """Re-enrolling works once the agent is down, or with the agent's own token."""
 
     async def scenario(api: Api) -> None:
         joining = await token_of(api, "agent")
@@ -327,8 +321,7 @@ def test_a_living_machine_keeps_its_id(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_forgotten_machine_is_let_in_no_more(tmp_path: Path) -> None:
-    """Its token goes with it; while it is alive, both stay."""
+def test_forgetting_a_down_agent_revokes_its_token(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         made = await api.post("/v1/agents/enroll", {"id": "m1"})
@@ -343,12 +336,12 @@ def test_a_forgotten_machine_is_let_in_no_more(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_the_audit_says_where_each_command_came_from(tmp_path: Path) -> None:
-    """Also where somebody else sends the very head that was seen before, as with a stolen token."""
+def test_audit_records_the_address_of_each_command(tmp_path: Path) -> None:
+    """This holds on the fast path too, when identical headers come from another address."""
 
     async def scenario(api: Api) -> None:
-        heard: list[str] = []
-        api.member.writes.on_done = lambda _who, address, *_: heard.append(address)
+        recorded: list[str] = []
+        api.member.writes.on_done = lambda _who, address, *_: recorded.append(address)
         body = b'{"name": "kv.keys", "most": 5}'
         head = (
             f"POST /v1/quota/set HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\nContent-Type: application/json\r\n"
@@ -360,13 +353,13 @@ def test_the_audit_says_where_each_command_came_from(tmp_path: Path) -> None:
             writer.write(head.encode() + body)
             assert b"200 OK" in await reader.readline()
             writer.close()
-        assert heard == places
+        assert recorded == places
 
     run(tmp_path, scenario)
 
 
-def test_the_audit_says_who_ran_the_cluster(tmp_path: Path) -> None:
-    """Also what failed; not what was merely written or read, and nothing that is secret."""
+def test_audit_records_operator_actions_and_their_results(tmp_path: Path) -> None:
+    """It omits ordinary reads and writes, and secret values."""
 
     async def scenario(api: Api) -> None:
         audit = Audit(api.member, Counter({"credential": 3}))
@@ -377,7 +370,7 @@ def test_the_audit_says_who_ran_the_cluster(tmp_path: Path) -> None:
         await status_of(api, header, "/v1/cluster/remove", {"target": "nobody"})
         made = {"id": "x", "hash": "0f" * 32, "name": "shop"}
         assert await status_of(api, await token_of(api, "admin"), "/v1/access/create_token", made) == 200
-        # Members say this of what they pass on, which they have noted. Nobody else is believed.
+        # `relayed` suppresses the entry only if a member sets it; an operator's request is still audited.
         relayed = {"node": "n1", "session": "x", "relayed": True}
         await status_of(api, header, "/v1/exec/stop", relayed)
         await audit.sum_up()

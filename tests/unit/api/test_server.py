@@ -1,4 +1,4 @@
-"""The connections of one member, which nobody alone may use up."""
+"""The API server's limit on connections per address."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from raftos.api import server
 from tests.unit.api.harness import Api
 
 
-def test_one_address_has_a_share_of_the_connections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One more is told so and closed, the others go on; what is closed makes room. Loopback has no limit."""
-    monkeypatch.setattr(server, "MAX_OF_ONE", 3)
+def test_connections_per_address_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An excess connection gets a 429, and closing connections frees slots. Loopback is exempt."""
+    monkeypatch.setattr(server, "MAX_CONNECTIONS_PER_ADDRESS", 3)
 
     async def scenario() -> None:
         async with Api(tmp_path) as api:
@@ -28,7 +28,7 @@ def test_one_address_has_a_share_of_the_connections(tmp_path: Path, monkeypatch:
             assert (refused.status, refused.code, await late.closed()) == (429, "limit_reached", True)
             for peer in (*peers, late):
                 peer.writer.close()
-            while len(api.connections) > 1:  # noqa: ASYNC110 - nobody tells
+            while len(api.connections) > 1:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0.01)
             again = await api.connect()
             again.send(get)

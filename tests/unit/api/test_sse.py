@@ -1,4 +1,4 @@
-"""Events as text: filters, ids at the end of a revision, blocks of gzip that anyone can join."""
+"""Rendering of server-sent events: filters, event ids, and gzip blocks that a watcher can join at."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ def told(*stamped: tuple[int, dict[str, Any]], time_ms: int = 5) -> EventBatch:
     return EventBatch(stamped[-1][0], 0, msgspec.msgpack.encode(stamped), time_ms)
 
 
-def test_an_event_carries_its_type_revision_time_and_fields() -> None:
-    """And its revision once more as the id to resume from."""
+def test_event_has_type_id_revision_time_and_fields() -> None:
     assert sse.render([told((7, WRITTEN_A))], sse.Filter()) == (
         b"event: kv.written\nid: 7\n"
         b'data: {"revision":7,"time_ms":5,"type":"kv.written","key":"a","version":1}\n\n'
@@ -33,7 +32,7 @@ def test_an_event_carries_its_type_revision_time_and_fields() -> None:
 
 
 def test_only_the_last_event_of_a_revision_has_an_id() -> None:
-    """So nobody resumes in the middle of a transaction; what a filter leaves out does not count."""
+    """Clients then never resume inside a transaction. Filtered-out events do not count."""
     entry = told((7, WRITTEN_A), (7, DELETED_A), (7, WRITTEN_B), (8, WRITTEN_A))
     ids = [b"\nid: " in block for block in sse.render([entry], sse.Filter()).split(b"\n\n")[:-1]]
     assert ids == [False, False, True, True]
@@ -54,21 +53,18 @@ def test_only_the_last_event_of_a_revision_has_an_id() -> None:
         (sse.Filter(sse.topics_of("kv"), "a", "a"), ["kv.written", "kv.deleted"]),
     ],
 )
-def test_a_filter_names_topics_and_subjects(wanted: sse.Filter, kinds: list[str]) -> None:
-    """A topic is a type or a whole domain; a subject is a key, a room, a member's id."""
+def test_filter_matches_topics_prefixes_and_subjects(wanted: sse.Filter, kinds: list[str]) -> None:
     events: list[dict[str, Any]] = [WRITTEN_A, WRITTEN_B, DELETED_A, MARKED]
     assert [event["type"] for event in events if wanted.accepts(event)] == kinds
 
 
 @pytest.mark.parametrize("topics", ["", "zz", "kv,zz", "kv.", "kv.writ", "KV"])
-def test_an_unknown_topic_is_refused(topics: str) -> None:
-    """A watcher of nothing would wait for ever."""
+def test_unknown_topic_is_rejected(topics: str) -> None:
     with pytest.raises(InvalidInput, match="unknown event topic"):
         sse.topics_of(topics)
 
 
-def test_an_end_has_the_shape_of_every_error() -> None:
-    """Under `error`, as in an answer."""
+def test_end_event_uses_the_standard_error_format() -> None:
     data = sse.ending(Conflict("it is so"), None).partition(b"data: ")[2]
     assert msgspec.json.decode(data) == {
         "error": {"code": "conflict", "message": "it is so", "retryable": False, "leader": None}
@@ -79,8 +75,7 @@ def test_an_end_has_the_shape_of_every_error() -> None:
     st.lists(st.binary(max_size=200).flatmap(lambda unit: st.integers(0, 40).map(lambda n: unit * n))),
     st.integers(0),
 )
-def test_a_watcher_may_join_a_gzip_stream_at_any_block(blocks: list[bytes], first: int) -> None:
-    """A header and the blocks from there on decompress to what they hold, whatever came before."""
+def test_watcher_can_join_a_gzip_stream_at_any_block(blocks: list[bytes], first: int) -> None:
     deflated = [sse.deflated(block) for block in blocks]
     first %= len(blocks) + 1
     stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
@@ -88,8 +83,7 @@ def test_a_watcher_may_join_a_gzip_stream_at_any_block(blocks: list[bytes], firs
     assert read == b"".join(blocks[first:])
 
 
-def test_a_block_is_readable_as_soon_as_it_came() -> None:
-    """No byte of it waits in the decompressor for the next one."""
+def test_each_gzip_block_decompresses_without_the_next() -> None:
     stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
     stream.decompress(sse.GZIP_HEADER)
     for block in (b"small", b"large " * 1000, b"x"):

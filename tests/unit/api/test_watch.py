@@ -1,4 +1,4 @@
-"""`/v1/events`: from a revision to the present and along with it, and how a stream ends."""
+"""`/v1/events`: replay from a revision, live events, and the ways in which a stream ends."""
 
 from __future__ import annotations
 
@@ -25,8 +25,7 @@ def subjects(messages: list[Message]) -> list[str]:
     return [message.data["key"] for message in messages if message.kind != "bookmark"]
 
 
-def test_a_watcher_without_a_place_hears_what_happens_from_now_on(tmp_path: Path) -> None:
-    """It learns at once how far the cluster is, and then of every change."""
+def test_watch_without_since_starts_at_the_current_revision(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await put(api, "before")
@@ -45,8 +44,8 @@ def test_a_watcher_without_a_place_hears_what_happens_from_now_on(tmp_path: Path
 @pytest.mark.parametrize(
     ("since", "expected"), [("0", "abcd"), ("2", "cd"), ("-3", "bcd"), ("-99", "abcd"), ("4", "")]
 )
-def test_a_watcher_resumes_after_a_revision(tmp_path: Path, since: str, expected: str) -> None:
-    """First what it missed, then a bookmark; a negative revision counts from the newest."""
+def test_watcher_resumes_after_a_revision(tmp_path: Path, since: str, expected: str) -> None:
+    """Missed events come first, then a bookmark. A negative revision counts back from the newest."""
 
     async def scenario(api: Api) -> None:
         await put(api, *"abcd")
@@ -60,8 +59,9 @@ def test_a_watcher_resumes_after_a_revision(tmp_path: Path, since: str, expected
     run(tmp_path, scenario)
 
 
-def test_pages_and_the_present_join_without_a_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While writes go on, and though each page holds almost nothing, each event comes once, in order."""
+def test_replay_and_live_events_have_no_gaps_or_duplicates(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(watch, "PAGE_BYTES", 64)
 
     async def scenario(api: Api) -> None:
@@ -74,17 +74,16 @@ def test_pages_and_the_present_join_without_a_gap(tmp_path: Path, monkeypatch: p
             watchers.append(await Watcher(api, "since=0").__aenter__())
         await writing
         for watcher in watchers:
-            heard: list[Message] = []
-            while len(subjects(heard)) < len(keys):
-                heard.append(await watcher.next())
-            assert subjects(heard) == keys
+            received: list[Message] = []
+            while len(subjects(received)) < len(keys):
+                received.append(await watcher.next())
+            assert subjects(received) == keys
             await watcher.__aexit__()
 
     run(tmp_path, scenario)
 
 
-def test_watchers_with_other_wishes_hear_other_things(tmp_path: Path) -> None:
-    """Each its own, in the order of the log; compressed for those who can read that."""
+def test_each_watcher_gets_its_own_filter_and_encoding(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         async with (
@@ -110,8 +109,8 @@ def test_watchers_with_other_wishes_hear_other_things(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_values_go_along_for_those_who_want_them(tmp_path: Path) -> None:
-    """Each one live; of the past what is still there, as a later event has the rest. Nobody else pays."""
+def test_values_are_included_only_on_request(tmp_path: Path) -> None:
+    """Live events always have their value; replayed ones only if it is still current."""
 
     async def write(api: Api, key: str, **value: str) -> None:
         assert (await api.post("/v1/kv/put", {"key": key, **value})).status == 200
@@ -132,7 +131,7 @@ def test_values_go_along_for_those_who_want_them(tmp_path: Path) -> None:
             assert "value" not in (await watcher.next()).data
         async with Watcher(api, "since=0") as watcher:
             assert all("value" not in event.data for event in await watcher.until("bookmark"))
-        while len(api.app.streams):  # noqa: ASYNC110 - the member sees them leave in its own time
+        while len(api.app.streams):  # noqa: ASYNC110 - the member notices disconnects asynchronously
             await asyncio.sleep(0.005)
         assert not api.member.machine.tells_contents
 
@@ -153,10 +152,9 @@ def test_values_go_along_for_those_who_want_them(tmp_path: Path) -> None:
         ("since=0&since=1", "twice"),
     ],
 )
-def test_a_wrong_wish_is_refused_before_the_stream_begins(
+def test_invalid_parameters_are_rejected_before_streaming(
     tmp_path: Path, parameters: str, sentence: str
 ) -> None:
-    """As every wrong request is, with status 400 and a sentence."""
 
     async def scenario(api: Api) -> None:
         await put(api, "a")
@@ -167,10 +165,9 @@ def test_a_wrong_wish_is_refused_before_the_stream_begins(
     run(tmp_path, scenario)
 
 
-def test_a_place_that_is_no_longer_kept_is_named_with_the_oldest_one(
+def test_compacted_revision_error_names_the_oldest_available(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody resumes across a gap unawares; the oldest place itself is good."""
     monkeypatch.setattr(events, "KEEP_REVISIONS", 10)
 
     async def scenario(api: Api) -> None:
@@ -187,10 +184,9 @@ def test_a_place_that_is_no_longer_kept_is_named_with_the_oldest_one(
     run(tmp_path, scenario)
 
 
-def test_a_slow_watcher_is_cut_off_with_a_reason_and_resumes_without_loss(
+def test_slow_watcher_is_disconnected_and_resumes_without_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It holds nobody up; from its last id on everything is still there."""
     monkeypatch.setattr(watch, "MAX_BACKLOG_BYTES", 20_000)
 
     async def scenario(api: Api) -> None:
@@ -203,21 +199,20 @@ def test_a_slow_watcher_is_cut_off_with_a_reason_and_resumes_without_loss(
                 await api.batch(items)
             assert subjects([(await other.until("kv.written"))[-1]]) == [keys[5999]]
             assert api.app.streams.cut == 1
-            heard = await slow.until("end")
-            assert heard[-1].data["error"]["code"] == "slow_watcher"
-            assert heard[-1].data["error"]["retryable"] is True
+            received = await slow.until("end")
+            assert received[-1].data["error"]["code"] == "slow_watcher"
+            assert received[-1].data["error"]["retryable"] is True
             with pytest.raises(EOFError):
                 await slow.next()
-            last = [message.id for message in heard if message.id is not None][-1]
+            last = [message.id for message in received if message.id is not None][-1]
             async with Watcher(api, f"since={last}") as again:
-                heard = heard[:-1] + await again.until("bookmark")
-        assert subjects(heard) == keys
+                received = received[:-1] + await again.until("bookmark")
+        assert subjects(received) == keys
 
     run(tmp_path, scenario)
 
 
-def test_watchers_of_one_credential_are_limited(tmp_path: Path) -> None:
-    """The one too many is told so, and has a place again when another one leaves."""
+def test_watchers_per_credential_are_limited(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         api.app.streams._most_per_identity = 2
@@ -225,7 +220,8 @@ def test_watchers_of_one_credential_are_limited(tmp_path: Path) -> None:
             async with Watcher(api):
                 answer = await api.get("/v1/events")
                 assert (answer.status, answer.code) == (429, "limit_reached")
-            while len(api.app.streams) == 2:  # noqa: ASYNC110 - the member sees the other one leave in its own time
+            # The member notices the disconnect asynchronously
+            while len(api.app.streams) == 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
             async with Watcher(api) as another:
                 assert (await another.next()).kind == "bookmark"
@@ -234,10 +230,7 @@ def test_watchers_of_one_credential_are_limited(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_member_that_lost_its_leader_sends_its_watchers_away(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Unless they asked for what it has, however old; a new watcher is refused at once."""
+def test_leader_loss_ends_all_but_stale_watches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch, "LOST_S", 0.1)
     monkeypatch.setattr(watch, "TICK_S", 0.02)
     monkeypatch.setattr(watch, "IDLE_S", 0.2)
@@ -245,8 +238,8 @@ def test_a_member_that_lost_its_leader_sends_its_watchers_away(
     async def scenario(api: Api) -> None:
         async with Watcher(api) as watcher, Watcher(api, "consistency=stale") as content:
             api.cluster.cut("id-n1")
-            heard = await watcher.until("end")
-            assert heard[-1].data["error"]["code"] == "not_ready"
+            received = await watcher.until("end")
+            assert received[-1].data["error"]["code"] == "not_ready"
             marks = [await content.next() for _ in range(3)]
             assert {mark.kind for mark in marks} == {"bookmark"}
             assert marks[-1].data["age_ms"] > marks[0].data["age_ms"]
@@ -255,10 +248,7 @@ def test_a_member_that_lost_its_leader_sends_its_watchers_away(
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_a_watcher_that_hears_nothing_else_hears_bookmarks(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its place moves on although nothing happens that it wants, and though others are kept busy."""
+def test_idle_watcher_receives_advancing_bookmarks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch, "TICK_S", 0.02)
     monkeypatch.setattr(watch, "IDLE_S", 0.1)
 
@@ -276,8 +266,7 @@ def test_a_watcher_that_hears_nothing_else_hears_bookmarks(
     run(tmp_path, scenario)
 
 
-def test_a_stopping_member_says_so(tmp_path: Path) -> None:
-    """The stream ends properly, so that its reader goes elsewhere at once."""
+def test_stopping_member_ends_its_streams_with_an_error(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         async with Watcher(api) as watcher:
@@ -291,8 +280,8 @@ def test_a_stopping_member_says_so(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_member_that_went_on_from_a_snapshot_sends_its_watchers_to_resume(tmp_path: Path) -> None:
-    """What lies between the two states was applied elsewhere, so nobody here can be told of it live."""
+def test_snapshot_install_ends_live_watches(tmp_path: Path) -> None:
+    """The member never applied the entries in between, so watchers must resume from storage."""
 
     async def scenario(api: Api) -> None:
         machine = api.member.machine

@@ -1,4 +1,4 @@
-"""A watcher for tests: one open stream of events, read as they come."""
+"""A test client for `/v1/events`, which reads one stream of server-sent events."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Message:
 
 
 class Watcher:
-    """`async with Watcher(api, "since=0") as watcher: await watcher.next()`."""
+    """An open event stream: `async with Watcher(api, "since=0") as watcher: await watcher.next()`."""
 
     def __init__(self, api: Api, parameters: str = "", headers: str = "", token: str = TOKEN) -> None:
         self._api = api
@@ -40,7 +40,7 @@ class Watcher:
         self.writer.close()
 
     async def chunk(self) -> bytes:
-        """One chunk of the body; empty at its end."""
+        """Read one HTTP chunk of the body; empty at the end of the stream."""
         size = int(await self.reader.readuntil(b"\r\n"), 16)
         return (await self.reader.readexactly(size + 2))[:-2]
 
@@ -56,7 +56,7 @@ class Watcher:
         return Message(text.decode())
 
     async def until(self, kind: str) -> list[Message]:
-        """The messages up to and with the first of a kind."""
+        """Read messages up to and including the first of this kind."""
         found = [await self.next()]
         while found[-1].kind != kind:
             found.append(await self.next())

@@ -1,4 +1,4 @@
-"""Claims about logins at etcd's API. What it answers otherwise is compared with etcd in `tests/etcd`."""
+"""Logins and edge cases of the etcd gateway. `tests/etcd` compares its other responses with etcd's."""
 
 from __future__ import annotations
 
@@ -38,8 +38,7 @@ def asked(path: str, body: Any, bearer: str = "") -> Request:
     return Request("POST", path, headers=headers, body=msgspec.json.encode(body), remote="10.0.0.9")
 
 
-def test_a_wrong_password_is_counted(tmp_path: Path) -> None:
-    """As at the other doors: whoever guesses shows in the log, the metrics and the audit."""
+def test_wrong_password_is_counted(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
@@ -50,8 +49,8 @@ def test_a_wrong_password_is_counted(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_token_that_has_ended_keeps_nobody_from_logging_in(tmp_path: Path) -> None:
-    """Patroni, once it lost all members, first asks for them with its old token, and logs in only after."""
+def test_expired_token_does_not_block_member_list_or_login(tmp_path: Path) -> None:
+    """After losing all members, Patroni lists them with its old token before it logs in again."""
 
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
@@ -65,8 +64,8 @@ def test_a_token_that_has_ended_keeps_nobody_from_logging_in(tmp_path: Path) -> 
     run(tmp_path, scenario)
 
 
-def test_a_login_where_none_is_needed_is_refused_as_by_etcd(tmp_path: Path) -> None:
-    """By the code that says so, clients go on without one."""
+def test_login_at_an_open_listener_gets_etcds_error(tmp_path: Path) -> None:
+    """Clients recognize this code, and continue without logging in."""
 
     async def scenario(api: Api) -> None:
         request = asked("/v3/auth/authenticate", {"name": "ann", "password": "x"})
@@ -82,14 +81,14 @@ def text(value: bytes) -> str:
 
 
 async def told(gateway: Gateway, path: str, body: Any) -> Any:
-    """The answer to a request of an administrator, which has to succeed."""
+    """Send a request as the administrator, assert that it succeeds, and return the decoded response."""
     answer = await gateway.answer(asked(path, body, f"Bearer {TOKEN}"))
     assert answer.status == 200, answer.body
     return msgspec.json.decode(answer.body)
 
 
-def test_fields_have_two_names(tmp_path: Path) -> None:
-    """One that was ignored would make a range one key, and a comparison one with 0; null is no value."""
+def test_camel_case_and_null_fields_are_accepted(tmp_path: Path) -> None:
+    """Ignoring a camelCase field would shrink a range to one key, or compare against 0."""
 
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
@@ -103,8 +102,8 @@ def test_fields_have_two_names(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_the_first_write_after_a_quiet_night_is_taken(tmp_path: Path) -> None:
-    """A member that starts knows the time of the last entry; an id made by that is too old for the others."""
+def test_write_succeeds_with_stale_cluster_time(tmp_path: Path) -> None:
+    """A restarted member has the time of its last entry, so its first request id has expired."""
 
     async def scenario(api: Api) -> None:
         api.consensus.behind_ms = REFUSED_AFTER_MS + 60_000
@@ -113,8 +112,8 @@ def test_the_first_write_after_a_quiet_night_is_taken(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_member_that_was_away_answers_nothing_old(tmp_path: Path) -> None:
-    """Also not to reads that may be old: Patroni would take the primary of yesterday for that of today."""
+def test_serializable_reads_wait_for_the_first_catch_up(tmp_path: Path) -> None:
+    """Otherwise Patroni could see a former primary as the current one."""
 
     async def scenario(api: Api) -> None:
         api.cluster.cut("id-n2")
@@ -129,8 +128,8 @@ def test_a_member_that_was_away_answers_nothing_old(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
 
-def test_history_is_compacted_though_the_member_cannot_announce_itself(tmp_path: Path) -> None:
-    """Ten thousand people may be present in chat rooms, and then there is no room for one more beacon."""
+def test_background_tasks_survive_a_full_beacon_table(tmp_path: Path) -> None:
+    """Chat presence can use up all beacons, which must not stop history compaction."""
 
     async def scenario(api: Api) -> None:
         for number in range(MAX_BEACONS):
@@ -145,8 +144,7 @@ def test_history_is_compacted_though_the_member_cannot_announce_itself(tmp_path:
     run(tmp_path, scenario)
 
 
-def test_a_lease_runs_out_while_nobody_writes(tmp_path: Path) -> None:
-    """The time that it has left is that of now, not of the last write."""
+def test_lease_ttl_decreases_without_writes(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
@@ -158,7 +156,7 @@ def test_a_lease_runs_out_while_nobody_writes(tmp_path: Path) -> None:
 
 
 class Heard(Outlet):
-    """A reader that takes everything."""
+    """An outlet that records everything written to it."""
 
     backlog_bytes = 0
 
@@ -169,11 +167,10 @@ class Heard(Outlet):
         self.data += block
 
     async def drained(self) -> None:
-        """Go on at once."""
+        """Return immediately."""
 
 
-def test_a_watch_ends_with_its_login(tmp_path: Path) -> None:
-    """It is told of nothing that was written after."""
+def test_watch_ends_when_its_login_is_revoked(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)
@@ -184,30 +181,30 @@ def test_a_watch_ends_with_its_login(tmp_path: Path) -> None:
         await agreed(api, RevokeToken(bearer.split("_")[2]))
         put = asked("/v3/kv/put", {"key": key, "value": key}, f"Bearer {TOKEN}")
         assert (await gateway.answer(put)).status == 200
-        heard = Heard()
-        await watch.run(heard)
-        assert b'"created":true' in heard.data
-        assert b"events" not in heard.data
+        outlet = Heard()
+        await watch.run(outlet)
+        assert b'"created":true' in outlet.data
+        assert b"events" not in outlet.data
 
     run(tmp_path, scenario)
 
 
 async def watched(gateway: Gateway, wanted: Any, meanwhile: Callable[[], Awaitable[object]]) -> list[Any]:
-    """What a watch of an administrator is told until something else is done."""
+    """Watch as the administrator while `meanwhile` runs, and return the messages received."""
     answer = await gateway.answer(asked("/v3/watch", {"create_request": wanted}, f"Bearer {TOKEN}"))
     assert isinstance(answer, StreamAnswer), answer.body
-    heard = Heard()
-    watch = asyncio.create_task(cast("Coroutine[Any, Any, None]", answer.run(heard)))
+    outlet = Heard()
+    watch = asyncio.create_task(cast("Coroutine[Any, Any, None]", answer.run(outlet)))
     await meanwhile()
     watch.cancel()
     await asyncio.wait([watch])
-    return [msgspec.json.decode(line)["result"] for line in heard.data.split(b"\r\n")[1::2]]
+    return [msgspec.json.decode(line)["result"] for line in outlet.data.split(b"\r\n")[1::2]]
 
 
-def test_a_watch_hears_how_far_it_is_while_other_keys_change(
+def test_watch_gets_progress_notifications_while_other_keys_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise it would have to begin at a revision that is compacted, when it resumes."""
+    """Without them, a client might have to resume from a compacted revision."""
     monkeypatch.setattr(watching, "PROGRESS_S", 0.05)
 
     async def scenario(api: Api) -> None:
@@ -225,8 +222,7 @@ def test_a_watch_hears_how_far_it_is_while_other_keys_change(
     run(tmp_path, scenario)
 
 
-def test_a_watch_takes_any_range(tmp_path: Path) -> None:
-    """An empty key is the first one there may be; a range that can have no keys ends the watch at once."""
+def test_watch_accepts_an_empty_key_and_cancels_an_empty_range(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         gateway = gateway_of(api)

@@ -1,4 +1,4 @@
-"""S3 as boto3 speaks it, against one member with real sockets and a real disk."""
+"""The S3 gateway, tested with boto3 against one member with real sockets and a real disk."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ MIB = 1024 * 1024
 
 
 class Served:
-    """A member on a thread of its own, as boto3 blocks."""
+    """A member that runs on its own thread, because boto3 blocks."""
 
     def __init__(self, folder: Path) -> None:
         self._ready, self._stop = Event(), asyncio.Event()
@@ -55,7 +55,7 @@ class Served:
     async def _run(self, folder: Path) -> None:
         self._loop = asyncio.get_running_loop()
         async with Api(folder, keeps_files=True) as self.api:
-            # No planner runs here.
+            # No planner runs in this test, so assign the placement groups by hand.
             places = [Placing(group, 0, ("id-n1",)) for group in range(GROUPS)]
             commands = [Place(tuple(places[at : at + MAX_PLACED])) for at in range(0, GROUPS, MAX_PLACED)]
             self.api.cluster.agree([encode_request(new_request_id(1), command) for command in commands], 1)
@@ -63,7 +63,7 @@ class Served:
             await self._stop.wait()
 
     def expire(self) -> None:
-        """Have all go that was deleted."""
+        """Run the planners until all deleted files have expired."""
 
         async def expire() -> None:
             member = self.api.member
@@ -85,7 +85,9 @@ class Served:
         return f"http://127.0.0.1:{self.api.port}"
 
     def client(self, token: str = TOKEN, *, as_over_tls: bool = False, **config: Any) -> Any:
-        """A client of S3 with the keys of a login. Over TLS it sends checksums after the body."""
+        """Return a boto3 client for a login. With `as_over_tls`, it sends trailing checksums, as over
+        HTTPS.
+        """
         with Client([self.endpoint], token=token) as own:
             found = own.access.s3_keys()
         client = boto3.client(
@@ -113,7 +115,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
 
 @pytest.fixture
 def s3(served: Served) -> Any:
-    """A client, and a bucket `docs`."""
+    """A boto3 client, with the bucket `docs` created."""
     client = served.client()
     client.create_bucket(Bucket="docs")
     return client
@@ -126,8 +128,7 @@ def code_of(call: Callable[..., Any], **given: Any) -> tuple[int, str]:
     return response["ResponseMetadata"]["HTTPStatusCode"], response["Error"]["Code"]
 
 
-def test_an_object_comes_back_as_it_was_put(s3: Any) -> None:
-    """With its metadata, its MD5 as ETag, in ranges; and is gone once deleted."""
+def test_object_can_be_put_read_listed_and_deleted(s3: Any) -> None:
     body = bytes(range(256)) * 100
     put = s3.put_object(
         Bucket="docs",
@@ -151,8 +152,7 @@ def test_an_object_comes_back_as_it_was_put(s3: Any) -> None:
     assert code_of(s3.get_object, Bucket="docs", Key="a") == (404, "NoSuchBucket")
 
 
-def test_a_bucket_stays_without_objects(s3: Any, served: Served) -> None:
-    """Also if it is a folder that came with a file, and would go with the last one elsewhere."""
+def test_implicit_bucket_survives_deleting_its_last_object(s3: Any, served: Served) -> None:
     listed = {"Objects": [{"Key": "a/b"}]}
     with Client([served.endpoint], token=TOKEN) as own:
         for delete in (partial(s3.delete_object, Key="a/b"), partial(s3.delete_objects, Delete=listed)):
@@ -162,8 +162,8 @@ def test_a_bucket_stays_without_objects(s3: Any, served: Served) -> None:
             s3.delete_bucket(Bucket="made")
 
 
-def test_of_all_who_expect_no_object_one_makes_it(s3: Any) -> None:
-    """So it is a lock, as Terraform and restic want it."""
+def test_only_one_concurrent_if_none_match_put_succeeds(s3: Any) -> None:
+    """Terraform and restic use this as a lock."""
 
     def put(number: int) -> str:
         try:
@@ -177,8 +177,8 @@ def test_of_all_who_expect_no_object_one_makes_it(s3: Any) -> None:
     s3.delete_object(Bucket="docs", Key="lock")
 
 
-def test_a_condition_holds_until_a_long_body_has_come(s3: Any, served: Served) -> None:
-    """Another object may have the number of the version by then."""
+def test_if_match_is_rechecked_after_a_large_body(s3: Any, served: Served) -> None:
+    """A re-created object can have the same version number by then."""
     seen = s3.put_object(Bucket="docs", Key="a", Body=b"old")["ETag"]
 
     class Slow(BytesIO):
@@ -196,8 +196,8 @@ def test_a_condition_holds_until_a_long_body_has_come(s3: Any, served: Served) -
     s3.delete_object(Bucket="docs", Key="a")
 
 
-def test_parts_become_an_object(s3: Any) -> None:
-    """Completed twice it is the same; its parts can be read alone."""
+def test_multipart_upload_creates_an_object(s3: Any) -> None:
+    """Completion is idempotent, and parts can be read individually."""
     first, second = b"a" * (5 * MIB), b"b" * MIB
     upload = s3.create_multipart_upload(Bucket="docs", Key="big", Metadata={"m": "1"})["UploadId"]
     named = {"Bucket": "docs", "Key": "big", "UploadId": upload}
@@ -224,8 +224,8 @@ def test_parts_become_an_object(s3: Any) -> None:
     s3.delete_object(Bucket="docs", Key="big")
 
 
-def test_an_object_of_parts_is_told_from_the_one_before_over_http(s3: Any, served: Served) -> None:
-    """Or a download that is taken up again would have the beginning of one and the end of the other."""
+def test_recreated_multipart_object_has_a_new_http_etag(s3: Any, served: Served) -> None:
+    """Otherwise a resumed download could mix the bytes of two objects."""
 
     def join(body: bytes) -> None:
         named = {"Bucket": "docs", "Key": "parts"}
@@ -245,8 +245,8 @@ def test_an_object_of_parts_is_told_from_the_one_before_over_http(s3: Any, serve
     s3.delete_object(Bucket="docs", Key="parts")
 
 
-def test_what_is_said_of_parts_is_held_against_them(s3: Any) -> None:
-    """Their ETags are those of what arrived, so they show nothing of what was lost on the way."""
+def test_completion_verifies_part_checksums_and_total_size(s3: Any) -> None:
+    """ETags are computed from the received bytes, so they cannot reveal loss in transit."""
     named = {"Bucket": "docs", "Key": "parts"}
     named["UploadId"] = s3.create_multipart_upload(**named, ChecksumAlgorithm="CRC32")["UploadId"]
     part = s3.upload_part(**named, PartNumber=1, Body=b"hello")
@@ -260,8 +260,8 @@ def test_what_is_said_of_parts_is_held_against_them(s3: Any) -> None:
     s3.delete_object(Bucket="docs", Key="parts")
 
 
-def test_a_part_may_come_again_while_its_object_is_made(s3: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one does whose first answer was lost: its bytes are the same."""
+def test_part_can_be_resent_during_completion(s3: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This happens when the response to the first upload of the part was lost."""
     named = {"Bucket": "docs", "Key": "parts"}
     named["UploadId"] = s3.create_multipart_upload(**named)["UploadId"]
     send = partial(s3.upload_part, **named, PartNumber=1, Body=b"hello")
@@ -281,7 +281,7 @@ def test_a_part_may_come_again_while_its_object_is_made(s3: Any, monkeypatch: py
 
 
 def test_each_part_is_read_with_its_own_checksum(s3: Any) -> None:
-    """Also if numbers were left out: boto3 compares them."""
+    """This holds with gaps in the part numbers; boto3 verifies the checksums."""
     named, sent = {"Bucket": "docs", "Key": "parts"}, {2: b"a" * (5 * MIB), 3: b"b" * (5 * MIB), 7: b"c"}
     upload = s3.create_multipart_upload(**named, ChecksumAlgorithm="CRC32")["UploadId"]
     parts = [
@@ -300,8 +300,7 @@ def test_each_part_is_read_with_its_own_checksum(s3: Any) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1_000, 5 * MIB])
-def test_a_copy_is_on_as_many_members_as_its_folder_says(s3: Any, served: Served, size: int) -> None:
-    """Its bytes are those of an object that is on one alone."""
+def test_copy_gets_the_replication_factor_of_its_folder(s3: Any, served: Served, size: int) -> None:
     s3.create_bucket(Bucket="scratch")
     with Client([served.endpoint], token=TOKEN) as own:
         own.files.set("/scratch", copies=1)
@@ -319,23 +318,23 @@ def test_a_copy_is_on_as_many_members_as_its_folder_says(s3: Any, served: Served
     s3.delete_object(Bucket="scratch", Key="a")
 
 
-def test_the_name_of_what_is_copied_may_be_written_plainly(s3: Any, served: Served) -> None:
-    """Not every client encodes it; boto3 does."""
+def test_copy_source_may_be_unencoded(s3: Any, served: Served) -> None:
+    """boto3 percent-encodes it, but not every client does."""
     s3.put_object(Bucket="docs", Key="日本 ü", Body=b"x")
     client = served.client()
-    client.meta.events.register("before-sign.s3.CopyObject", _name_plainly)
+    client.meta.events.register("before-sign.s3.CopyObject", _set_unencoded_source)
     client.copy_object(Bucket="docs", Key="copy", CopySource="docs/other")
     assert s3.get_object(Bucket="docs", Key="copy")["Body"].read() == b"x"
     for key in ("copy", "日本 ü"):
         s3.delete_object(Bucket="docs", Key=key)
 
 
-def _name_plainly(request: Any, **_: object) -> None:
+def _set_unencoded_source(request: Any, **_: object) -> None:
     request.headers.replace_header("x-amz-copy-source", "docs/日本 ü")
 
 
-def test_an_object_has_no_tags(s3: Any) -> None:
-    """Some programs ask for them before they copy, and stop at an error."""
+def test_object_tagging_returns_an_empty_set(s3: Any) -> None:
+    """Some clients read the tags before a copy, and abort on an error."""
     s3.put_object(Bucket="docs", Key="a", Body=b"x")
     assert s3.get_object_tagging(Bucket="docs", Key="a")["TagSet"] == []
     for directive in ("COPY", "REPLACE"):
@@ -345,8 +344,8 @@ def test_an_object_has_no_tags(s3: Any) -> None:
     s3.delete_object(Bucket="docs", Key="a")
 
 
-def test_a_key_that_ends_in_a_slash_is_a_folder(s3: Any, served: Served) -> None:
-    """It has no bytes, also if there are a checksum and the marks of chunks around them."""
+def test_key_ending_in_a_slash_creates_a_folder(s3: Any, served: Served) -> None:
+    """The body must be empty, though it may have chunk framing and a checksum."""
     for client in (s3, served.client(as_over_tls=True)):
         client.put_object(Bucket="docs", Key="empty/")
         assert [each["Key"] for each in s3.list_objects_v2(Bucket="docs")["Contents"]] == ["empty/"]
@@ -354,8 +353,7 @@ def test_a_key_that_ends_in_a_slash_is_a_folder(s3: Any, served: Served) -> None
         s3.delete_object(Bucket="docs", Key="empty/")
 
 
-def test_what_is_wrong_gets_the_code_of_s3_and_changes_nothing(s3: Any) -> None:
-    """Keys that can be no files, bodies unlike their hashes, and what is not there."""
+def test_invalid_request_gets_an_s3_code_and_changes_nothing(s3: Any) -> None:
     s3.put_object(Bucket="docs", Key="file", Body=b"x")
     for key in ("a//b", "../x", "file/below", "x" * 300):
         status, _ = code_of(s3.put_object, Bucket="docs", Key=key, Body=b"y")
@@ -372,8 +370,7 @@ def test_what_is_wrong_gets_the_code_of_s3_and_changes_nothing(s3: Any) -> None:
     s3.delete_object(Bucket="docs", Key="file")
 
 
-def test_a_condition_that_is_not_known_keeps_the_object(s3: Any) -> None:
-    """To delete whatever is there would be the opposite of what was asked for."""
+def test_unsupported_delete_condition_keeps_the_object(s3: Any) -> None:
     s3.put_object(Bucket="docs", Key="a", Body=b"new")
     for condition in ({"IfMatchSize": 1}, {"IfMatchLastModifiedTime": 1}):
         assert code_of(s3.delete_object, Bucket="docs", Key="a", **condition) == (501, "NotImplemented")
@@ -384,8 +381,8 @@ def test_a_condition_that_is_not_known_keeps_the_object(s3: Any) -> None:
     s3.delete_object(Bucket="docs", Key="a")
 
 
-def test_nothing_that_is_asked_for_is_taken_for_an_object(s3: Any) -> None:
-    """All that S3 has by now is known by name: to delete a note on an object is not to delete the object."""
+def test_every_s3_subresource_is_recognized(s3: Any) -> None:
+    """Otherwise DeleteObjectAnnotation, for example, would be handled as DeleteObject."""
     operations = [
         s3.meta.service_model.operation_model(name) for name in s3.meta.service_model.operation_names
     ]
@@ -399,8 +396,8 @@ def test_nothing_that_is_asked_for_is_taken_for_an_object(s3: Any) -> None:
     s3.delete_object(Bucket="docs", Key="a")
 
 
-def test_every_checksum_is_compared_or_refused(s3: Any, served: Served) -> None:
-    """Also those that S3 has learnt of late, and one that was to come after the body."""
+def test_every_checksum_is_verified_or_rejected(s3: Any, served: Served) -> None:
+    """This includes new algorithms, and a trailer that is announced but missing."""
     put = {"Bucket": "docs", "Key": "a", "Body": b"x"}
     assert code_of(s3.put_object, **put, ChecksumSHA512="AAAA") == (400, "BadDigest")
     assert code_of(s3.put_object, **put, ChecksumXXHASH64="AAAA") == (501, "NotImplemented")
@@ -415,21 +412,19 @@ def _leave_trailer_out(request: Any, **_: object) -> None:
     request.body = b"1\r\nx\r\n0\r\n\r\n"
 
 
-def test_a_folder_is_no_lock(s3: Any) -> None:
-    """Two who make the same one both succeed, so neither may think that it was alone."""
+def test_conditional_put_of_a_folder_is_rejected(s3: Any) -> None:
+    """Creating a folder is idempotent, so it cannot serve as a lock."""
     put = {"Bucket": "docs", "Key": "lock/", "IfNoneMatch": "*"}
     assert code_of(s3.put_object, **put) == (501, "NotImplemented")
 
 
-def test_a_bucket_with_locks_is_refused(s3: Any) -> None:
-    """Whoever wants one counts on objects that nobody can delete."""
-    wanted = {"Bucket": "locked", "ObjectLockEnabledForBucket": True}
-    assert code_of(s3.create_bucket, **wanted) == (501, "NotImplemented")
+def test_bucket_with_object_lock_is_rejected(s3: Any) -> None:
+    request = {"Bucket": "locked", "ObjectLockEnabledForBucket": True}
+    assert code_of(s3.create_bucket, **request) == (501, "NotImplemented")
     assert code_of(s3.head_bucket, Bucket="locked") == (404, "404")
 
 
-def test_keys_may_do_what_their_login_may_and_end_with_it(s3: Any, served: Served) -> None:
-    """A viewer reads."""
+def test_s3_keys_have_the_role_and_lifetime_of_their_login(s3: Any, served: Served) -> None:
     s3.put_object(Bucket="docs", Key="a", Body=b"x")
     with Client([served.endpoint], token=TOKEN) as admin:
         made = admin.access.create_token("viewer")
@@ -442,8 +437,8 @@ def test_keys_may_do_what_their_login_may_and_end_with_it(s3: Any, served: Serve
     s3.delete_object(Bucket="docs", Key="a")
 
 
-def test_an_address_with_an_old_signature_says_what_to_change(s3: Any, served: Served) -> None:
-    """boto3 makes such ones for some regions by itself."""
+def test_sigv2_presigned_url_error_suggests_s3v4(s3: Any, served: Served) -> None:
+    """For some regions, boto3 presigns with version 2 by default."""
     s3.put_object(Bucket="docs", Key="a", Body=b"x")
 
     def fetched(version: str) -> tuple[int, bytes]:
@@ -453,37 +448,37 @@ def test_an_address_with_an_old_signature_says_what_to_change(s3: Any, served: S
             answer = pool.request("GET", url)
             return answer.status, answer.data
 
-    status, said = fetched("s3")
+    status, params = fetched("s3")
     assert status == 400
-    assert b"s3v4" in said
+    assert b"s3v4" in params
     assert fetched("s3v4") == (200, b"x")
     s3.delete_object(Bucket="docs", Key="a")
 
 
-def test_what_an_address_says_of_an_object_is_kept_with_it(s3: Any, served: Served) -> None:
-    """Some clients sign metadata in there, so that a browser need not know of it."""
+def test_metadata_in_a_presigned_url_is_stored(s3: Any, served: Served) -> None:
+    """Some clients sign metadata into the URL, so that a browser need not send it."""
     client = served.client(signature_version="s3v4")
 
-    def put(**said: str) -> int:
-        client.meta.events.register_first("before-sign.s3.PutObject", say := partial(_say, said))
+    def put(**params: str) -> int:
+        client.meta.events.register_first("before-sign.s3.PutObject", say := partial(_add_params, params))
         url = client.generate_presigned_url("put_object", {"Bucket": "docs", "Key": "a"})
         client.meta.events.unregister("before-sign.s3.PutObject", say)
         with urllib3.PoolManager() as pool:
             return pool.request("PUT", url, body=b"x").status
 
-    # The checksum is that of no body: there was none when this was signed.
+    # The checksum is for an empty body, since there was none at signing time.
     assert put(**{"x-amz-meta-by": "me", "x-amz-checksum-crc32": "AAAAAA=="}) == 200
     assert s3.get_object(Bucket="docs", Key="a")["Metadata"] == {"by": "me"}
     assert put(**{"x-amz-tagging": "a=b"}) == 501
     s3.delete_object(Bucket="docs", Key="a")
 
 
-def _say(said: dict[str, str], request: Any, **_: object) -> None:
-    request.params.update(said)
+def _add_params(params: dict[str, str], request: Any, **_: object) -> None:
+    request.params.update(params)
 
 
-def test_a_document_with_a_type_is_refused() -> None:
-    """Its entities could be made to fill all memory."""
+def test_xml_with_a_doctype_or_bad_structure_is_rejected() -> None:
+    """Entity expansion could exhaust memory."""
     bomb = b'<!DOCTYPE d [<!ENTITY a "aaaa">]><Delete><Object><Key>&a;</Key></Object></Delete>'
     for body in (bomb, bomb.decode().encode("utf-16"), b"<Delete>", b"<Other/>", b"<Delete>" + b"<a>" * 99):
         with pytest.raises(Malformed):
@@ -493,8 +488,8 @@ def test_a_document_with_a_type_is_refused() -> None:
     ]
 
 
-def test_a_key_that_no_document_may_have_hides_no_other(s3: Any) -> None:
-    """XML lacks some characters, and a list or an error with one of them could not be read at all."""
+def test_characters_invalid_in_xml_are_replaced(s3: Any) -> None:
+    """One such character would make a whole listing or error unparsable."""
     listed = render("Keys", [("First", "a\uffff\ufffe"), ("Second", "b\r\n")])
     assert Document(listed, "Keys").fields == {"First": "a\ufffd\ufffd", "Second": "b\r\n"}
     assert code_of(s3.get_object, Bucket="docs", Key="a\0\x1f") == (404, "NoSuchKey")

@@ -1,4 +1,4 @@
-"""Signature V4, with botocore's signer and the example of its documentation as judges."""
+"""Signature Version 4, checked against botocore's signer and the example in AWS's documentation."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ EXAMPLE_SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 
 
 def signed(signer: Any, path: str, headers: dict[str, str] | None = None) -> Request:
-    """A request as a member receives it."""
+    """Sign a GET with botocore, and return the request as a member would receive it."""
     made = AWSRequest(
         "GET", f"http://127.0.0.1:4001{path}", headers={"Host": "127.0.0.1:4001", **(headers or {})}
     )
@@ -42,8 +42,7 @@ def judge(request: Request, secret: str = KEYS.secret_key) -> sigv4.Claim:
 @pytest.mark.parametrize(
     "path", ["/", "/b/a%20b%2Bc%C3%BC~", "/b?prefix=a%2Fb&list-type=2&x", "/b/k?uploads"]
 )
-def test_what_botocore_signs_is_taken_and_nothing_else(path: str) -> None:
-    """In the header, and in the address."""
+def test_botocore_signature_is_accepted_and_tampering_rejected(path: str) -> None:
     for signer in (
         S3SigV4Auth(KEYS, "s3", "eu-north-1"),
         S3SigV4QueryAuth(KEYS, "s3", "eu-north-1", expires=60),
@@ -65,8 +64,8 @@ def test_what_botocore_signs_is_taken_and_nothing_else(path: str) -> None:
             judge(request)
 
 
-def test_a_signature_is_good_for_a_time() -> None:
-    """Fifteen minutes, or as long as the address says."""
+def test_signature_expires() -> None:
+    """A header signature is valid within 15 minutes, and a presigned URL for its stated lifetime."""
     claim = judge(signed(S3SigV4Auth(KEYS, "s3", "x"), "/"))
     address = judge(signed(S3SigV4QueryAuth(KEYS, "s3", "x", expires=60), "/"))
     now = time.time()
@@ -83,7 +82,7 @@ def body_of(*chunks: tuple[bytes, str]) -> bytes:
 
 
 def read(body: bytes, size: int) -> bytes:
-    """Read the body of the documentation's example, with buffers of some size."""
+    """Decode a chunked body signed as in AWS's example, using buffers of `size` bytes."""
     scope, moment = "20130524/us-east-1/s3/aws4_request", "20130524T000000Z"
     seed = "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9"
     claim = sigv4.Claim("", scope, (), seed, moment, f"STREAMING-{sigv4.ALGORITHM}-PAYLOAD")
@@ -95,7 +94,7 @@ def read(body: bytes, size: int) -> bytes:
         buffer[:got], rest = rest[:got], rest[got:]
         return got
 
-    async def whole() -> bytes:
+    async def read_all() -> bytes:
         chunks = Chunks(fill, claim, sigv4.key_of(EXAMPLE_SECRET, scope), asyncio.to_thread)
         found, buffer = b"", memoryview(bytearray(size))
         while got := await chunks.fill(buffer):
@@ -104,11 +103,10 @@ def read(body: bytes, size: int) -> bytes:
                 break
         return found
 
-    return asyncio.run(whole())
+    return asyncio.run(read_all())
 
 
-def test_a_body_in_signed_chunks_is_read_as_it_was_sent() -> None:
-    """Whatever the size of the buffers; a changed byte is noticed."""
+def test_signed_chunks_are_decoded_and_verified() -> None:
     names = (
         "ad80c730a21e5b8d04586a2213dd63b9a0e99e0e2307b0ade35a65485a288648",
         "0055627c9e194cb4542bae2aa5492e3c1575bbb81b612b7d234b86a503ef5497",
@@ -125,7 +123,7 @@ def test_a_body_in_signed_chunks_is_read_as_it_was_sent() -> None:
 
 @pytest.mark.timeout(10)
 @pytest.mark.parametrize("size", ["-1", "+1", "0x1", "1_0", ""])
-def test_the_size_of_a_chunk_has_digits_alone(size: str) -> None:
-    """With less than nothing to read, the member would read for ever, and do nothing else."""
+def test_chunk_size_must_be_hex_digits(size: str) -> None:
+    """A negative size would make the member loop forever."""
     with pytest.raises(S3Error, match="chunked encoding"):
         read(f"5;chunk-signature=0\r\nhello\r\n{size};chunk-signature=0\r\nhello\r\n".encode(), 100)

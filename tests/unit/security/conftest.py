@@ -1,4 +1,4 @@
-"""An API on a thread of its own, for attackers that are ordinary programs."""
+"""An API on its own thread, for security tests that use blocking clients or external programs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Value = TypeVar("Value")
 
 
 class Served:
-    """`api` answers at `port`; what touches it otherwise goes through `do`."""
+    """Serves `api` at `port` on a thread. Use `do` for any other access to `api`."""
 
     def __init__(self, folder: Path) -> None:
         self._begun, self._ended = threading.Event(), asyncio.Event()
@@ -33,7 +33,7 @@ class Served:
             await self._ended.wait()
 
     def do(self, work: Callable[[Api], Coroutine[Any, Any, Value]]) -> Value:
-        """Have the API's own loop do something."""
+        """Run `work` on the API's event loop, and return its result."""
         return asyncio.run_coroutine_threadsafe(work(self.api), self._loop).result(30)
 
     def close(self) -> None:
@@ -44,7 +44,7 @@ class Served:
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """Whatever is sent to it, the invariants of its state hold in the end."""
+    """A served API, whose state invariants are checked at teardown."""
     made = Served(tmp_path_factory.mktemp("served"))
     yield made
     made.close()

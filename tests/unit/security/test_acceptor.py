@@ -1,4 +1,4 @@
-"""Strangers at a port with TLS: before anything of theirs is read they can wait, and little else."""
+"""The limits on connections to a TLS port before their handshake completes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Echo(asyncio.Protocol):
 
 
 class Port:
-    """A port behind which everything is echoed; `refused` has why somebody did not get there."""
+    """A TLS echo server. `refused` collects the reasons for rejected connections."""
 
     def __init__(self, patience_s: float) -> None:
         self.refused: list[str] = []
@@ -44,13 +44,13 @@ class Port:
         )
 
     async def say(self, first: bytes = b"") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Connect without TLS and say something."""
+        """Connect without TLS, and send `first`."""
         reader, writer = await asyncio.open_connection("127.0.0.1", self.number)
         writer.write(first)
         return reader, writer
 
     async def echoes(self) -> bool:
-        """Whether somebody who means it gets in."""
+        """Whether a legitimate TLS client can connect and get an echo."""
         context = trusting(OWN.authorities_pem)
         reader, writer = await asyncio.open_connection("127.0.0.1", self.number, ssl=context)
         writer.write(b"hello")
@@ -70,28 +70,27 @@ async def port(patience_s: float = 5.0) -> AsyncIterator[Port]:
         await opened.arrivals.close()
 
 
-def test_silent_strangers_do_not_keep_anybody_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With more connections than may wait the oldest goes, silent or in the middle of its handshake."""
+def test_idle_connections_do_not_lock_out_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Above the limits, the oldest idle or handshaking connection is dropped."""
     monkeypatch.setattr(acceptor, "MAX_WAITING", 20)
     monkeypatch.setattr(acceptor, "MAX_HANDSHAKES", 5)
 
     async def scenario() -> None:
         async with port() as opened:
-            strangers = [await opened.say() for _ in range(30)]
-            strangers += [await opened.say(CLIENT_HELLO) for _ in range(10)]
+            clients = [await opened.say() for _ in range(30)]
+            clients += [await opened.say(CLIENT_HELLO) for _ in range(10)]
             assert await opened.echoes()
             assert opened.refused
             assert set(opened.refused) == {"too many concurrent handshakes"}
-            assert await strangers[0][0].read() == b""
-            for _, writer in strangers:
+            assert await clients[0][0].read() == b""
+            for _, writer in clients:
                 writer.transport.abort()
 
     uvloop.run(scenario())
 
 
 @pytest.mark.parametrize("first", [b"", CLIENT_HELLO], ids=["silent", "half a handshake"])
-def test_who_does_not_begin_is_dropped(first: bytes) -> None:
-    """After the time it has for it."""
+def test_stalled_handshake_times_out(first: bytes) -> None:
 
     async def scenario() -> None:
         async with port(patience_s=0.2) as opened:
@@ -103,8 +102,8 @@ def test_who_does_not_begin_is_dropped(first: bytes) -> None:
     uvloop.run(scenario())
 
 
-def test_who_speaks_plainly_is_told_to_speak_tls() -> None:
-    """The whole answer arrives, although there was more to read than was looked at."""
+def test_plain_client_is_told_to_use_tls() -> None:
+    """The whole response arrives, although the server never parses the large request."""
 
     async def scenario() -> None:
         async with port() as opened:
@@ -117,15 +116,14 @@ def test_who_speaks_plainly_is_told_to_speak_tls() -> None:
     uvloop.run(scenario())
 
 
-def test_nobody_waits_for_strangers_when_the_port_closes() -> None:
-    """Nor are they complained about."""
+def test_close_drops_pending_connections_without_reporting_them() -> None:
 
     async def scenario() -> None:
         async with port() as opened:
-            strangers = [await opened.say(first) for first in (b"", CLIENT_HELLO)]
+            clients = [await opened.say(first) for first in (b"", CLIENT_HELLO)]
             await asyncio.sleep(0.05)
         assert not opened.refused
-        for reader, writer in strangers:
+        for reader, writer in clients:
             assert await reader.read() == b""
             writer.transport.abort()
 

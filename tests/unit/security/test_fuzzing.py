@@ -1,6 +1,6 @@
-"""Whatever strangers send ends in a sentence, never in a bug: bytes at random, and requests with damage.
+"""Fuzzing: random and corrupted input from unauthenticated clients yields errors, never faults.
 
-`ATTACKS=20`, as `tox -e security` sets it, tries 20 times as much.
+`ATTACKS=20`, as `tox -e security` sets it, runs 20 times as many examples.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ SECRET = bytes(range(32))
 CREDENTIALS = Credentials([SECRET])
 HALF, COOKIE = keys.halves(str(keys.mint(keys.PLAIN)))
 
-RIGHT = [
+VALID_CREDENTIALS = [
     str(keys.invitation(SECRET, keys.PLAIN, 1_000)),
     str(keys.mint(keys.PLAIN)),
     HALF,
@@ -49,7 +49,7 @@ RIGHT = [
 
 
 def damaged(whole: st.SearchStrategy[bytes]) -> st.SearchStrategy[bytes]:
-    """Something right, of which a part is replaced by anything."""
+    """Return a strategy that replaces a random slice of a valid input with random bytes."""
     return st.builds(
         lambda sent, at, gone, new: sent[: at % (len(sent) + 1)] + new + sent[at % (len(sent) + 1) + gone :],
         whole,
@@ -59,18 +59,18 @@ def damaged(whole: st.SearchStrategy[bytes]) -> st.SearchStrategy[bytes]:
     )
 
 
-TEXTS = st.text(max_size=80) | damaged(st.sampled_from([each.encode() for each in RIGHT])).map(
+TEXTS = st.text(max_size=80) | damaged(st.sampled_from([each.encode() for each in VALID_CREDENTIALS])).map(
     lambda raw: raw.decode("latin-1")
 )
 
 
 @settings(max_examples=50 * TIMES, deadline=None)
 @given(TEXTS)
-def test_no_text_is_a_credential_by_chance(text: str) -> None:
-    """Nor does any upset what looks at it: headers, cookies and codes are read before anybody is known."""
+def test_arbitrary_text_is_not_a_credential(text: str) -> None:
+    """The parsers must not raise either, because they run before authentication."""
     assert CREDENTIALS.identify(text) is not HOLDER
     assert CREDENTIALS.may_be_new(text) in {True, False}
-    assert CREDENTIALS.read_code(text) is None or text in RIGHT
+    assert CREDENTIALS.read_code(text) is None or text in VALID_CREDENTIALS
     assert keys.whole(text, COOKIE) == "" or text.startswith("raftos_")
     assert keys.whole(HALF, text) == "" or len(text) == len(COOKIE)
 
@@ -83,8 +83,7 @@ HEADERS = st.dictionaries(
 
 @settings(max_examples=30 * TIMES, deadline=None)
 @given(HEADERS)
-def test_no_header_upsets_the_gate(headers: dict[bytes, bytes]) -> None:
-    """Each is anything at all."""
+def test_arbitrary_headers_cause_no_fault(headers: dict[bytes, bytes]) -> None:
     with suppress(RaftosError):
         Sessions(tls=False).token_of(Request(headers=headers))
 
@@ -113,8 +112,7 @@ BODIES: list[Callable[[bytes], Any]] = [
 @example(raw=b"[" * 100_000)
 @example(raw=b"\x91" * 100_000)
 @example(raw=b'{"user": "\\ud800", "password": "x"}')
-def test_no_body_upsets_its_reader(read: Callable[[bytes], Any], raw: bytes) -> None:
-    """It is read, or refused with a sentence."""
+def test_arbitrary_body_causes_no_fault(read: Callable[[bytes], Any], raw: bytes) -> None:
     with suppress(RaftosError):
         read(raw)
 
@@ -123,8 +121,8 @@ def test_no_body_upsets_its_reader(read: Callable[[bytes], Any], raw: bytes) -> 
 @given(st.text(max_size=100))
 @example("[" * 60_000)
 @example("[" * 200 + "]" * 200)
-def test_no_result_of_a_task_upsets_the_leader(result: str) -> None:
-    """Whoever submits tasks writes it, and everybody who lists them reads it."""
+def test_arbitrary_task_result_is_stored_as_valid_json_or_dropped(result: str) -> None:
+    """Any submitter controls this text, and every listing of tasks decodes it."""
     kept = _ending("n1", Ended("1", 1, exit_code=0, result=result)).result
     msgspec.to_builtins(msgspec.json.decode(kept or b"null"))
     assert kept in {b"", result.encode()}
@@ -147,14 +145,13 @@ REQUESTS = st.sampled_from(
 @given(sent=st.binary(max_size=300) | damaged(REQUESTS))
 @example(sent=b"GET /" + HOST + b"Content-Length: " + b"9" * 5_000 + b"\r\n\r\n")
 @example(sent=b"GET /" + HOST + b"Content-Length: -1\r\n\r\n")
-def test_no_bytes_upset_the_port(served: Served, sent: bytes) -> None:
-    """Answers there may be, but none says that there is a bug."""
-    with socket.create_connection(("127.0.0.1", served.port), timeout=10) as stranger:
-        stranger.sendall(sent.replace(b"HOST", f"127.0.0.1:{served.port}".encode()))
-        stranger.shutdown(socket.SHUT_WR)
+def test_arbitrary_bytes_never_get_a_500(served: Served, sent: bytes) -> None:
+    with socket.create_connection(("127.0.0.1", served.port), timeout=10) as client:
+        client.sendall(sent.replace(b"HOST", f"127.0.0.1:{served.port}".encode()))
+        client.shutdown(socket.SHUT_WR)
         answer = b""
         with suppress(ConnectionError):
-            # After its last answer the server lingers for a second.
-            while b"Connection: close" not in answer and (piece := stranger.recv(65536)):
+            # The server lingers for a second after its last response, so do not wait for EOF.
+            while b"Connection: close" not in answer and (piece := client.recv(65536)):
                 answer += piece
     assert b"500" not in re.findall(rb"HTTP/1.1 (\d+)", answer), answer

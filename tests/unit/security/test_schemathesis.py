@@ -1,6 +1,6 @@
-"""The API against its own description, asked by schemathesis with each role.
+"""Fuzzes the API against its OpenAPI document with schemathesis, under each role.
 
-`tox -e security` brings the program along; elsewhere these are skipped.
+`tox -e security` installs schemathesis; elsewhere these tests are skipped.
 """
 
 from __future__ import annotations
@@ -19,16 +19,17 @@ from tests.unit.api.test_roles import ROLES, token_of
 from tests.unit.security.conftest import Served
 
 PROGRAM = shutil.which("schemathesis")
-LEFT_OUT = ("/v1/events", "/v1/logout", "/v1/exec", "/v1/agents/sync", "/v1/cluster/join")
-"""A stream has no end, the token is needed until the end, nobody shall run commands made at random, no
-planner answers agents here, and a member that joined would be dialled at a generated address."""
+EXCLUDED = ("/v1/events", "/v1/logout", "/v1/exec", "/v1/agents/sync", "/v1/cluster/join")
+"""Excluded routes: the event stream never ends, logout would revoke the token, exec would run random
+commands, no scheduler answers heartbeats here, and a joined member would be dialled at a generated address.
+"""
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
 EXAMPLES = 5
-"""For each operation."""
+"""Generated examples per operation."""
 
 
 def description(port: int) -> Any:
-    """The API's description without msgpack, which the program cannot write."""
+    """Fetch the OpenAPI document, without the msgpack bodies that schemathesis cannot generate."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
     connection.request("GET", "/openapi.json")
     document = json.load(connection.getresponse())
@@ -42,13 +43,12 @@ def description(port: int) -> Any:
 @pytest.mark.skipif(PROGRAM is None, reason="schemathesis is not installed: `tox -e security` has it")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("role", ROLES)
-def test_the_api_answers_as_it_is_described(served: Served, tmp_path: Path, role: Role) -> None:
-    """To right and wrong requests, whoever asks; and none of them ends in a bug."""
+def test_api_conforms_to_its_openapi_document(served: Served, tmp_path: Path, role: Role) -> None:
     file = tmp_path / "openapi.json"
     file.write_text(json.dumps(description(served.port)))
     token = served.do(lambda api: token_of(api, role))
-    left_out = [word for path in LEFT_OUT for word in ("--exclude-path", path)]
-    asked = subprocess.run(
+    left_out = [word for path in EXCLUDED for word in ("--exclude-path", path)]
+    process = subprocess.run(
         [
             *(str(PROGRAM), "run", str(file), "--url", f"http://127.0.0.1:{served.port}"),
             *("--header", f"Authorization: {token}", "--checks", CHECKS, "--phases", "fuzzing"),
@@ -68,4 +68,4 @@ def test_the_api_answers_as_it_is_described(served: Served, tmp_path: Path, role
         text=True,
         check=False,
     )
-    assert asked.returncode == 0, asked.stdout
+    assert process.returncode == 0, process.stdout

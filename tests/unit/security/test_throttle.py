@@ -1,4 +1,4 @@
-"""Strangers who are refused: counted, logged rarely, and told to wait when they go on."""
+"""Counting, logging and throttling of failed authentication attempts."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ import structlog
 from raftos.security.throttle import ALLOWED, AuthThrottle
 
 
-def test_who_guesses_is_told_to_wait_and_forgiven_with_time() -> None:
-    """Each address for itself: ten at once, then one a second."""
+def test_failed_attempts_are_throttled_per_address_and_decay() -> None:
     now = [0.0]
     refusals = AuthThrottle(lambda: now[0])
     assert [refusals.wait_s("a") for _ in range(ALLOWED + 2)] == [*[0] * ALLOWED, 1, 2]
@@ -21,8 +20,7 @@ def test_who_guesses_is_told_to_wait_and_forgiven_with_time() -> None:
     assert refusals.wait_s("a") == 0
 
 
-def test_the_same_refusal_is_logged_once_a_minute() -> None:
-    """All of them are counted."""
+def test_identical_rejections_are_logged_once_a_minute() -> None:
     now = [0.0]
     refusals = AuthThrottle(lambda: now[0])
     with structlog.testing.capture_logs() as logs:
