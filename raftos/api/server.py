@@ -182,7 +182,6 @@ class Server:
 
 _TOO_MANY = LimitReached(
     f"your address has {MAX_CONNECTIONS_PER_ADDRESS} connections to this member, which is the limit; close "
-    "some, or send "
-    "more requests over each"
+    "some, or send more requests over each"
 )
 _TLS_REQUIRED = InvalidInput("this port requires TLS: use https:// instead of http://")
