@@ -1,10 +1,10 @@
-"""The agent: runs on this machine what the cluster gives it, and says what became of it.
+"""The agent: runs the tasks that the cluster assigns to this node, and reports their outcomes.
 
-    cluster <-- sync, regularly and with news --> agent <-- orders, events --> keeper --> commands
+    cluster <-- heartbeats --> agent <-- orders, events --> supervisor --> commands
 
-It talks to the cluster like any client. `attempts.py` decides, `supervisor_client.py` has the commands run,
-this file waits: for answers, for events, for the next second. Whatever stops it stops no command before its
-lease ends.
+The agent connects to the cluster like any client. `attempts.py` makes the decisions, `heartbeats.py` talks to
+the cluster, and `supervisor_client.py` to the supervisor. If the agent stops or crashes, commands keep
+running until their leases expire.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Agent:
-    """`load` says how busy the machine is."""
+    """Connects the heartbeats, the attempts and the supervisor. `load` returns the host's current load."""
 
     def __init__(
         self,
@@ -62,19 +62,24 @@ class Agent:
     ) -> None:
         self._settings = settings
         self._gpus = GpuSampler()
-        self.supervisor = SupervisorClient(folder, self._heard, kind=kind, stand_in=_stand_in(settings))
+        self.supervisor = SupervisorClient(
+            folder, self._on_event, kind=kind, stand_in=_lease_renewer_command(settings)
+        )
         self.sessions = SessionMonitor(self.supervisor, self._gpus)
         self.output_store = OutputStore(folder / "output")
         self.output_names = OutputNames(folder / "output-clusters.json")
         self._ports = PortReservations(pick_ports)
         self._attempts = Attempts(self, settings.about.capacity, settings.gpus, self._ports.reserve)
         self._due = asyncio.Event()
-        """Set when the next sync is due: after a while, or because there is news."""
-        self._chores: set[asyncio.Task[None]] = set()
+        """Set when the next heartbeat is due, because its interval has passed or there are updates."""
+        self._background: set[asyncio.Task[None]] = set()
         """Background work that ends with the agent."""
         self._to_clean: list[Ended] = []
         self._certificates = InstanceCertificates(
-            settings.work, self.supervisor, lambda request: cluster.ask(SIGN_INSTANCE, request), self._heard
+            settings.work,
+            self.supervisor,
+            lambda request: cluster.ask(SIGN_INSTANCE, request),
+            self._on_event,
         )
         self._instances = InstanceMonitor(
             self.supervisor, lambda: self.heartbeats.address, self._due.set, self._certificates
@@ -96,7 +101,7 @@ class Agent:
 
     @property
     def user(self) -> str | None:
-        """The user of the system that commands run as; None: the daemon's own."""
+        """The system user that commands run as; None for the daemon's own user."""
         return self._settings.user
 
     @property
@@ -105,61 +110,61 @@ class Agent:
         return self._attempts.running
 
     def holds(self, run: str) -> bool:
-        """Whether this attempt was given to this machine, and has not ended."""
+        """Whether the attempt is assigned to this node and has not ended."""
         return self._attempts.holds(run)
 
     async def run(self) -> None:
-        """Serve the cluster, until cancelled. Commands go on without it until their leases end."""
+        """Run the agent until cancelled. Commands then keep running until their leases expire."""
         while True:
             try:
                 await self._serve()
-            except Exception:  # noqa: BLE001 - the machine would run no tasks any more, and nobody would know why
-                _log.exception("the agent ended in a bug, and begins anew")
+            except Exception:  # noqa: BLE001 - otherwise the node would silently stop running tasks
+                _log.exception("the agent failed unexpectedly; restarting it")
                 await asyncio.sleep(RETRY_S)
 
     async def _serve(self) -> None:
         supervisor = asyncio.create_task(self.supervisor.run(), name="keeping")
         try:
-            # Everything an earlier daemon left is found or ended before the cluster hears of this one.
+            # Adopt or end the attempts of the previous daemon before sending the first heartbeat.
             await first_of(supervisor, self.supervisor.caught_up.wait())
             await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
             await asyncio.to_thread(
                 self.output_store.find, lambda name: self._attempts.is_running(run_in(name))
             )
-            spawn(self.heartbeats.renew_overdue_leases(), self._chores)
-            spawn(self._gpus.run(), self._chores)
-            spawn(self.sessions.run(), self._chores)
+            spawn(self.heartbeats.renew_overdue_leases(), self._background)
+            spawn(self._gpus.run(), self._background)
+            spawn(self.sessions.run(), self._background)
             if self._settings.containers:
-                spawn(self._settings.containers.sweep(self._attempts.is_running), self._chores)
-            spawn(self._instances.sample_cpu(), self._chores)
-            spawn(self._certificates.keep_renewing(), self._chores)
-            spawn(self.heartbeats.follow_address(), self._chores)
+                spawn(self._settings.containers.sweep(self._attempts.is_running), self._background)
+            spawn(self._instances.sample_cpu(), self._background)
+            spawn(self._certificates.keep_renewing(), self._background)
+            spawn(self.heartbeats.follow_address(), self._background)
             await self.heartbeats.run(supervisor)
         finally:
             self._instances.close()
-            self._to_clean.clear()  # The next start finds what they left.
+            self._to_clean.clear()  # The next start removes their leftover files.
             self._ports.retain(())
-            tasks = (supervisor, *self.heartbeats.in_flight, *self._chores)
+            tasks = (supervisor, *self.heartbeats.in_flight, *self._background)
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            with suppress(OSError):  # Something may run there still.
+            with suppress(OSError):  # A running task may still have a directory there.
                 self._settings.work.rmdir()
 
-    # What `Attempts` has done.
+    # The `Executor` protocol, called by `Attempts`.
 
-    def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None:
-        spec, needs = assigned.spec, taken.needs
+    def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None:
+        spec, needs = assigned.spec, allocation.needs
         account = self._settings.accounts.choose(assigned.origin, self._settings.user)
-        taken = msgspec.structs.replace(
-            taken,
+        allocation = msgspec.structs.replace(
+            allocation,
             account=account,
             folder="/" if spec.image else spec.cwd or f"{self._settings.work}/{run}",
-            password=secrets.token_urlsafe(24) if taken.session else "",
+            password=secrets.token_urlsafe(24) if allocation.session else "",
         )
         variables = environment(
             assigned,
-            taken,
+            allocation,
             has_gpus=bool(self._settings.gpus),
             node=self._settings.about.name,
             address=self.heartbeats.address,
@@ -187,16 +192,16 @@ class Agent:
             max_processes=self._settings.max_processes,
             cpu_weight=max(1, min(10_000, needs["cpu"] * 100 // CORE)),
             open_files=SERVICE_OPEN_FILES if assigned.service else None,
-            note=msgspec.to_builtins(taken),
+            note=msgspec.to_builtins(allocation),
             output_limit_bytes=spec.output_limit_bytes or (LARGE_OUTPUT_BYTES if spec.large_output else None),
         )  # fmt: skip
         if spec.image is None:
-            launch(tmux.server_order(order, taken) if taken.session else order)
+            launch(tmux.server_order(order, allocation) if allocation.session else order)
         elif self._settings.containers:
             launch(self._settings.containers.wrap(order, spec.image, mounts))
         else:
-            refusal = Ended(run, End("not_started", None, "the node's setting `containers` is off"))
-            asyncio.get_running_loop().call_soon(self._heard, refusal)
+            failure = Ended(run, End("not_started", None, "the node's setting `containers` is off"))
+            asyncio.get_running_loop().call_soon(self._on_event, failure)
 
     def cover(self, leases: dict[str, float]) -> None:
         self._certificates.cover(leases)
@@ -209,19 +214,19 @@ class Agent:
     def forget(self, run: str) -> None:
         self.supervisor.forget(run)
 
-    # What the keeper says.
+    # Supervisor events.
 
-    def _heard(self, event: Running | Ended) -> None:
-        if event.run.startswith(SESSION):  # An `exec` that an earlier keeper left on record is not a task.
+    def _on_event(self, event: Running | Ended) -> None:
+        if event.run.startswith(SESSION):  # An `exec` command left in the record is not a task.
             self.supervisor.forget(event.run)
             return
         if isinstance(event, Running):
-            taken = msgspec.convert(event.note, Allocation)
-            self._attempts.found(event.run, taken)
-            self._instances.watch(event.run, taken)
-            self.sessions.watch(event.run, taken)
-            if taken.service and taken.service.tls:
-                self._certificates.watch(event, taken.service.tls)
+            allocation = msgspec.convert(event.note, Allocation)
+            self._attempts.found(event.run, allocation)
+            self._instances.watch(event.run, allocation)
+            self.sessions.watch(event.run, allocation)
+            if allocation.service and allocation.service.tls:
+                self._certificates.watch(event, allocation.service.tls)
             return
         self._instances.forget(event.run)
         self._certificates.forget(event.run)
@@ -231,11 +236,11 @@ class Agent:
         self._attempts.begin(boot_s())
         self._due.set()
         if not self._to_clean:
-            spawn(self._clean_up_soon(), self._chores)
+            spawn(self._clean_up_soon(), self._background)
         self._to_clean.append(event)
 
     async def _clean_up_soon(self) -> None:
-        """Count the output of ended tasks and remove their files, in one handoff for many."""
+        """Account for the output of ended tasks and remove their files, batched into one thread call."""
 
         def clean_up(events: Sequence[Ended]) -> None:
             remove_finished(self._settings.work, [event.run for event in events])
@@ -248,8 +253,8 @@ class Agent:
         await asyncio.to_thread(clean_up, events)
 
 
-def _stand_in(settings: Settings) -> tuple[Sequence[str], str] | None:
-    """How the keeper starts a stand-in for this daemon."""
+def _lease_renewer_command(settings: Settings) -> tuple[Sequence[str], str] | None:
+    """The command and stdin with which the supervisor starts a lease renewer; None if there is none."""
     if settings.access is None:
         return None
     command = (sys.executable, "-P", "-m", lease_renewer.__name__)

@@ -1,17 +1,21 @@
-"""The attempts an agent was given: which of them may run, what is said of them, and what is done with them.
+"""The state machine of an agent's attempts: when each may run, and what heartbeats report about it.
 
-| state   | means                                        | the cluster is told        | until             |
-|---------|----------------------------------------------|----------------------------|-------------------|
-| waiting | assigned; there is no room, or no grant yet  | `held`; with room `starts` | both, or stop     |
-| running | ordered from the keeper                      | `held`                     | its end, or stop  |
-| ended   |                                              | `ends`                     | `noted`           |
-| dropped | to be killed, and of no interest to anybody  |                            | its end           |
+| state   | meaning                                  | heartbeat field             | until              |
+|---------|------------------------------------------|-----------------------------|--------------------|
+| waiting | assigned; needs free capacity or a grant | `held`; `starts` if it fits | started or stopped |
+| running | handed to the supervisor                 | `held`                      | ended or stopped   |
+| ended   | its outcome is not acknowledged yet      | `ends`                      | `noted`            |
+| dropped | being killed; its outcome is discarded   |                             | ended              |
 
-Of short tasks more are granted than there is room for, so that one begins as soon as another ends, without
-asking. One that waits for room for a second all the same, as something long came before it, is given back.
+An attempt runs only under a lease. A response renews the leases of the attempts that its heartbeat listed,
+counted from when the heartbeat was sent. The supervisor kills a command when its lease expires. The leader
+declares the attempt lost only later (`scheduler/heartbeats.py`), so two attempts never overlap.
 
-`raftos/rpc/agents.py` has the rules both sides keep. There is no I/O, no clock and no waiting here: the
-agent hands in the time, the simulation a virtual one. Seconds are those of CLOCK_BOOTTIME.
+The leader grants more short tasks than fit, so that one starts as soon as another ends, without a round trip.
+A granted task that still waits after a second, behind a long one, is returned to the cluster.
+
+`raftos/rpc/agents.py` defines the protocol. This module does no I/O and reads no clock: the caller passes the
+time, in seconds of CLOCK_BOOTTIME or of the simulation's clock.
 """
 
 from __future__ import annotations
@@ -27,40 +31,40 @@ from raftos.state.domains.tasks import CORE
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 
 GRACE_S = 10.0
-"""From SIGTERM to SIGKILL, for a task that was cancelled."""
-LEAST_LEASE_S = 0.3
-"""With less of a lease nothing is started: it would be ended before it did anything."""
+"""The time from SIGTERM to SIGKILL for a cancelled task."""
+MIN_LEASE_S = 0.3
+"""The remaining lease needed to start an attempt. With less, it would be killed before doing any work."""
 PATIENCE_S = 1.0
-"""What was granted and has no room for so long is given back: another machine may have some."""
+"""A granted attempt that has waited this long for capacity is returned, so that another node can run it."""
 MOST_RESULTS = 256 * 1024
-"""Characters of results in one sync, or one result; a request may be no longer than 4 MiB."""
+"""Total characters of results per heartbeat, as requests are limited to 4 MiB. One result is always sent."""
 PORT_TRIES = 100
 LEASE_SHARE = 0.8
-"""Of the time after which the cluster gives an attempt up."""
+"""The lease as a fraction of the task's `lost_after_ms`, after which the leader declares the attempt lost."""
 
 
 class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The share of the machine that an attempt has while it runs. The keeper tells it the next daemon."""
+    """The resources of a running attempt. The supervisor stores them, so a restarted daemon recovers them."""
 
     needs: dict[str, int]
     ports: dict[str, int] = {}
     gpus: tuple[int, ...] = ()
     lease_s: float = 0.0
-    """A task may go on for so long without the cluster, if that is longer than usual."""
+    """The task's own lease duration, which applies if it is longer than the cluster's."""
     service: InstanceOptions | None = None
     account: Account | None = None
     folder: str | None = None
-    """Its working directory. Commands that join the attempt, such as health checks, use both."""
+    """The working directory. Commands that join the attempt, such as health checks, use it and `account`."""
     session: SessionOptions | None = None
     password: str = ""
-    """Of a session's app."""
+    """The password of a session's app."""
     is_container: bool = False
 
 
 class Executor(Protocol):
-    """The means by which an agent acts on its machine."""
+    """Starts and stops attempts on the node, and extends their leases (`cover`)."""
 
-    def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None: ...
+    def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None: ...
 
     def cover(self, leases: dict[str, float]) -> None: ...
 
@@ -70,23 +74,23 @@ class Executor(Protocol):
 
 
 class Held(msgspec.Struct):
-    """One attempt. `assigned` is None for one that was found running."""
+    """An attempt that this agent holds. `assigned` is None if it was adopted from a previous daemon."""
 
     attempt: Attempt
     state: Literal["waiting", "running", "ended", "dropped"]
     taken: Allocation
     assigned: Assigned | None = None
     wanted: bool = False
-    """There is room, and the cluster is asked."""
+    """Whether the agent is requesting the leader's permission to start the attempt."""
     granted: bool = False
     since_s: float = 0.0
-    """When it was granted."""
+    """When the leader granted permission to start."""
     until_s: float = 0.0
     end: Ended | None = None
 
 
 def run_of(task: str, attempt: int) -> str:
-    """The name of an attempt in files and groups: `812.17-1`."""
+    """The name of an attempt in paths and cgroups, such as `812.17-1`."""
     return f"{task}-{attempt}"
 
 
@@ -96,7 +100,7 @@ def attempt_of(run: str) -> Attempt:
 
 
 class Attempts:
-    """`pick_ports(names)` gives a free number for each; `gpus` are the numbers of the cards there are."""
+    """An agent's attempts. `gpus` lists the node's GPU indexes; `pick_ports` finds a free port per name."""
 
     def __init__(
         self,
@@ -113,7 +117,7 @@ class Attempts:
 
     @property
     def has_more(self) -> bool:
-        """Whether something begins here as soon as something else ends."""
+        """Whether a granted attempt is queued, ready to start as soon as capacity is free."""
         return any(held.state == "waiting" and held.granted for held in self._held.values())
 
     @property
@@ -128,14 +132,14 @@ class Attempts:
         return run in self._held and self._held[run].state in {"running", "dropped"}
 
     def holds(self, run: str) -> bool:
-        """Whether it was given to this machine and has not ended."""
+        """Whether the attempt is assigned to this node and has not ended."""
         return run in self._held and self._held[run].state != "ended"
 
-    # What the cluster is told.
+    # Building heartbeats.
 
     def news(self) -> tuple[tuple[Attempt, ...], tuple[Wanted, ...], tuple[Ended, ...]]:
-        """`held`, `starts` and `ends` of a sync."""
-        self._want()
+        """The `held`, `starts` and `ends` fields of the next heartbeat."""
+        self._request_starts()
         held = [each for each in self._held.values() if each.state in {"waiting", "running"}]
         starts = [
             Wanted(each.attempt.task, each.attempt.attempt, each.taken.ports)
@@ -150,23 +154,25 @@ class Attempts:
             left -= len(each.end.result)
             if left >= 0 or not ends:
                 ends.append(each.end)
-            else:  # Until its turn comes it is held.
+            else:  # Report it as held until its result fits in a heartbeat.
                 held.append(each)
         return tuple(each.attempt for each in held), tuple(starts), tuple(ends)
 
-    def _want(self) -> None:
-        """Ask for all that there is room for, in the order it was assigned."""
-        room = dict(self._capacity)
+    def _request_starts(self) -> None:
+        """Mark the waiting attempts that fit, in assignment order, so that a heartbeat requests their
+        start.
+        """
+        free = dict(self._capacity)
         for each in self._held.values():
             if each.state in {"running", "dropped"} or each.wanted or each.granted:
-                _take(room, each.taken.needs)
+                _take(free, each.taken.needs)
         for each in self._held.values():
-            if each.state == "waiting" and not each.wanted and _fits(room, each.taken.needs):
+            if each.state == "waiting" and not each.wanted and _fits(free, each.taken.needs):
                 assert each.assigned is not None
-                _take(room, each.taken.needs)
+                _take(free, each.taken.needs)
                 each.wanted = True
                 each.taken = msgspec.structs.replace(each.taken, ports=self._ports_for(each.assigned))
-        # Short tasks arrive granted and would always take the room, so ask for those that they overtake.
+        # Short tasks arrive granted and would take all capacity, so also request the attempts they overtake.
         later: list[dict[str, int]] = []
         for each in reversed(self._held.values()):
             if each.state != "waiting" or each.assigned is None:
@@ -177,7 +183,9 @@ class Attempts:
                 later.append(each.taken.needs)
 
     def _ports_for(self, assigned: Assigned) -> dict[str, int]:
-        """Ports that no other attempt has: one that is starting may not have bound its own yet."""
+        """Pick ports that no other attempt has reserved; a starting attempt may not have bound its ports
+        yet.
+        """
         names = assigned.spec.ports
         if not names:
             return {}
@@ -189,34 +197,34 @@ class Attempts:
             ports |= self._pick_ports(clashing)
         return ports | (assigned.service.fixed_ports if assigned.service else {})
 
-    # What it says.
+    # Applying heartbeat responses.
 
-    def told(self, sync: Sync, sent_s: float, told: Told, now_s: float) -> None:
-        """Do what the answer to a sync says that was sent at `sent_s`."""
-        stopped = {run_of(each.task, each.attempt) for each in told.stop}
-        for stop in told.stop:
+    def told(self, sync: Sync, sent_s: float, response: Told, now_s: float) -> None:
+        """Apply the response to the heartbeat sent at `sent_s`. Leases count from that time."""
+        stopped = {run_of(each.task, each.attempt) for each in response.stop}
+        for stop in response.stop:
             self._stop(Attempt(stop.task, stop.attempt), cancelled=stop.cancelled)
-        for assigned in told.assigned:
-            self._take_on(assigned, now_s)
-        for granted in told.granted:
+        for assigned in response.assigned:
+            self._accept(assigned, now_s)
+        for granted in response.granted:
             held = self._held.get(run_of(granted.task, granted.attempt))
             if held is not None and not held.granted:
                 held.granted, held.since_s = True, now_s
-        for noted in told.noted:
+        for noted in response.noted:
             run = run_of(noted.task, noted.attempt)
             if (held := self._held.get(run)) is not None and held.state == "ended":
                 self._forget(run)
-        if told.lease_ms:
+        if response.lease_ms:
             covered = {run_of(each.task, each.attempt) for each in sync.held}
-            covered |= {run_of(each.task, each.attempt) for each in told.assigned}
-            self._cover(covered - stopped, sent_s, told.lease_ms / 1000)
+            covered |= {run_of(each.task, each.attempt) for each in response.assigned}
+            self._renew_leases(covered - stopped, sent_s, response.lease_ms / 1000)
         self.begin(now_s)
-        self._give_back(now_s)
+        self._return_overdue(now_s)
 
-    def _take_on(self, assigned: Assigned, now_s: float) -> None:
+    def _accept(self, assigned: Assigned, now_s: float) -> None:
         run, spec = run_of(assigned.task, assigned.attempt), assigned.spec
         if run not in self._held:
-            taken = Allocation(
+            allocation = Allocation(
                 {"cpu": CORE, **spec.needs},
                 lease_s=LEASE_SHARE * (spec.lost_after_ms or 0) / 1000,
                 service=assigned.service,
@@ -225,7 +233,7 @@ class Attempts:
             )
             attempt = Attempt(assigned.task, assigned.attempt)
             self._held[run] = Held(
-                attempt, "waiting", taken, assigned, granted=assigned.granted, since_s=now_s
+                attempt, "waiting", allocation, assigned, granted=assigned.granted, since_s=now_s
             )
 
     def _stop(self, attempt: Attempt, *, cancelled: bool) -> None:
@@ -233,7 +241,7 @@ class Attempts:
         held = self._held.get(run)
         if held is None or held.state == "waiting":
             self._held.pop(run, None)
-            if cancelled:  # Somebody waits for its end.
+            if cancelled:  # The leader waits for the end of a cancelled attempt.
                 end = Ended(attempt.task, attempt.attempt, reason="cancelled before it started")
                 self._held[run] = Held(attempt, "ended", Allocation({}), end=end)
         elif held.state == "running":
@@ -243,7 +251,7 @@ class Attempts:
         elif held.state == "ended" and not cancelled:
             self._forget(run)
 
-    def _cover(self, runs: set[str], sent_s: float, lease_s: float) -> None:
+    def _renew_leases(self, runs: set[str], sent_s: float, lease_s: float) -> None:
         leases = {}
         for run in runs & self._held.keys():
             held = self._held[run]
@@ -254,31 +262,31 @@ class Attempts:
             self._executor.cover(leases)
 
     def begin(self, now_s: float) -> None:
-        """Start all that may run and has room, in the order it was assigned."""
+        """Start the attempts that have a grant, a lease and enough capacity, in assignment order."""
         ready = [
             (run, held) for run, held in self._held.items()
-            if held.state == "waiting" and held.granted and held.until_s >= now_s + LEAST_LEASE_S
+            if held.state == "waiting" and held.granted and held.until_s >= now_s + MIN_LEASE_S
         ]  # fmt: skip
         if not ready:
             return
-        room = dict(self._capacity)
+        free = dict(self._capacity)
         for held in self._held.values():
             if held.state in {"running", "dropped"}:
-                _take(room, held.taken.needs)
-        too_much = None
+                _take(free, held.taken.needs)
+        oversized = None
         for run, held in ready:
-            if held.taken.needs == too_much or not _fits(room, held.taken.needs):
-                too_much = held.taken.needs
+            if held.taken.needs == oversized or not _fits(free, held.taken.needs):
+                oversized = held.taken.needs
             else:
                 assert held.assigned is not None
-                _take(room, held.taken.needs)
+                _take(free, held.taken.needs)
                 gpus = self._free_gpus(held.taken.needs.get("gpu", 0))
                 held.taken = msgspec.structs.replace(held.taken, gpus=gpus)
                 held.state = "running"
                 self._executor.start(run, held.assigned, held.taken, held.until_s)
 
-    def _give_back(self, now_s: float) -> None:
-        """Report what has waited for room for too long as not started; it never begins here."""
+    def _return_overdue(self, now_s: float) -> None:
+        """Report granted attempts that have waited too long for capacity as not started."""
         for held in self._held.values():
             if held.state == "waiting" and held.granted and now_s >= held.since_s + PATIENCE_S:
                 held.state = "ended"
@@ -294,15 +302,15 @@ class Attempts:
         del self._held[run]
         self._executor.forget(run)
 
-    # What happens on the machine.
+    # Supervisor events.
 
-    def found(self, run: str, taken: Allocation) -> None:
-        """A command runs; if nobody here ordered it, an earlier daemon did."""
+    def found(self, run: str, allocation: Allocation) -> None:
+        """Record that a command is running, adopting it if a previous daemon started it."""
         if run not in self._held:
-            self._held[run] = Held(attempt_of(run), "running", taken, granted=True)
+            self._held[run] = Held(attempt_of(run), "running", allocation, granted=True)
 
     def ended(self, run: str, end: Ended) -> None:
-        """A command does not run any more, nor anything it started."""
+        """Record that a command and all its descendants have exited."""
         held = self._held.setdefault(run, Held(attempt_of(run), "ended", Allocation({})))
         if held.state == "dropped":
             self._forget(run)
@@ -310,10 +318,10 @@ class Attempts:
             held.state, held.end = "ended", end
 
 
-def _fits(room: Mapping[str, int], needs: Mapping[str, int]) -> bool:
-    return all(room.get(name, 0) >= amount for name, amount in needs.items())
+def _fits(free: Mapping[str, int], needs: Mapping[str, int]) -> bool:
+    return all(free.get(name, 0) >= amount for name, amount in needs.items())
 
 
-def _take(room: dict[str, int], needs: Mapping[str, int]) -> None:
+def _take(free: dict[str, int], needs: Mapping[str, int]) -> None:
     for name, amount in needs.items():
-        room[name] = room.get(name, 0) - amount
+        free[name] = free.get(name, 0) - amount

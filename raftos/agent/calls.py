@@ -16,54 +16,56 @@ from raftos.rpc.agents import RETURN, Errand, Return
 from raftos.rpc.base import MEMBER, Served
 
 PATIENCE_S = 2.0
-"""The member that asks does not wait longer."""
+"""The timeout of a call, which matches that of the calling member."""
 
 _log = structlog.get_logger(__name__)
 
 
 class CallHandler:
-    """Does errands with the verbs that are `served` here, and returns each outcome to who waits for it."""
+    """Runs calls with the `served` RPC handlers, and sends each result to the member that made the call."""
 
     def __init__(self, served: Iterable[Served], access: Target) -> None:
         self._served = {each.verb.name: each for each in served}
         self._access = access
-        self._under_way: dict[str, asyncio.Task[None]] = {}
+        self._in_flight: dict[str, asyncio.Task[None]] = {}
         self._members: dict[str, Core] = {}
 
     def take(self, errands: Iterable[Errand]) -> None:
-        """Begin with those that are not under way."""
-        for errand in errands:
-            if errand.id not in self._under_way:
-                task = asyncio.create_task(self._do(errand), name="errand")
-                self._under_way[errand.id] = task
-                task.add_done_callback(lambda _, done=errand.id: self._under_way.pop(done))  # type: ignore[misc]
+        """Start the calls that are not already in progress."""
+        for call in errands:
+            if call.id not in self._in_flight:
+                task = asyncio.create_task(self._handle(call), name="errand")
+                self._in_flight[call.id] = task
+                task.add_done_callback(lambda _, done=call.id: self._in_flight.pop(done))  # type: ignore[misc]
 
     async def close(self) -> None:
-        for task in self._under_way.values():
+        for task in self._in_flight.values():
             task.cancel()
         for core in self._members.values():
             await core.close()
 
-    async def _do(self, errand: Errand) -> None:
+    async def _handle(self, call: Errand) -> None:
         try:
-            outcome = Return(errand.id, await self._answer(errand))
+            outcome = Return(call.id, await self._dispatch(call))
         except RaftosError as error:
-            outcome = Return(errand.id, error=error.body())
+            outcome = Return(call.id, error=error.body())
         try:
-            await self._member(errand.reply_to).ask(RETURN, outcome)
-        except RaftosError as error:  # It asks again if it still wants to know.
-            _log.info("nobody took the outcome of an errand", verb=errand.verb, reason=error.message)
+            await self._member(call.reply_to).ask(RETURN, outcome)
+        except RaftosError as error:  # The member retries if it still needs the result.
+            _log.info(
+                "could not return the result of a call to the member", verb=call.verb, reason=error.message
+            )
 
-    async def _answer(self, errand: Errand) -> bytes:
-        served = self._served.get(errand.verb)
+    async def _dispatch(self, call: Errand) -> bytes:
+        served = self._served.get(call.verb)
         if served is None:
             raise InvalidInput("this node does not support the request; upgrade it")
         try:
-            wanted = msgspec.msgpack.decode(errand.body, type=served.verb.request)
+            request = msgspec.msgpack.decode(call.body, type=served.verb.request)
         except UNDECODABLE as error:
             raise InvalidInput(f"this node cannot decode the request: {error}") from error
-        given = await served.handler(wanted, MEMBER, time.monotonic() + PATIENCE_S)
-        return msgspec.msgpack.encode(given)
+        response = await served.handler(request, MEMBER, time.monotonic() + PATIENCE_S)
+        return msgspec.msgpack.encode(response)
 
     def _member(self, url: str) -> Core:
         if url not in self._members:

@@ -20,18 +20,18 @@ _GPU = re.compile(r"nvidia([0-9]+)")
 
 
 def capacity(more: Mapping[str, int], process: Path = Path("/proc/self")) -> dict[str, int]:
-    """`cpu` in thousandths of a core, `memory` in bytes, `gpu` if there are any; `more` overrides them."""
-    found = {
+    """The node's `cpu` in millicores, `memory` in bytes and `gpu` count, if any, with `overrides` applied."""
+    detected = {
         "cpu": min([len(os.sched_getaffinity(0)) * CORE, *_cpu_limits(process)]),
         "memory": min([psutil.virtual_memory().total, *_memory_limits(process)]),
     }
     if cards := gpus():
-        found["gpu"] = len(cards)
-    return {**found, **more}
+        detected["gpu"] = len(cards)
+    return {**detected, **more}
 
 
 def gpus() -> list[int]:
-    """The numbers of the NVIDIA cards that this machine, or this container, has a device for."""
+    """The indexes of the NVIDIA GPUs that have a device file on this host or in this container."""
     return sorted(int(found[1]) for file in Path("/dev").iterdir() if (found := _GPU.fullmatch(file.name)))
 
 

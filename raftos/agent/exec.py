@@ -1,9 +1,10 @@
 """Commands started by `raftos exec`, with their input and output streams.
 
-The keeper runs them as it runs tasks, but with pipes of ours in place of files, and bound to a connection
-instead of a lease: if this daemon ends, or nobody reads any more, so does the command. Output waits here
-until the reader confirms it by asking for what follows; above a page of it the command waits. So nothing is
-lost when an answer is, and nothing is kept that nobody wants.
+The supervisor runs them like tasks, except that they write to the daemon's pipes and are bound to a
+connection instead of a lease. A command is killed when the daemon exits or the client stops reading.
+
+Output is buffered until the client acknowledges it by requesting the next page, so a lost response loses no
+output. The command blocks while more than a page is buffered.
 """
 
 from __future__ import annotations
@@ -26,15 +27,15 @@ from raftos.rpc.machines import Execute, Execution, Read, Write, Written
 from raftos.rpc.sessions import TerminalSize
 
 SESSION = "exec-"
-"""Begin of the names by which the keeper knows these commands; no task is called so."""
+"""The prefix of the run names of `exec` commands. No task's run name has it."""
 MOST_SESSIONS = 100
-KEEPER_START_S = 15.0
+SUPERVISOR_START_S = 15.0
 DRAIN_S = 1.0
-"""Output is read for so long after the end of a command, if something holds it open."""
+"""How long output is read after a command exits, if another process holds the pipe open."""
 
 
 class Session(Stream):
-    """One command, from its start to the last page of its output."""
+    """One `exec` command, from its start to the last page of its output."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
@@ -42,7 +43,7 @@ class Session(Stream):
         self._pid: int | None = None
 
     async def begin(self, order: Order, size: TerminalSize | None = None) -> None:
-        """Have the supervisor start it; with a `size`, on a terminal. Raises OSError."""
+        """Have the supervisor start the command, on a terminal if `size` is given. Raises OSError."""
         message = msgspec.json.encode({"do": "start", "order": order._asdict()}) + b"\n"
         with ExitStack() as on_failure, ExitStack() as always:
             stdin, self._input = os.openpty()[::-1] if size else os.pipe()
@@ -50,20 +51,20 @@ class Session(Stream):
             os.set_blocking(self._input, False)
             if size:
                 self.resize(size)
-            ours, theirs = [], [stdin]
+            read_ends, child_streams = [], [stdin]
             for is_terminal in (bool(size), False):
                 read, write = (os.dup(self._input), os.dup(stdin)) if is_terminal else os.pipe()
                 on_failure.callback(os.close, read)
                 always.callback(os.close, write)
-                ours.append(read)
-                theirs.append(write)
-            sent = socket.send_fds(self._connection, [message], theirs)
+                read_ends.append(read)
+                child_streams.append(write)
+            sent = socket.send_fds(self._connection, [message], child_streams)
             await asyncio.get_running_loop().sock_sendall(self._connection, message[sent:])
             on_failure.pop_all()
-        self._task = asyncio.create_task(self._follow(order.run, *ours), name="exec")
+        self._task = asyncio.create_task(self._follow(order.run, *read_ends), name="exec")
 
     def resize(self, size: TerminalSize) -> None:
-        """Set its terminal's columns and rows."""
+        """Set the columns and rows of the command's terminal."""
         if self._input is not None:
             termios.tcsetwinsize(self._input, (size.rows, size.columns))
             if self._pid is not None and self._end is None:
@@ -71,7 +72,7 @@ class Session(Stream):
                     os.kill(self._pid, signal.SIGWINCH)
 
     def close(self) -> None:
-        """End the command, if it runs: its connection ends."""
+        """Close the connection to the supervisor, which stops the command if it is still running."""
         if self._task is None:
             self._connection.close()
         super().close()
@@ -102,25 +103,26 @@ class Session(Stream):
             for event in map(decode_event, lines):
                 if isinstance(event, Running) and event.run == run:
                     self._pid = event.pid
-                if isinstance(event, Ended) and event.run == run:  # The ends of tasks arrive here too.
+                # Task events arrive on this connection too.
+                if isinstance(event, Ended) and event.run == run:
                     return event.end
         return End("lost", None, "it was killed because its supervisor exited")
 
 
 class Sessions:
-    """All such commands of this machine. `user` is the one they run as; None for the daemon's own."""
+    """The `exec` commands on this node. They run as `user`, or as the daemon's user if that is None."""
 
     def __init__(self, supervisor: SupervisorClient, user: str | None) -> None:
         self._supervisor = supervisor
         self._user = user
         self._open: dict[str, Session] = {}
-        self._unread: dict[str, asyncio.TimerHandle] = {}
+        self._idle_timers: dict[str, asyncio.TimerHandle] = {}
 
     async def start(self, wanted: Execute) -> str:
-        """Start a command; one of the same `session` is started once. Raises LimitReached, Unavailable."""
+        """Start a command and return its id; idempotent per `session`. Raises LimitReached, Unavailable."""
         name = wanted.session or secrets.token_hex(16)
         try:
-            async with asyncio.timeout(KEEPER_START_S):
+            async with asyncio.timeout(SUPERVISOR_START_S):
                 await self._supervisor.ready()
         except TimeoutError:
             raise Unavailable("this node cannot start commands; see its log") from None
@@ -142,7 +144,7 @@ class Sessions:
         try:
             session = self._open[name] = Session(connect(self._supervisor.folder))
             self._supervisor.set_sessions(len(self._open))
-            self._is_read(name)
+            self._reset_idle_timer(name)
             await session.begin(order)
         except OSError as error:
             self._close(name)
@@ -150,15 +152,15 @@ class Sessions:
         return name
 
     async def read(self, wanted: Read) -> Execution:
-        """Raises NotFound, InvalidInput."""
+        """Read the next page of a command's output. Raises NotFound, InvalidInput."""
         return await self._session(wanted.session).read(wanted)
 
     async def write(self, wanted: Write) -> Written:
-        """Raises NotFound, InvalidInput."""
+        """Write to a command's stdin. Raises NotFound, InvalidInput."""
         return await self._session(wanted.session).write(wanted)
 
     def stop(self, name: str) -> None:
-        """Raises NotFound."""
+        """Stop a command and discard its output. Raises NotFound."""
         self._session(name)
         self._close(name)
 
@@ -167,7 +169,7 @@ class Sessions:
             self._close(name)
 
     def _evict_delivered(self) -> None:
-        """Drop the oldest session whose client has been sent everything."""
+        """Drop the oldest command whose output has been delivered completely."""
         if name := next((name for name, session in self._open.items() if session.is_delivered), None):
             self._close(name)
 
@@ -176,18 +178,18 @@ class Sessions:
             raise NotFound(
                 "there is no such command; a command is stopped if its output is not read for 30 s"
             )
-        self._is_read(name)
+        self._reset_idle_timer(name)
         return self._open[name]
 
-    def _is_read(self, name: str) -> None:
-        """Somebody is there: begin to wait anew."""
-        if name in self._unread:
-            self._unread[name].cancel()
-        self._unread[name] = asyncio.get_running_loop().call_later(UNREAD_S, self._close, name)
+    def _reset_idle_timer(self, name: str) -> None:
+        """Restart the timer that stops the command if its client stops reading."""
+        if name in self._idle_timers:
+            self._idle_timers[name].cancel()
+        self._idle_timers[name] = asyncio.get_running_loop().call_later(UNREAD_S, self._close, name)
 
     def _close(self, name: str) -> None:
         if (session := self._open.pop(name, None)) is not None:
             session.close()
             self._supervisor.set_sessions(len(self._open))
-        if (timer := self._unread.pop(name, None)) is not None:
+        if (timer := self._idle_timers.pop(name, None)) is not None:
             timer.cancel()

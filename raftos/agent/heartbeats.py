@@ -35,36 +35,39 @@ from raftos.rpc.base import Given, Verb, Wanted
 from raftos.state.domains.tasks.spec import MAX_NAMES
 
 GATHER_S = 0.005
-"""How long news waits for more of it."""
-BUSY_GATHER_S = 0.1
-"""The same while this machine has more to do, so that nobody waits for its next task."""
+"""How long an update waits so that others can share its heartbeat."""
+BUSY_BATCH_DELAY_S = 0.1
+"""The batching delay while granted tasks are queued here, so that the node does not idle meanwhile."""
 HOLDING_WAIT_MS = 1_000
-"""How long an answer may wait for news while leases depend on it."""
+"""The longest long poll of a heartbeat whose response renews leases."""
 WAIT_SHARE = 1 / 8
-"""The same as a share of the lease. A lease is two waits old when its renewal arrives, and tasks get SIGTERM
-in its last quarter: that leaves half of it for an election."""
+"""The longest long poll as a fraction of the lease. A lease is two polls old when its renewal arrives, and
+tasks get SIGTERM in its last quarter: that leaves half of it for an election.
+"""
 URGENT_SHARE = 1 / 3
 URGENT_CHECK_S = 0.25
 DEFAULT_LEASE_MS = 4_000
 """Assumed for pacing until the leader has granted a lease."""
 RETRY_S = 0.5
 REFUSED_S = 2.0
-"""How soon a machine that may not take part asks again: each time costs the cluster a command."""
+"""The retry interval of an agent that was denied registration; each retry costs the cluster a command."""
 LOST_S = 5.0
 REVOKED_S = 10.0
 """Service instances are stopped once the cluster has rejected this agent's token for this long."""
 ADDRESS_REFRESH_S = 30.0
 ADDRESS_WAIT_S = 0.5
-MOST_SYNCS = 4
-"""So many may be under way."""
+MAX_HEARTBEATS_IN_FLIGHT = 4
+"""Maximum heartbeats in flight."""
 MEMORY_LIMIT = "memory_limit"
-"""A label: the `kernel` limits the memory of tasks, or it is `measured` every second."""
+"""The node label that says whether the `kernel` enforces memory limits or usage is `measured` every
+second.
+"""
 
 _log = structlog.get_logger(__name__)
 
 
 class Cluster(Protocol):
-    """The cluster, as `raftos.client.core.Core` is one. Raises RaftosError."""
+    """An RPC client of the cluster, such as `raftos.client.core.Core`. Calls raise RaftosError."""
 
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given: ...
 
@@ -93,23 +96,23 @@ class Heartbeats:
         self._instances, self._sessions, self._ports = instances, sessions, ports
         self._output_names, self._gpus, self._load = output_names, gpus, load
         self.on_errands: Callable[[Sequence[Errand]], None] | None = None
-        """Takes requests for a machine that does not listen."""
-        self._syncs: set[asyncio.Task[None]] = set()
+        """Handles the calls that heartbeat responses carry to an agent without an API listener."""
+        self._in_flight: set[asyncio.Task[None]] = set()
         self._reporting: asyncio.Task[None] | None = None
-        """The sync under way that has ends or starts: what happens meanwhile goes with the next one."""
-        self._sent = self._taken = 0
-        """Numbers of syncs: the last one sent, and the last one whose answer counted."""
+        """The in-flight heartbeat that carries starts or ends. Later updates wait for it, and are batched."""
+        self._sent = self._applied = 0
+        """Sequence numbers of the last heartbeat sent, and of the last whose response was applied."""
         self._last_regular = 0
         self._lease_ms = DEFAULT_LEASE_MS
         self._renewed_s = boot_s()
-        """When the sync was sent that brought the latest lease."""
+        """The send time of the heartbeat that last renewed the leases."""
         self._cluster_level = 0
-        """The cluster's enabled feature level; 0 until an answer states it."""
+        """The cluster's enabled feature level; 0 until a response states it."""
         self._introduce = True
-        self._told_about = settings.about
+        self._sent_about = settings.about
         self._memory_limit: dict[str, str] = {}
-        self._heard_s = boot_s()
-        """When the cluster answered last."""
+        self._last_contact_s = boot_s()
+        """When the cluster last accepted a heartbeat."""
         self._is_lost = False
         self.endpoints = settings.access.endpoints if settings.access else ()
         self.address = ""
@@ -118,7 +121,7 @@ class Heartbeats:
 
     @property
     def in_flight(self) -> Collection[asyncio.Task[None]]:
-        return self._syncs
+        return self._in_flight
 
     async def run(self, supervisor: asyncio.Task[None]) -> None:
         """Send heartbeats until cancelled, or until the supervisor's task fails."""
@@ -126,13 +129,13 @@ class Heartbeats:
             await asyncio.wait_for(self._looked_up.wait(), ADDRESS_WAIT_S)
         while True:
             self._due.clear()
-            spawn(self._sync(), self._syncs)
+            spawn(self._sync(), self._in_flight)
             await first_of(supervisor, self._due.wait())
-            await asyncio.sleep(BUSY_GATHER_S if self._attempts.has_more else GATHER_S)
+            await asyncio.sleep(BUSY_BATCH_DELAY_S if self._attempts.has_more else GATHER_S)
             if self._reporting is not None:
                 await asyncio.wait([self._reporting])
-            while len(self._syncs) >= MOST_SYNCS:
-                await asyncio.wait(self._syncs, return_when=asyncio.FIRST_COMPLETED)
+            while len(self._in_flight) >= MAX_HEARTBEATS_IN_FLIGHT:
+                await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
 
     async def follow_address(self) -> None:
         while True:
@@ -149,10 +152,10 @@ class Heartbeats:
             await asyncio.sleep(left_s if left_s > 0 else URGENT_CHECK_S)
 
     async def _sync(self, *, urgent: bool = False) -> None:
-        """Say what there is to say, and do what the answer says. The last regular one sees to the next."""
+        """Send one heartbeat and apply its response. The latest regular heartbeat schedules the next."""
         self._sent += 1
         number, sent_s = self._sent, boot_s()
-        held, starts, ends = self._news()
+        held, starts, ends = self._report()
         self._ports.retain(self._attempts.ports)
         if urgent:
             verb, wait_ms = URGENT_SYNC, 0
@@ -163,58 +166,62 @@ class Heartbeats:
         reporting = asyncio.current_task() if (starts or ends) and not urgent else None
         self._reporting = reporting or self._reporting
         about = self._about()
-        sync = Sync(
-            agent=self._settings.id, about=about if self._introduce or about != self._told_about else None,
+        heartbeat = Sync(
+            agent=self._settings.id, about=about if self._introduce or about != self._sent_about else None,
             load=self._current_load(), held=held, starts=starts, ends=ends,
             wait_ms=wait_ms if self._cluster_level else 0,
             instances=self._instances.reports() if self._cluster_level >= SERVICES_SINCE else (),
         )  # fmt: skip
-        rest_s = RETRY_S
+        delay_s = RETRY_S
         try:
-            told = await self._cluster.ask(verb, sync)
-            if number > self._taken and self._output_names.switch_to(told.cluster_id):
+            response = await self._cluster.ask(verb, heartbeat)
+            if number > self._applied and self._output_names.switch_to(response.cluster_id):
                 await asyncio.to_thread(self._output_names.save)
             self._rejected_s = None
-            self._note_trouble(told.refused or None)
-            if told.errands and self.on_errands is not None:
-                self.on_errands(told.errands)
-            if number > self._taken:
-                self._taken, self._told_about = number, about
-                self._introduce, self._cluster_level = told.introduce, told.level
-                self._attempts.told(sync, sent_s, told, boot_s())
-                if told.lease_ms:
-                    self._lease_ms, self._renewed_s = told.lease_ms, sent_s
-            rest_s = 0.0 if told.introduce or self._has_more_than(sync) else told.next_ms / 1000
-            if told.refused:
-                rest_s = REFUSED_S
+            self._log_connectivity(response.refused or None)
+            if response.errands and self.on_errands is not None:
+                self.on_errands(response.errands)
+            if number > self._applied:
+                self._applied, self._sent_about = number, about
+                self._introduce, self._cluster_level = response.introduce, response.level
+                self._attempts.told(heartbeat, sent_s, response, boot_s())
+                if response.lease_ms:
+                    self._lease_ms, self._renewed_s = response.lease_ms, sent_s
+            delay_s = (
+                0.0 if response.introduce or self._has_unreported(heartbeat) else response.next_ms / 1000
+            )
+            if response.refused:
+                delay_s = REFUSED_S
         except RaftosError as error:
             self._on_error(error)
-        except Exception:  # noqa: BLE001 - a bug in one answer must not end the talk with the cluster
-            _log.exception("a sync with the cluster ended in a bug")
+        except Exception:  # noqa: BLE001 - a bug in handling one response must not stop the heartbeats
+            _log.exception("a heartbeat failed unexpectedly")
         finally:
             if self._reporting is reporting:
                 self._reporting = None
         if number == self._last_regular:
-            self._sync_after(rest_s)
+            self._schedule_next(delay_s)
 
     def _on_error(self, error: RaftosError) -> None:
         if isinstance(error, InvalidInput):  # The cluster may have been restored on an older version.
             self._cluster_level = 0
         elif isinstance(error, Unauthorized):
             self._rejected_s = self._rejected_s or boot_s()
-            if boot_s() - self._rejected_s >= REVOKED_S:  # Their leases would never end.
+            if boot_s() - self._rejected_s >= REVOKED_S:  # Their leases would never expire.
                 for run in (*self._instances.monitors, *self._sessions.running):
                     self._stop(run, GRACE_S)
-        self._note_trouble(error.message)
+        self._log_connectivity(error.message)
 
-    def _sync_after(self, rest_s: float) -> None:
-        if rest_s:
-            asyncio.get_running_loop().call_later(rest_s, self._due.set)
+    def _schedule_next(self, delay_s: float) -> None:
+        if delay_s:
+            asyncio.get_running_loop().call_later(delay_s, self._due.set)
         else:
             self._due.set()
 
-    def _news(self) -> tuple[tuple[agents.Attempt, ...], tuple[agents.Wanted, ...], tuple[agents.Ended, ...]]:
-        """`Attempts.news`, without the fields that the cluster does not accept yet."""
+    def _report(
+        self,
+    ) -> tuple[tuple[agents.Attempt, ...], tuple[agents.Wanted, ...], tuple[agents.Ended, ...]]:
+        """`Attempts.report`, without the fields that the cluster does not accept yet."""
         held, starts, ends = self._attempts.news()
         if self._cluster_level < TASK_OUTPUT_SINCE:
             replace = msgspec.structs.replace
@@ -226,7 +233,7 @@ class Heartbeats:
         return msgspec.structs.replace(self._load(), gpus=gpus)
 
     def _about(self) -> About:
-        """This machine; how it limits memory is known once a keeper runs."""
+        """Describe this node. The `memory_limit` label is known only once a supervisor has run."""
         if (here := self._supervisor.here) is not None:
             self._memory_limit = {MEMORY_LIMIT: "kernel" if here.limits_memory else "measured"}
         about = self._settings.about
@@ -239,21 +246,23 @@ class Heartbeats:
                 labels.setdefault(name, value)
         return msgspec.structs.replace(about, labels=labels, level=level, address=address)
 
-    def _has_more_than(self, sync: Sync) -> bool:
-        """Whether there is something the cluster was not told with this sync."""
-        _, starts, ends = self._news()
-        return any(each not in sync.starts for each in starts) or any(each not in sync.ends for each in ends)
+    def _has_unreported(self, heartbeat: Sync) -> bool:
+        """Whether there are starts or ends that this heartbeat did not report."""
+        _, starts, ends = self._report()
+        return any(each not in heartbeat.starts for each in starts) or any(
+            each not in heartbeat.ends for each in ends
+        )
 
-    def _note_trouble(self, reason: str | None) -> None:
-        """Log that the cluster is lost once it has been for a while, and its return."""
+    def _log_connectivity(self, reason: str | None) -> None:
+        """Log a lasting loss of contact with the cluster, and the recovery. `reason` is None on success."""
         now_s = boot_s()
         if reason is None:
             if self._is_lost:
-                _log.info("this machine's tasks are in touch with the cluster again")
-            self._heard_s, self._is_lost = now_s, False
-        elif not self._is_lost and now_s >= self._heard_s + LOST_S:
+                _log.info("the agent regained contact with the cluster")
+            self._last_contact_s, self._is_lost = now_s, False
+        elif not self._is_lost and now_s >= self._last_contact_s + LOST_S:
             self._is_lost = True
-            _log.warning("this machine's tasks are out of touch with the cluster", reason=reason)
+            _log.warning("the agent lost contact with the cluster", reason=reason)
 
 
 def spawn(work: Coroutine[Any, Any, None], tasks: set[asyncio.Task[None]]) -> None:
@@ -264,7 +273,7 @@ def spawn(work: Coroutine[Any, Any, None], tasks: set[asyncio.Task[None]]) -> No
 
 
 async def first_of(helper: asyncio.Task[None], awaited: Coroutine[Any, Any, Any]) -> None:
-    """Wait for something, and raise what ended the helper without which it may never come."""
+    """Wait for `awaited` or for `helper`, the task that it depends on, to end; raise the helper's error."""
     waiting = asyncio.create_task(awaited)
     try:
         await asyncio.wait({helper, waiting}, return_when=asyncio.FIRST_COMPLETED)

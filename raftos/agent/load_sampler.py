@@ -1,8 +1,7 @@
 """Samples this host's CPU, memory and network load, and free disk space.
 
-`sample` is called at intervals by whoever owns the clock; `load` gives the last sample at once, so
-asking for the status never waits for a measurement. CPU and network are the mean since the sample
-before.
+The daemon calls `sample` periodically. `load` returns the last sample, so a status request never waits for a
+measurement. CPU and network figures are averages since the previous sample.
 """
 
 from __future__ import annotations
@@ -26,26 +25,26 @@ class LoadSampler:
         self._network, self._sampled_s = psutil.net_io_counters(), time.monotonic()
         self._load: dict[str, int | float] = {}
         self.count_tasks: Callable[[], int] = lambda: 0
-        """Set by whoever runs tasks here."""
+        """Returns the number of running tasks; replaced when the node has an agent."""
         self.sample()
 
     def load(self) -> dict[str, int | float]:
-        """The last sample, and how many tasks run; percent are 0 to 100, those of all cores together.
+        """The last sample and the number of running tasks. CPU percentages are 0 to 100 over all cores.
 
-        `daemon_percent` is what raftos itself takes of the processor.
+        `daemon_percent` is the CPU usage of the daemon itself.
         """
         return {"tasks_running": self.count_tasks(), **self._load, **self._fixed}
 
     def sample(self) -> None:
-        """Measure now; takes some 200 microseconds."""
+        """Take a sample, which needs about 200 microseconds."""
         before, before_s = self._network, self._sampled_s
         self._network, self._sampled_s = psutil.net_io_counters(), time.monotonic()
-        gone_s = max(self._sampled_s - before_s, 0.1)
+        elapsed_s = max(self._sampled_s - before_s, 0.1)
         self._load = {
             "cpu_percent": psutil.cpu_percent(interval=None),
             "memory_percent": psutil.virtual_memory().percent,
-            "received_bytes_per_s": int((self._network.bytes_recv - before.bytes_recv) / gone_s),
-            "sent_bytes_per_s": int((self._network.bytes_sent - before.bytes_sent) / gone_s),
+            "received_bytes_per_s": int((self._network.bytes_recv - before.bytes_recv) / elapsed_s),
+            "sent_bytes_per_s": int((self._network.bytes_sent - before.bytes_sent) / elapsed_s),
             "daemon_percent": round(self._own.cpu_percent(interval=None) / (psutil.cpu_count() or 1), 1),
         }
         if self._data_dir is not None:

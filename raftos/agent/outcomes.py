@@ -14,7 +14,7 @@ KILLED_CODE = 137
 
 
 def ended_of(event: Ended, own_reason: str = "") -> agents.Ended:
-    """The end of a command, as the cluster is told it."""
+    """Convert a supervisor's `Ended` event to its heartbeat form. `own_reason` overrides the reason."""
     end, attempt = event.end, attempt_of(event.run)
     code, reason = _outcome(end)
     return agents.Ended(

@@ -1,18 +1,18 @@
-"""Output of commands, in files on the node where they ran: each piece with its time and stream.
+"""Stores a command's output in segment files on its node, with the time and stream of each piece.
 
     FOLDER/
-        000000000000    the first segment, about 1 MiB, which always stays
-        000017825792    of the later ones the newest 16, about 1 MiB each; the last is being written
+        000000000000    the first segment, about 1 MiB, which is always retained
+        000017825792    the newest 16 later segments, about 1 MiB each; the last is being written
         ...
 
 A task may have a higher limit. It applies only while a tenth of the disk is free.
 
-A segment's name is the position of its first byte in all that was printed. So a gap is seen from the names:
-what lies between the end of one segment and the begin of the next was printed and not kept. That is so for
-the middle of long output, and for what came while the disk was full: no command is held up by its output.
+A segment is named after the position of its first byte in the whole output, so the names reveal gaps. The
+middle of a long output is dropped, as is output printed while the disk is full: a command never blocks on its
+output.
 
-A piece is a header (time in ms since 1970, stream, length) and its bytes. The keeper writes and the daemon
-reads, at the same time: a piece that is not there as a whole yet is no piece.
+A piece is a header (Unix time in ms, stream, length) followed by its bytes. The supervisor writes while the
+daemon reads, so readers ignore an incomplete piece.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ SEGMENT_BYTES = 1024 * 1024
 LATER_SEGMENTS = 16
 FREE_SHARE = 0.1
 RETRY_MS = 1_000
-"""After a write failed, so long nothing is kept: a full disk is not asked for each line."""
+"""How long output is dropped after a failed write, so that a full disk is not retried for every line."""
 GAP, STDOUT, STDERR = 0, 1, 2
 
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
@@ -36,7 +36,7 @@ _HEADER = struct.Struct(">qBI")
 
 
 class Piece(NamedTuple):
-    """Some output; `position` counts the bytes printed before it. A gap has no data, but a length."""
+    """A piece of output; `position` counts the bytes printed before it. A gap has only `missing_bytes`."""
 
     position: int
     time_ms: int
@@ -50,13 +50,13 @@ class Piece(NamedTuple):
 
 
 def free_bytes(folder: Path | str) -> int:
-    """How much more may be written to the disk of a folder before less than a tenth of it is free."""
+    """The bytes that can be written to a directory's disk before less than a tenth of it is free."""
     disk = os.statvfs(folder)
     return (disk.f_bavail - int(disk.f_blocks * FREE_SHARE)) * disk.f_frsize
 
 
 class Writer:
-    """The output of one command. Nothing is made before there is any."""
+    """Writes the output of one command. The directory is created on the first write."""
 
     def __init__(self, folder: Path | str, limit_bytes: int | None = None) -> None:
         self._folder = folder
@@ -68,12 +68,12 @@ class Writer:
         self.position = 0
 
     def write(self, stream: int, data: bytes, time_ms: int) -> None:
-        """Keep a piece, or drop it if the disk does not take it."""
+        """Append a piece, or drop it if the disk write fails."""
         if time_ms >= self._retry_ms or time_ms < self._retry_ms - RETRY_MS:  # The clock may be set back.
             try:
                 self._write(stream, data, time_ms)
             except OSError:
-                self._give_up(time_ms)
+                self._pause_after_error(time_ms)
         self.position += len(data)
 
     def _write(self, stream: int, data: bytes, time_ms: int) -> None:
@@ -97,11 +97,11 @@ class Writer:
         self._segment_bytes = 0
         if self.position:
             self._later.append(Path(segment))
-        # At most two, so that shrinking on a full disk never delays the keeper's loop.
+        # Delete at most two segments, so that shrinking on a full disk never delays the supervisor's loop.
         for _ in range(2):
             if not self._is_over_limit():
                 break
-            with suppress(OSError):  # Whoever made room for others may have been here before.
+            with suppress(OSError):  # `OutputStore` may have evicted the segment already.
                 self._later.pop(0).unlink()
 
     def _is_over_limit(self) -> bool:
@@ -113,8 +113,8 @@ class Writer:
         too_many = len(self._later) > 2 * self._limit_bytes // SEGMENT_BYTES
         return too_many or self.position - int(self._later[1].name) >= self._limit_bytes
 
-    def _give_up(self, time_ms: int) -> None:
-        """End this segment after its last whole piece; the next one shows the gap."""
+    def _pause_after_error(self, time_ms: int) -> None:
+        """Truncate the segment to its last complete piece, and pause writing for `RETRY_MS`."""
         self._retry_ms = time_ms + RETRY_MS
         if self._descriptor is not None:
             with suppress(OSError):
@@ -128,28 +128,28 @@ class Writer:
 
 
 class Reader:
-    """Output from a position on, as far as there is any. Reading again goes on from there.
+    """Reads stored output from a position; each read continues where the previous one ended.
 
-    If nothing was printed so far there is no folder: FileNotFoundError.
+    Reading raises FileNotFoundError if the command has printed nothing yet.
     """
 
     def __init__(self, folder: Path, position: int = 0) -> None:
         self._folder = folder
         self._file: BinaryIO | None = None
-        """The segment at hand, open only while it is read."""
+        """The current segment, which is open only during a read."""
         self._start = -1
-        """The begin of that segment; -1 before the first."""
+        """The start position of the current segment; -1 before the first read."""
         self._at = 0
-        """The position of the next piece in that segment, whose header is at `_offset` of the file."""
+        """The output position of the next piece, whose header is at `_offset` in the segment file."""
         self._offset = 0
         self.position = position
 
-    def read(self, most_bytes: int = SEGMENT_BYTES) -> list[Piece]:
-        """The next pieces, at least one if there is one, and not many more than `most_bytes`."""
+    def read(self, max_bytes: int = SEGMENT_BYTES) -> list[Piece]:
+        """Return the next pieces, stopping once they reach `max_bytes`; at least one if any is stored."""
         pieces: list[Piece] = []
         try:
-            while most_bytes > 0 and (piece := self._next()) is not None:
-                most_bytes -= len(piece.data) + _HEADER.size
+            while max_bytes > 0 and (piece := self._next()) is not None:
+                max_bytes -= len(piece.data) + _HEADER.size
                 self.position = piece.end
                 pieces.append(piece)
         finally:
@@ -168,7 +168,7 @@ class Reader:
             following = self._following()
             if following is None:
                 return None
-            # Once there is another segment, this one is complete; it may have grown since the look at it.
+            # A later segment exists, so this one is complete; it may have grown since it was last read.
             if (piece := self._piece()) is not None:
                 return piece
             self._close()
@@ -183,14 +183,14 @@ class Reader:
         return min((each for each in starts if each > self._start), default=None)
 
     def _piece(self) -> Piece | None:
-        """The next whole piece of the segment at hand that is not wholly before `position`."""
+        """The next complete piece of the current segment that extends beyond `position`."""
         if self._start < 0:
             return None
         if self._file is None:
             try:
                 self._file = (self._folder / f"{self._start:012}").open("rb")
             except FileNotFoundError:
-                return None  # It had to make room.
+                return None  # The segment was deleted to free space.
         while True:
             self._file.seek(self._offset)
             header = self._file.read(_HEADER.size)
@@ -209,26 +209,26 @@ class Reader:
 
 
 def segments(folder: Path) -> list[int]:
-    """The begin of each segment, in order. Raises FileNotFoundError."""
+    """The start positions of the segments, in order. Raises FileNotFoundError."""
     return sorted(int(file.name) for file in folder.iterdir())
 
 
 def tail(folder: Path, lines: int) -> int:
-    """The position of the last `lines` lines, or of the first that is kept. Raises FileNotFoundError."""
+    """The position of the last `lines` lines, or of the first stored byte. Raises FileNotFoundError."""
     starts = segments(folder)
-    wanted, end = lines, None
+    remaining, end = lines, None
     for start, following in reversed(list(pairwise([*starts, None]))):
         assert start is not None
         for piece in reversed(_segment(folder, start, following)):
             if end is None:
                 if lines == 0:
                     return piece.end
-                # The newline that ends the last line begins none.
-                wanted += piece.data.endswith(b"\n")
+                # A trailing newline does not start another line.
+                remaining += piece.data.endswith(b"\n")
             end = len(piece.data)
             while (end := piece.data.rfind(b"\n", 0, end)) >= 0:
-                wanted -= 1
-                if wanted == 0:
+                remaining -= 1
+                if remaining == 0:
                     return piece.position + end + 1
     return starts[0]
 

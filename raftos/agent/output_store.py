@@ -1,10 +1,11 @@
 """Paged reads and size limits for the task output on this node.
 
-Each command has its own limit (`output.py`). When all of it is more than it may be, or less than a tenth
-of the disk is free, that of the command that ended first goes, and so on; the newest 64 MiB stay whatever the
-disk says, as somebody is about to read them. An empty folder remains for a day, to tell output that went from
-none. Of more than 50 000 commands the first ones' folders go as well: however little they printed, each takes
-two of the files that a disk may have. Everything here touches the disk, so it is for threads.
+Each command has its own limit (`output.py`). When the total exceeds 10 GiB, or less than a tenth of the disk
+is free, the output of ended commands is evicted, oldest first. The newest 64 MiB are always retained, because
+clients are likely to read them. An empty directory remains for a day, to distinguish evicted output from
+none. Beyond 50,000 commands the oldest directories are removed too, as each uses at least two inodes.
+
+All methods block on the disk, so call them in a thread.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ MOST_BYTES = 10 * 1024**3
 LEAST_BYTES = 64 * 1024**2
 REMEMBERED_S = 24 * 3600
 MOST_KEPT = 50_000
-MOST_READERS = 32
+MAX_READERS = 32
 
 
 class OutputStore:
@@ -33,28 +34,28 @@ class OutputStore:
         self._spare_bytes = spare_bytes
         self._lock = threading.Lock()
         self._kept: OrderedDict[str, int] = OrderedDict()
-        """Bytes of each command that has ended, the first one first."""
-        self._emptied: OrderedDict[str, None] = OrderedDict()
-        """Those whose output had to make room."""
+        """The output size in bytes of each ended command, oldest first."""
+        self._evicted: OrderedDict[str, None] = OrderedDict()
+        """The runs whose output was evicted, oldest first."""
         self._total = 0
         self._readers: OrderedDict[tuple[str, int], Reader] = OrderedDict()
-        """Where the last pages ended: whoever follows goes on there, without a search for the place."""
+        """Readers by run and position, so that a client that follows output resumes without a search."""
 
     # Reading.
 
-    def page(self, run: str, after: int, most_bytes: int) -> tuple[list[Piece], int]:
-        """The next pieces and where they end. Raises NotFound if they had to make room."""
+    def page(self, run: str, after: int, max_bytes: int) -> tuple[list[Piece], int]:
+        """Return the pieces after a position, and the next position. Raises NotFound if they were evicted."""
         with self._lock:
             reader = self._readers.pop((run, after), None) or Reader(self._folder / run, after)
         try:
-            pieces = reader.read(most_bytes)
+            pieces = reader.read(max_bytes)
         except FileNotFoundError:
-            return [], after  # It printed nothing so far.
+            return [], after  # The command has printed nothing yet.
         if not pieces and not any((self._folder / run).iterdir()):
             raise NotFound("this output was deleted to free space for newer output")
         with self._lock:
             self._readers[run, reader.position] = reader
-            if len(self._readers) > MOST_READERS:
+            if len(self._readers) > MAX_READERS:
                 self._readers.popitem(last=False)
         return pieces, reader.position
 
@@ -72,10 +73,10 @@ class OutputStore:
         except (FileNotFoundError, IndexError):
             return 0
 
-    # Making room.
+    # Eviction.
 
     def find(self, is_running: Callable[[str], bool] = lambda _run: False) -> None:
-        """Count what is there already, and forget what went long ago. What runs counts once it has ended."""
+        """Account for the stored output of ended commands, and remove old empty directories."""
         found = []
         for folder in self._folder.iterdir():
             if is_running(folder.name):
@@ -89,35 +90,35 @@ class OutputStore:
         with self._lock:
             for _, run, size in sorted(found):
                 if size:
-                    self._keep(run, size)
+                    self._set_size(run, size)
                 else:
-                    self._emptied[run] = None
-            self._make_room()
+                    self._evicted[run] = None
+            self._evict()
 
     def ended(self, run: str) -> None:
-        """A command has ended: its output counts, and is the newest."""
+        """Account for the output of a command that has just ended, and evict older output if needed."""
         size = size_of(self._folder / run)
         with self._lock:
-            self._keep(run, size)
-            self._make_room()
+            self._set_size(run, size)
+            self._evict()
 
-    def _keep(self, run: str, size: int) -> None:
+    def _set_size(self, run: str, size: int) -> None:
         self._total += size - self._kept.pop(run, 0)
         self._kept[run] = size
 
-    def _make_room(self) -> None:
+    def _evict(self) -> None:
         spare = self._spare_bytes(self._folder)
         while self._kept and self._total > LEAST_BYTES and (self._total > MOST_BYTES or spare < 0):
-            run, size = self._empty_first()
-            self._emptied[run] = None
+            run, size = self._evict_oldest()
+            self._evicted[run] = None
             spare += size
-        while len(self._kept) + len(self._emptied) > MOST_KEPT:
-            run = self._emptied.popitem(last=False)[0] if self._emptied else self._empty_first()[0]
+        while len(self._kept) + len(self._evicted) > MOST_KEPT:
+            run = self._evicted.popitem(last=False)[0] if self._evicted else self._evict_oldest()[0]
             with suppress(OSError):
                 (self._folder / run).rmdir()
 
-    def _empty_first(self) -> tuple[str, int]:
-        """Remove the output of the command that ended first; its name, and how many bytes it had."""
+    def _evict_oldest(self) -> tuple[str, int]:
+        """Delete the output of the command that ended first; return its run name and size in bytes."""
         run, size = self._kept.popitem(last=False)
         with suppress(FileNotFoundError):
             for segment in (self._folder / run).iterdir():
@@ -127,7 +128,7 @@ class OutputStore:
 
 
 def size_of(folder: Path) -> int:
-    """The bytes in the files of a folder; 0 if there is none."""
+    """The total size in bytes of a directory's files; 0 if the directory is missing."""
     try:
         with os.scandir(folder) as files:
             return sum(file.stat().st_size for file in files)

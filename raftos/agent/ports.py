@@ -13,10 +13,12 @@ from collections.abc import Callable, Container, Iterable
 from contextlib import ExitStack, suppress
 
 MAX_RESERVED = 256
-"""Bounds the descriptors. The oldest reservation goes first: its program has most likely started."""
+"""Limits the descriptors used. The oldest reservation is released first: its port is probably bound by
+now.
+"""
 TRIES = 100
 PORTS = range(10_000, 20_000)
-"""Below those that systems take for outgoing connections, and apart from those of local clusters."""
+"""The ports given to tasks: below the ephemeral range, and apart from those of local clusters."""
 
 
 class PortReservations:
@@ -36,12 +38,14 @@ class PortReservations:
         return ports
 
     def retain(self, needed: Container[int]) -> None:
-        """Release all other ports."""
+        """Release every reserved port that is not in `needed`."""
         for port in [each for each in self._marks if each not in needed]:
             self._marks.pop(port).close()
 
     def _mark(self, port: int) -> bool:
-        """Returns False if the port is reserved already. Without a descriptor, it is used unmarked."""
+        """Reserve a port; False if it is already reserved. If no socket can be opened, it is used
+        unreserved.
+        """
         if len(self._marks) >= MAX_RESERVED:
             self._marks.pop(next(iter(self._marks))).close()
         with ExitStack() as on_failure:
@@ -56,7 +60,7 @@ class PortReservations:
 
 
 def pick_ports(names: Iterable[str]) -> dict[str, int]:
-    """A port for each name that is free now, on all addresses of this machine."""
+    """Pick for each name a port that is currently free on all addresses of this host."""
     picked: dict[str, int] = {}
     for name in names:
         while (port := secrets.choice(PORTS)) in picked.values() or not _is_free(port):

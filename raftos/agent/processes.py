@@ -1,8 +1,7 @@
-"""The processes of this machine, as `raftos ps` shows them.
+"""Lists the processes of this host for `raftos ps`.
 
-The share of a processor is measured from one look to the next: psutil remembers each process. If the last
-look was long ago, there are two, a moment apart. A look takes milliseconds for a few hundred processes, so
-it is for a thread, and for one at a time.
+psutil measures CPU usage between consecutive samples. If the last sample is too old, two are taken a moment
+apart. Sampling a few hundred processes blocks for milliseconds, so it runs in a thread, under a lock.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ import psutil
 
 from raftos.rpc.machines import ListProcesses, Process
 
-MOMENT_S = 0.2
-LONG_AGO_S = 5.0
+MIN_SAMPLE_INTERVAL_S = 0.2
+MAX_SAMPLE_AGE_S = 5.0
 
 ORDER: dict[str, Callable[[Process], float]] = {
     "cpu": lambda process: -process.cpu_percent,
@@ -28,22 +27,22 @@ ORDER: dict[str, Callable[[Process], float]] = {
 class Processes:
     def __init__(self, node: str) -> None:
         self._node = node
-        self._looking = threading.Lock()
-        self._looked_s = -LONG_AGO_S
+        self._lock = threading.Lock()
+        self._sampled_s = -MAX_SAMPLE_AGE_S
         self._seen: list[Process] = []
 
     def list(self, wanted: ListProcesses, tasks: Mapping[int, str]) -> list[Process]:
-        """The processes there are; `tasks` says by pid which of them belong to one."""
-        with self._looking:
-            if time.monotonic() - self._looked_s > LONG_AGO_S:
-                self._look(tasks)
-                time.sleep(MOMENT_S)
-            if time.monotonic() - self._looked_s >= MOMENT_S:
-                self._look(tasks)
+        """The host's processes, sorted and limited as requested. `tasks` maps pids to task ids."""
+        with self._lock:
+            if time.monotonic() - self._sampled_s > MAX_SAMPLE_AGE_S:
+                self._sample(tasks)
+                time.sleep(MIN_SAMPLE_INTERVAL_S)
+            if time.monotonic() - self._sampled_s >= MIN_SAMPLE_INTERVAL_S:
+                self._sample(tasks)
             return sorted(self._seen, key=ORDER[wanted.sort])[: wanted.limit]
 
-    def _look(self, tasks: Mapping[int, str]) -> None:
-        self._looked_s = time.monotonic()
+    def _sample(self, tasks: Mapping[int, str]) -> None:
+        self._sampled_s = time.monotonic()
         self._seen = [
             Process(
                 node=self._node,

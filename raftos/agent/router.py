@@ -1,8 +1,7 @@
 """Routes log, exec, session and process requests to the node that they concern.
 
-Whoever is asked answers for its own machine, and passes everything else on to the agent that has the answer,
-as a client of that one. A request that was passed on is never passed on again, so an address that is out of
-date ends in a sentence, not in a circle.
+A node handles the requests that concern it, and relays the others to the right agent. A relayed request is
+never relayed again, so an outdated address causes an error instead of a loop.
 """
 
 from __future__ import annotations
@@ -31,24 +30,24 @@ from raftos.state.domains import agents, tasks
 from raftos.state.domains.sessions import SessionDetail, ShowSession
 
 ATTEMPT_S = 2.0
-"""The time another machine has; a little less than whoever asked waits."""
+"""The timeout of a relayed request; slightly shorter than the client's."""
 LIST_S = 1.0
-"""The same for a list of all: it is not to wait for those that are silent."""
+"""The timeout per node when listing all processes, so that unresponsive nodes do not delay the list."""
 DOWN_S = 1.2
-"""The same for a node that is marked down: it may just have returned."""
+"""The timeout of a request to a node that is marked down, which may just have come back."""
 LOOK_S = 0.05
-"""How often new output is looked for while somebody waits for it."""
+"""The polling interval while a client waits for new output."""
 
 
 RunErrand = Callable[[str, str, bytes, float], Awaitable[bytes]]
-"""`errand(agent_id, verb, request, timeout_s)`, request and answer as msgpack."""
+"""Calls an agent that has no listener: `(agent_id, verb, request, timeout_s)`, with msgpack bodies."""
 Answer = TypeVar("Answer")
 Asked = TypeVar("Asked", bound=verbs.Relayable)
 Streamed = TypeVar("Streamed", bound=streams.StreamRequest)
 
 
 class NodeRouter:
-    """`cluster` is a client of the cluster; `access` has the token with which machines ask each other."""
+    """Serves or relays node requests. `access` has the token that nodes use to call each other."""
 
     def __init__(
         self,
@@ -60,16 +59,16 @@ class NodeRouter:
         runs: bool = True,
         errand: RunErrand | None = None,
     ) -> None:
-        """`runs`: this machine runs commands. `errand` reaches machines that do not listen."""
-        self._errand = errand
+        """`runs` is whether this node runs commands. `errand` calls agents that have no API listener."""
+        self._call_agent = errand
         self._name = name
         self._runs = runs
         self._agent = agent
         self._cluster = cluster
         self._access = access
-        self._sessions = Sessions(agent.supervisor, agent.user)
+        self._exec_commands = Sessions(agent.supervisor, agent.user)
         self._processes = Processes(name)
-        self._others: dict[str, Core] = {}
+        self._clients: dict[str, Core] = {}
         agent.sessions.show = self._session
         self.served = (
             self._for_owner(streams.CONNECT, SessionRuntime.connect),
@@ -85,92 +84,96 @@ class NodeRouter:
         )
 
     async def close(self) -> None:
-        self._sessions.close()
-        for core in self._others.values():
+        self._exec_commands.close()
+        for core in self._clients.values():
             await core.close()
 
-    # Other machines.
+    # Relaying to other nodes.
 
-    async def _ask(self, node: str, verb: Verb[Asked, Given], wanted: Asked) -> Given:
-        """Have another machine answer. Raises NotFound, Unavailable, and what that one raises."""
-        if wanted.relayed:
+    async def _ask(self, node: str, verb: Verb[Asked, Given], request: Asked) -> Given:
+        """Relay a request to another node. Raises NotFound, NodeDown, Unavailable or that node's error."""
+        if request.relayed:
             raise NotFound(f"this is {self._name}, not {node}; retry shortly")
         agent = await self._query(agents.Get(node), agents.Agent)
         if agent.state != "down":
-            return await self._ask_at(agent, verb, wanted)
+            return await self._relay_to(agent, verb, request)
         try:
             async with asyncio.timeout(DOWN_S):
-                return await self._ask_at(agent, verb, wanted)
+                return await self._relay_to(agent, verb, request)
         except (Unavailable, TimeoutError) as error:
             detail = (
-                f", which stores the output of task {wanted.id},"
-                if isinstance(wanted, verbs.ReadLogs)
+                f", which stores the output of task {request.id},"
+                if isinstance(request, verbs.ReadLogs)
                 else ""
             )
             raise NodeDown(f"node {node}{detail} is down; try again when it is back") from error
 
-    async def _ask_at(self, agent: agents.Agent, verb: Verb[Asked, Given], wanted: Asked) -> Given:
-        wanted = msgspec.structs.replace(wanted, relayed=True)
+    async def _relay_to(self, agent: agents.Agent, verb: Verb[Asked, Given], request: Asked) -> Given:
+        request = msgspec.structs.replace(request, relayed=True)
         if not agent.endpoint:
-            return await self._send(agent, verb, wanted)
-        core = self._others.get(agent.endpoint)
+            return await self._send(agent, verb, request)
+        core = self._clients.get(agent.endpoint)
         if core is None:
             target = msgspec.structs.replace(self._access, endpoints=(agent.endpoint,))
-            core = self._others[agent.endpoint] = Core(
+            core = self._clients[agent.endpoint] = Core(
                 target, timeout_s=ATTEMPT_S, attempt_timeout_s=ATTEMPT_S
             )
         try:
-            return await core.ask(verb, wanted)
+            return await core.ask(verb, request)
         except Unavailable as error:
             raise Unavailable(f"{agent.name} is not responding ({error.message})") from error
 
-    async def _send(self, agent: agents.Agent, verb: Verb[Asked, Given], wanted: Asked) -> Given:
-        if self._errand is None:
+    async def _send(self, agent: agents.Agent, verb: Verb[Asked, Given], request: Asked) -> Given:
+        if self._call_agent is None:
             raise Unavailable(f"{agent.name} has no API listener; send the request to a member")
         try:
-            answer = await self._errand(agent.id, verb.name, msgspec.msgpack.encode(wanted), ATTEMPT_S)
+            response = await self._call_agent(agent.id, verb.name, msgspec.msgpack.encode(request), ATTEMPT_S)
         except Unavailable as error:
             raise Unavailable(f"{agent.name} is not responding ({error.message})") from error
-        return msgspec.msgpack.decode(answer, type=verb.answer)
+        return msgspec.msgpack.decode(response, type=verb.answer)
 
     async def _query(self, query: Query, kind: type[Answer]) -> Answer:
         return await self._cluster.query(query, msgspec.msgpack.Decoder(kind).decode)
 
-    # Output of tasks.
+    # Task output.
 
-    async def _logs(self, wanted: verbs.ReadLogs, _who: Identity, _deadline: float) -> verbs.Logs:
-        until_s = time.monotonic() + wanted.wait_ms / 1000
-        if wanted.node is None or wanted.attempt is None:
-            task = await self._task(wanted.id)
-            while wanted.attempt is None and not task.attempt:  # It waits for a node.
+    async def _logs(self, request: verbs.ReadLogs, _who: Identity, _deadline: float) -> verbs.Logs:
+        until_s = time.monotonic() + request.wait_ms / 1000
+        if request.node is None or request.attempt is None:
+            task = await self._task(request.id)
+            while request.attempt is None and not task.attempt:  # The task is not assigned yet.
                 over = task.state in {"succeeded", "failed", "cancelled"}
                 if over or time.monotonic() >= until_s:
-                    return verbs.Logs(id=wanted.id, attempt=0, node=None, pieces=[], next=0, ended=over)
+                    return verbs.Logs(id=request.id, attempt=0, node=None, pieces=[], next=0, ended=over)
                 await asyncio.sleep(LOOK_S)
-                task = await self._task(wanted.id)
-            attempt = wanted.attempt or task.attempt
-            wanted = msgspec.structs.replace(wanted, attempt=attempt, node=_node_of(task, attempt))
-        assert wanted.node is not None
-        if wanted.node == self._name:
-            return await self._own_logs(wanted, until_s)
-        return await self._ask(wanted.node, verbs.LOGS, wanted)
+                task = await self._task(request.id)
+            attempt = request.attempt or task.attempt
+            request = msgspec.structs.replace(request, attempt=attempt, node=_node_of(task, attempt))
+        assert request.node is not None
+        if request.node == self._name:
+            return await self._own_logs(request, until_s)
+        return await self._ask(request.node, verbs.LOGS, request)
 
     async def _task(self, task_id: str) -> tasks.TaskDetail:
-        """Raises NotFound, and InvalidInput for an array."""
+        """Look up one task. Raises NotFound, or InvalidInput for an array."""
         task = await self._query(tasks.Show(task_id), tasks.TaskDetail)
         if task.states is not msgspec.UNSET:
             raise InvalidInput(f"{task_id} has {task.count} tasks; name one of them, such as {task_id}.1")
         return task
 
-    async def _own_logs(self, wanted: verbs.ReadLogs, until_s: float) -> verbs.Logs:
-        assert wanted.attempt is not None
-        output_store, run, after = self._agent.output_store, run_of(wanted.id, wanted.attempt), wanted.after
+    async def _own_logs(self, request: verbs.ReadLogs, until_s: float) -> verbs.Logs:
+        assert request.attempt is not None
+        output_store, run, after = (
+            self._agent.output_store,
+            run_of(request.id, request.attempt),
+            request.after,
+        )
         name = self._agent.output_names.of(run)
-        if wanted.tail is not None:
-            after = await asyncio.to_thread(output_store.tail, name, wanted.tail)
+        if request.tail is not None:
+            after = await asyncio.to_thread(output_store.tail, name, request.tail)
         while True:
-            # Asked before the output is read: what ends in between has its last words read the next time.
-            size = None if self._agent.holds(run) else await self._final_size(wanted.id, wanted.attempt)
+            # Check for the end before reading, so that output printed just before the end is not missed.
+            size = None if self._agent.holds(run) else await self._final_size(request.id, request.attempt)
             over = size is not None
             pieces, following = await asyncio.to_thread(output_store.page, name, after, verbs.PAGE_BYTES)
             if pieces or over or time.monotonic() >= until_s:
@@ -180,7 +183,7 @@ class NodeRouter:
             pieces.append(Piece(following, 0, GAP, b"", size - following))  # Evicted, or never written.
             following = size
         return verbs.Logs(
-            id=wanted.id, attempt=wanted.attempt, node=self._name,
+            id=request.id, attempt=request.attempt, node=self._name,
             pieces=[shown(piece) for piece in pieces], next=following, ended=over and not pieces,
         )  # fmt: skip
 
@@ -193,14 +196,14 @@ class NodeRouter:
             return None
         return task.usage.output_bytes if task.usage else 0
 
-    # Commands for one machine.
+    # `exec` commands.
 
-    async def _execute(self, wanted: verbs.Execute, who: Identity, _deadline: float) -> verbs.Session:
-        # Machines ask each other as an admin; on whose behalf, the first one says. Nobody else is believed.
-        by_admin = who.may_learn_secret and (wanted.by_admin or not wanted.relayed)
-        wanted = msgspec.structs.replace(wanted, by_admin=by_admin)
-        if wanted.node != self._name:
-            return await self._ask(wanted.node, verbs.EXECUTE, wanted)
+    async def _execute(self, request: verbs.Execute, who: Identity, _deadline: float) -> verbs.Session:
+        # Nodes relay with admin rights, so the first node sets `by_admin`. Only an admin may assert it.
+        by_admin = who.may_learn_secret and (request.by_admin or not request.relayed)
+        request = msgspec.structs.replace(request, by_admin=by_admin)
+        if request.node != self._name:
+            return await self._ask(request.node, verbs.EXECUTE, request)
         if not self._runs:
             raise Denied(f"{self._name} runs no commands; its setting `tasks` is false")
         if self._agent.user is None and not by_admin:
@@ -208,23 +211,23 @@ class NodeRouter:
                 f"commands on {self._name} run as its daemon's own user, who can read the cluster's secret; "
                 "this requires the role admin"
             )
-        return verbs.Session(self._name, await self._sessions.start(wanted))
+        return verbs.Session(self._name, await self._exec_commands.start(request))
 
-    async def _write(self, wanted: verbs.Write, _who: Identity, _deadline: float) -> verbs.Written:
-        if wanted.node != self._name:
-            return await self._ask(wanted.node, verbs.WRITE, wanted)
-        return await self._sessions.write(wanted)
+    async def _write(self, request: verbs.Write, _who: Identity, _deadline: float) -> verbs.Written:
+        if request.node != self._name:
+            return await self._ask(request.node, verbs.WRITE, request)
+        return await self._exec_commands.write(request)
 
-    async def _read(self, wanted: verbs.Read, _who: Identity, _deadline: float) -> verbs.Execution:
-        if wanted.node != self._name:
-            return await self._ask(wanted.node, verbs.READ, wanted)
-        return await self._sessions.read(wanted)
+    async def _read(self, request: verbs.Read, _who: Identity, _deadline: float) -> verbs.Execution:
+        if request.node != self._name:
+            return await self._ask(request.node, verbs.READ, request)
+        return await self._exec_commands.read(request)
 
-    async def _stop(self, wanted: verbs.Stop, _who: Identity, _deadline: float) -> verbs.Session:
-        if wanted.node != self._name:
-            return await self._ask(wanted.node, verbs.STOP, wanted)
-        self._sessions.stop(wanted.session)
-        return verbs.Session(self._name, wanted.session)
+    async def _stop(self, request: verbs.Stop, _who: Identity, _deadline: float) -> verbs.Session:
+        if request.node != self._name:
+            return await self._ask(request.node, verbs.STOP, request)
+        self._exec_commands.stop(request.session)
+        return verbs.Session(self._name, request.session)
 
     # Sessions.
 
@@ -234,7 +237,7 @@ class NodeRouter:
     def _for_owner(
         self, verb: Verb[Streamed, Given], local: Callable[[SessionRuntime, Streamed], Awaitable[Given]]
     ) -> Served:
-        """The first member checks the owner on every call, because a relayed call comes from that member."""
+        """Serve a session RPC for the session's owner only. The first member checks, before relaying."""
 
         async def handle(request: Streamed, who: Identity, _deadline: float) -> Given:
             if not (request.relayed and who.is_holder):
@@ -256,41 +259,41 @@ class NodeRouter:
 
     # Processes.
 
-    async def _list(self, wanted: verbs.ListProcesses, _who: Identity, _deadline: float) -> verbs.Processes:
-        if wanted.node is not None and wanted.node != self._name:
-            return await self._ask(wanted.node, verbs.PROCESSES, wanted)
-        if wanted.node is not None:
-            return verbs.Processes(items=await self._own_processes(wanted))
+    async def _list(self, request: verbs.ListProcesses, _who: Identity, _deadline: float) -> verbs.Processes:
+        if request.node is not None and request.node != self._name:
+            return await self._ask(request.node, verbs.PROCESSES, request)
+        if request.node is not None:
+            return verbs.Processes(items=await self._own_processes(request))
         known = (await self._query(agents.List(), agents.Agents)).items
-        answers = await asyncio.gather(*(self._processes_of(agent, wanted) for agent in known))
-        found = [process for answer in answers if answer is not None for process in answer]
-        found.sort(key=ORDER[wanted.sort])
-        silent = [agent.name for agent, answer in zip(known, answers, strict=True) if answer is None]
+        responses = await asyncio.gather(*(self._processes_of(agent, request) for agent in known))
+        found = [process for response in responses if response is not None for process in response]
+        found.sort(key=ORDER[request.sort])
+        silent = [agent.name for agent, response in zip(known, responses, strict=True) if response is None]
         return verbs.Processes(items=found, silent=silent)
 
     async def _processes_of(
-        self, agent: agents.Agent, wanted: verbs.ListProcesses
+        self, agent: agents.Agent, request: verbs.ListProcesses
     ) -> list[verbs.Process] | None:
-        """None if the machine does not answer."""
+        """The processes of one node; None if it is down or does not respond."""
         if agent.name == self._name:
-            return await self._own_processes(wanted)
+            return await self._own_processes(request)
         if agent.state == "down":
             return None
         try:
-            asked = msgspec.structs.replace(wanted, node=agent.name)
+            relayed = msgspec.structs.replace(request, node=agent.name)
             async with asyncio.timeout(LIST_S):
-                return (await self._ask_at(agent, verbs.PROCESSES, asked)).items
+                return (await self._relay_to(agent, verbs.PROCESSES, relayed)).items
         except (RaftosError, TimeoutError):
             return None
 
-    async def _own_processes(self, wanted: verbs.ListProcesses) -> list[verbs.Process]:
+    async def _own_processes(self, request: verbs.ListProcesses) -> list[verbs.Process]:
         runs = await self._agent.supervisor.pids()
         of_tasks = {pid: attempt_of(run).task for pid, run in runs.items() if not run.startswith(SESSION)}
-        return await asyncio.to_thread(self._processes.list, wanted, of_tasks)
+        return await asyncio.to_thread(self._processes.list, request, of_tasks)
 
 
 def _node_of(task: tasks.TaskDetail, attempt: int) -> str:
-    """The machine of an attempt. Raises NotFound."""
+    """The name of the node that ran an attempt. Raises NotFound."""
     if attempt == task.attempt and task.node is not None:
         return task.node
     for each in task.attempts:

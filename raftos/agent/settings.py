@@ -20,19 +20,19 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     about: About
     gpus: tuple[int, ...] = ()
     user: str | None = None
-    """Commands run as this user of the system; None: as the daemon's own."""
+    """The system user that commands run as; None for the daemon's own user."""
     work: Path
-    """The folder in which each command finds one of its own; `user` has to be able to enter it."""
+    """The parent of the commands' working directories; `user` must be able to enter it."""
     access: Target | None = None
-    """The way to the cluster for whoever renews leases while this daemon is away; None: nobody does."""
+    """How the lease renewer reaches the cluster while this daemon is down; None disables the renewer."""
     accounts: Accounts = Accounts()
     task_env: dict[str, str] = {}
     jobs: JobRuntime | None = None
     containers: ContainerEngine | None = None
     capabilities: dict[str, str] = {}
-    """Detected labels, which are added where the configured ones leave room."""
+    """Detected labels, added after the configured ones up to the limit on labels."""
     memory_bytes: int | None = None
-    """The limit of tasks that reserve no memory."""
+    """The memory limit of tasks that reserve no memory."""
     max_processes: int | None = None
     advertised: str = ""
-    """The host at which other nodes reach its tasks; empty to detect the address."""
+    """The host at which other nodes reach this node's tasks; empty to detect the address."""

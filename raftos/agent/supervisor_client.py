@@ -1,15 +1,15 @@
 """The agent's connection to its supervisor, which it starts if necessary.
 
     FOLDER/
-        keeper.socket, record, lock     see `keeper/`
-        keeper.log                      what went wrong in a keeper
-        output/RUN/                     what it printed (`output.py`)
+        keeper.socket, record, lock     see `supervisor/__main__.py`
+        keeper.log                      the supervisor's stdout and stderr
+        output/RUN/                     the output of each command (`output.py`)
 
-The keeper is started for the first order, so a machine that runs nothing has none. One that dies is replaced.
-The next one says of whatever ran that it was lost, and is given again the orders that its predecessor had
-not answered: it notes each before it starts anything, so none of them is started twice.
+The supervisor is started on the first order, so a node that runs nothing has none. If it dies, its
+replacement reports the running commands as lost and is sent the unacknowledged orders again. A supervisor
+records each order before starting it, so no command starts twice.
 
-A keeper outlives an upgrade of the daemon. One of a lower level is replaced as soon as it is idle; until
+A supervisor outlives an upgrade of the daemon. One of a lower level is replaced as soon as it is idle; until
 then, orders that it cannot honour are returned as not started.
 """
 
@@ -36,7 +36,7 @@ from raftos.levels import LEVEL, TASKS_SINCE
 MOST_LINE_BYTES = 4 * 1024 * 1024
 RETRY_S = 1.0
 ROOT = Path(__file__).parents[2]
-"""The folder of the package: the keeper is started without looking for installed ones."""
+"""The directory that contains the package; needed because the supervisor runs without site-packages."""
 
 _UCRED = struct.Struct("3i")
 _log = structlog.get_logger(__name__)
@@ -57,13 +57,13 @@ class Running(msgspec.Struct, frozen=True, tag_field="is", tag="running"):
 
 
 class End(msgspec.Struct, frozen=True):
-    """How a command ended. `exit_code` is None if nobody saw it, or if it never became the command."""
+    """How a command ended. `exit_code` is None if the exit was not observed or the command never started."""
 
     reason: Reason
     exit_code: int | None
     message: str
     is_broken: bool = False
-    """It did not begin, and nothing would: the fault is the machine's."""
+    """Whether the command failed to start because of the node, not because of the command."""
     began_ms: int = 0
     ended_ms: int = 0
     ran_s: float = 0.0
@@ -73,7 +73,7 @@ class End(msgspec.Struct, frozen=True):
     output_bytes: int = 0
     result: Any = None
     result_error: str = ""
-    """Why its result was dropped."""
+    """Why the command's result was dropped."""
 
 
 class Ended(msgspec.Struct, frozen=True, tag_field="is", tag="ended"):
@@ -87,7 +87,7 @@ class Counted(msgspec.Struct, frozen=True, tag_field="is", tag="counted"):
 
 
 class Away(msgspec.Struct, frozen=True, tag_field="is", tag="away"):
-    """Said to the stand-in: whether the daemon is."""
+    """Tells the lease renewer whether the daemon is disconnected."""
 
     away: bool
 
@@ -96,38 +96,38 @@ decode_event = msgspec.json.Decoder(Here | Running | Ended | Counted | Away).dec
 
 
 class SupervisorClient:
-    """`heard` is called with everything the keeper says of a command, after a reconnect with all it knows."""
+    """Sends orders to the supervisor. `on_event` gets each event; a reconnect replays every run's state."""
 
     def __init__(
         self,
         folder: Path,
-        heard: Callable[[Running | Ended], None],
+        on_event: Callable[[Running | Ended], None],
         *,
         kind: str = "cgroup",
         stand_in: tuple[Sequence[str], str] | None = None,
     ) -> None:
-        """`stand_in`: a command that renews leases while this process is away, and what it is told."""
+        """`stand_in` is the argv and stdin of the lease renewer, which acts while this daemon is down."""
         self.folder = folder
         self.here: Here | None = None
-        """The keeper, as it introduced itself; None without one."""
-        self._heard = heard
+        """The connected supervisor's greeting; None while disconnected."""
+        self._on_event = on_event
         self._kind = kind
-        self._stand_in = stand_in
+        self._renewer = stand_in
         self._orders: dict[str, Order] = {}
-        """Those that no keeper has answered yet."""
-        self._unseen: set[str] = set()
-        """Those of them that were sent to none."""
+        """The orders that no supervisor has acknowledged yet, by run."""
+        self._unsent: set[str] = set()
+        """The runs in `_orders` that were never sent to a supervisor."""
         self._in_use: set[str] = set()
-        """The runs that the present keeper was sent or has reported, until they are forgotten."""
+        """The runs that the current supervisor was sent or has reported, until they are forgotten."""
         self._to_forget: set[str] = set()
-        """Runs that were forgotten while no keeper was connected."""
-        self._sessions = 0
+        """Runs that were forgotten while no supervisor was connected."""
+        self._exec_count = 0
         self._writer: asyncio.StreamWriter | None = None
-        self._questions: list[asyncio.Future[dict[int, str]]] = []
+        self._pid_requests: list[asyncio.Future[dict[int, str]]] = []
         self._connected = asyncio.Event()
-        self._wanted = asyncio.Event()
+        self._needed = asyncio.Event()
         self.caught_up = asyncio.Event()
-        """Set once everything that an earlier daemon left is known."""
+        """Set once all runs left by a previous daemon have been reported."""
 
     @property
     def level(self) -> int:
@@ -135,55 +135,57 @@ class SupervisorClient:
         return LEVEL if self.here is None else min(LEVEL, self.here.level)
 
     async def run(self) -> None:
-        """Be connected whenever there is a reason to; until cancelled."""
+        """Keep a connection to the supervisor from when one is first needed, until cancelled."""
         (self.folder / "output").mkdir(mode=0o700, parents=True, exist_ok=True)
         if _is_used(self.folder / "record"):
-            self._wanted.set()
+            self._needed.set()
         else:
             self.caught_up.set()
         while True:
-            await self._wanted.wait()
+            await self._needed.wait()
             try:
-                await self._talk(*await self._connect())
+                await self._read_events(*await self._connect())
             except OSError as error:
-                _log.error("there is no keeper, so no command can run", reason=str(error))
-                self._give_back(f"the supervisor on this node is unavailable: {error}")
+                _log.error("the supervisor is unavailable, so no command can run", reason=str(error))
+                self._return_unsent(f"the supervisor on this node is unavailable: {error}")
                 await asyncio.sleep(RETRY_S)
 
-    def _give_back(self, why: str) -> None:
-        """Say of orders that certainly were not begun that they are not: another machine may do better."""
-        for run in sorted(self._unseen):
-            self._unseen.discard(run)
-            self._heard(Ended(run, End("not_started", None, why, is_broken=True), self._orders.pop(run).note))
+    def _return_unsent(self, why: str) -> None:
+        """Report the orders that were never sent as not started, so that another node can run them."""
+        for run in sorted(self._unsent):
+            self._unsent.discard(run)
+            self._on_event(
+                Ended(run, End("not_started", None, why, is_broken=True), self._orders.pop(run).note)
+            )
 
     def start(self, order: Order) -> None:
         if self._writer is not None and order.level > self.level:
             self._orders.pop(order.run, None)
-            self._unseen.discard(order.run)
+            self._unsent.discard(order.run)
             returned = Ended(order.run, End("not_started", None, "", is_broken=True), order.note)
-            asyncio.get_running_loop().call_soon(self._heard, returned)
+            asyncio.get_running_loop().call_soon(self._on_event, returned)
             return
         self._orders[order.run] = order
         if self._writer is None:
-            self._unseen.add(order.run)
+            self._unsent.add(order.run)
         else:
-            self._unseen.discard(order.run)
+            self._unsent.discard(order.run)
             self._in_use.add(order.run)
-        self._wanted.set()
+        self._needed.set()
         self._send({"do": "start", "order": order._asdict()})
 
     def cover(self, leases: dict[str, float]) -> None:
-        """Let these commands go on until then, in seconds of CLOCK_BOOTTIME."""
+        """Extend the lease of each run to the given time, in seconds of CLOCK_BOOTTIME."""
         for run in leases.keys() & self._orders.keys():
             self._orders[run] = self._orders[run]._replace(until_s=leases[run])
         self._send({"do": "cover", "runs": leases})
 
     def stop(self, run: str, grace_s: float) -> None:
-        """SIGTERM, and SIGKILL after the grace."""
+        """Stop a command with SIGTERM, then SIGKILL after `grace_s`."""
         self._send({"do": "stop", "run": run, "grace_s": grace_s})
 
     def forget(self, run: str) -> None:
-        """The end of this one was reported; it is not said again."""
+        """Drop an ended run from the supervisor's record, so that it is not reported again."""
         if self._writer is None:
             self._to_forget.add(run)
         self._send({"do": "forget", "run": run})
@@ -191,53 +193,59 @@ class SupervisorClient:
         self._replace_if_outdated()
 
     def set_sessions(self, count: int) -> None:
-        """Record how many `exec` sessions use the keeper through connections of their own."""
-        self._sessions = count
+        """Record how many `exec` commands use the supervisor through connections of their own."""
+        self._exec_count = count
         self._replace_if_outdated()
 
     def _replace_if_outdated(self) -> bool:
-        """End an idle keeper of a lower level, and return whether it did. `run` starts the next one."""
-        if self._writer is None or self.here is None or self.level == LEVEL or self._in_use or self._sessions:
+        """Stop an idle supervisor of a lower level, and return whether it did. `run` starts the next one."""
+        if (
+            self._writer is None
+            or self.here is None
+            or self.level == LEVEL
+            or self._in_use
+            or self._exec_count
+        ):
             return False
         try:
             if not _is_visible(self._writer.get_extra_info("socket")):
                 return False
             os.kill(self.here.pid, signal.SIGTERM)
         except OSError as error:
-            _log.warning("cannot replace the keeper of an older version", reason=str(error))
+            _log.warning("cannot replace the supervisor of an older version", reason=str(error))
             return False
-        _log.info("replacing the idle keeper of an older version", keeper_level=self.here.level)
+        _log.info("replacing the idle supervisor of an older version", keeper_level=self.here.level)
         self.here = self._writer = None
         self._connected.clear()
         return True
 
     async def ready(self) -> None:
-        """Wait until there is a keeper, and start one if need be."""
-        self._wanted.set()
+        """Wait until a supervisor is connected, starting one if necessary."""
+        self._needed.set()
         while not self._connected.is_set():
             await self._connected.wait()
 
     async def pids(self) -> dict[int, str]:
-        """Which processes belong to which command."""
+        """The run name of each supervised process, by pid."""
         if self._writer is None:
             return {}
-        answer: asyncio.Future[dict[int, str]] = asyncio.get_running_loop().create_future()
-        self._questions.append(answer)
+        future: asyncio.Future[dict[int, str]] = asyncio.get_running_loop().create_future()
+        self._pid_requests.append(future)
         self._send({"do": "count"})
-        return await answer
+        return await future
 
-    def _answer(self, pids: dict[int, str]) -> None:
-        for question in self._questions:
-            if not question.done():
-                question.set_result(pids)
-        self._questions.clear()
+    def _resolve_pid_requests(self, pids: dict[int, str]) -> None:
+        for future in self._pid_requests:
+            if not future.done():
+                future.set_result(pids)
+        self._pid_requests.clear()
 
     def _send(self, message: dict[str, Any]) -> None:
         if self._writer is not None:
             self._writer.write(msgspec.json.encode(message) + b"\n")
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Raises OSError."""
+        """Connect to the supervisor, starting it if it is not running. Raises OSError."""
         try:
             connection = connect(self.folder)
         except (FileNotFoundError, ConnectionRefusedError):
@@ -246,19 +254,21 @@ class SupervisorClient:
         return await asyncio.open_unix_connection(sock=connection, limit=MOST_LINE_BYTES)
 
     async def _launch(self) -> None:
-        """Start a keeper, and return once it listens. Raises OSError."""
-        kept = {name: os.environ[name] for name in ("PATH", "LANG", "LC_ALL", "TZ") if name in os.environ}
+        """Start a supervisor, and return once it listens. Raises OSError."""
+        inherited = {
+            name: os.environ[name] for name in ("PATH", "LANG", "LC_ALL", "TZ") if name in os.environ
+        }
         with (self.folder / "keeper.log").open("ab") as log:
             started = await asyncio.to_thread(
                 subprocess.run,
                 [sys.executable, "-S", "-P", "-m", "raftos.agent.supervisor", str(self.folder), self._kind],
-                env={**kept, "PYTHONPATH": str(ROOT)},
+                env={**inherited, "PYTHONPATH": str(ROOT)},
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, check=False,
             )  # fmt: skip
         if started.returncode:
             raise OSError(f"the supervisor exited with code {started.returncode}; see {log.name}")
 
-    async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _read_events(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             left: int | None = None
             while line := await reader.readline():
@@ -267,27 +277,27 @@ class SupervisorClient:
                     self.here, left = event, event.runs
                     self._in_use.clear()
                 elif isinstance(event, Counted):
-                    self._answer(event.pids)
+                    self._resolve_pid_requests(event.pids)
                 elif not isinstance(event, Away):
                     self._orders.pop(event.run, None)
                     self._in_use.add(event.run)
                     left = None if left is None else left - 1
-                    self._heard(event)
+                    self._on_event(event)
                 if left == 0:
                     left = None
-                    self._begin(writer)
+                    self._on_caught_up(writer)
         except ConnectionError:
-            pass  # It died; the next one says what became of everything.
+            pass  # The supervisor died; its replacement reports the outcome of each run.
         finally:
             self.here, self._writer = None, None
             self._connected.clear()
-            self._answer({})
+            self._resolve_pid_requests({})
             writer.close()
             with suppress(ConnectionError):
                 await writer.wait_closed()
 
-    def _begin(self, writer: asyncio.StreamWriter) -> None:
-        """Everything it knows was said: give it the orders it does not know."""
+    def _on_caught_up(self, writer: asyncio.StreamWriter) -> None:
+        """Send the pending messages and orders, now that the supervisor has reported all its runs."""
         self._writer = writer
         while self._to_forget:
             run = self._to_forget.pop()
@@ -295,8 +305,8 @@ class SupervisorClient:
             self._in_use.discard(run)
         if self._replace_if_outdated():
             return
-        if self._stand_in is not None:
-            argv, say = self._stand_in
+        if self._renewer is not None:
+            argv, say = self._renewer
             self._send({"do": "lead", "argv": argv, "say": say})
         self._connected.set()
         self.caught_up.set()
@@ -305,11 +315,11 @@ class SupervisorClient:
 
 
 def connect(folder: Path) -> socket.socket:
-    """A connection to the keeper of a folder. Raises OSError."""
-    # The path of a socket may have 108 bytes; that of a descriptor is short.
+    """Connect to the supervisor of a directory. Raises OSError."""
+    # A socket path is limited to 108 bytes, so go through the directory's descriptor.
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    connection.setblocking(False)  # A keeper that was stopped accepts nobody; that is an error, not a wait.
+    connection.setblocking(False)  # Fail instead of blocking if the supervisor is stopped.
     try:
         connection.connect(f"/proc/self/fd/{descriptor}/keeper.socket")
     except BaseException:

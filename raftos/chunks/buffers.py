@@ -1,7 +1,7 @@
-"""Memory for whole chunks, aligned to pages, and used again.
+"""Reusable, page-aligned buffers for whole chunks.
 
-Fresh memory costs more than all copying: each page of it is a fault. Alignment lets content pass from a
-socket to the disk without a copy, and past the page cache.
+Fresh memory costs a page fault per page, which is more than all the copying. Alignment lets content go from a
+socket to the disk without a copy, bypassing the page cache.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ PAGE_BYTES = 4096
 
 
 class Buffers:
-    """Buffers as long as the longest chunk. At most `most_kept` stay while nobody uses them."""
+    """A pool of buffers of the maximum chunk size. At most `max_idle` unused ones are retained."""
 
-    def __init__(self, most_kept: int) -> None:
-        self._most_kept = most_kept
+    def __init__(self, max_idle: int) -> None:
+        self._max_idle = max_idle
         self._free: list[memoryview] = []
         self._lock = threading.Lock()
 
@@ -29,7 +29,7 @@ class Buffers:
         return memoryview(mmap.mmap(-1, CHUNK_BYTES))
 
     def give(self, buffer: memoryview) -> None:
-        """Give one back, whole as it was taken, once nobody reads it any more."""
+        """Return a buffer to the pool. It must not be a slice, and no longer be in use."""
         with self._lock:
-            if len(self._free) < self._most_kept:
+            if len(self._free) < self._max_idle:
                 self._free.append(buffer)

@@ -1,10 +1,10 @@
-"""The name of a chunk, and the ways in which its content is stored.
+"""Chunk names, compression and verification.
 
-A chunk is up to 4 MiB of a file, and its name is the BLAKE3 of those bytes: whoever has the name can tell
-whether the content is right, so a chunk never changes, and members that have one of this name have the same.
+A chunk is up to 4 MiB of a file, and is named by the BLAKE3 hash of its content. So a chunk is immutable,
+anyone with its name can verify it, and equal names mean equal content on every member.
 
-Content is stored as it is, or packed by lz4 if that saves at least an eighth. Packed content begins with its
-plain length. How a chunk is stored says the place that has it: the end of a file's name, a column.
+Content is stored raw, or packed (compressed with lz4) if that saves at least an eighth. Packed content starts
+with its uncompressed length. A file name's suffix or a database column records which form is stored.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ CHUNK_BYTES = 4 * 1024 * 1024
 NAME_BYTES = 32
 
 SAMPLE_BYTES = 64 * 1024
-"""So much is packed first, to see whether the rest is worth it: most large files are packed already."""
-WORTH = 8
-"""Packed content has to save one part of so many."""
+"""The prefix that is compressed as a trial, because most large files are already compressed."""
+MIN_SAVING_DIVISOR = 8
+"""Compression is used only if it saves at least 1/N of the size."""
 
 Content = bytes | bytearray | memoryview
 
@@ -35,17 +35,17 @@ class Missing(NotFound):
 
 
 class Damaged(RaftosError):
-    """The copy on this disk is not what its name says; it is set aside, and another one is needed."""
+    """This disk's replica of a chunk fails verification. It is set aside, and must be fetched again."""
 
     code: ClassVar[str] = "damaged"
 
 
 class Mistaken(InvalidInput):
-    """The content that came is not the one that its name says."""
+    """The received content does not match the chunk's hash."""
 
 
 class Full(NoSpace):
-    """The disk has to keep some room for what else is on it."""
+    """The disk is full, apart from the space reserved for other data."""
 
 
 def name_of(content: Content) -> bytes:
@@ -53,20 +53,20 @@ def name_of(content: Content) -> bytes:
 
 
 def packed(content: Content) -> bytes | None:
-    """The content in less space; None if that saves too little."""
+    """Compress content with lz4; None if that saves too little."""
     sample = memoryview(content)[:SAMPLE_BYTES]
-    if len(sample) < len(content) and not _is_worth(block.compress(sample), sample):
+    if len(sample) < len(content) and not _saves_enough(block.compress(sample), sample):
         return None
-    found: bytes = block.compress(content)
-    return found if _is_worth(found, content) else None
+    result: bytes = block.compress(content)
+    return result if _saves_enough(result, content) else None
 
 
-def _is_worth(smaller: Content, content: Content) -> bool:
-    return len(smaller) * WORTH <= len(content) * (WORTH - 1)
+def _saves_enough(compressed: Content, content: Content) -> bool:
+    return len(compressed) * MIN_SAVING_DIVISOR <= len(content) * (MIN_SAVING_DIVISOR - 1)
 
 
 def verified(name: bytes, stored: Content, *, is_packed: bool) -> Content:
-    """The content of a chunk, from what was stored of it. Raises Damaged."""
+    """Decompress a stored chunk if necessary, and verify it against its hash. Raises Damaged."""
     content = unpacked(stored) if is_packed else stored
     if content is None or name_of(content) != name:
         raise Damaged(f"the copy of chunk {name.hex()} on this disk is damaged")
@@ -74,11 +74,11 @@ def verified(name: bytes, stored: Content, *, is_packed: bool) -> Content:
 
 
 def unpacked(stored: Content) -> Content | None:
-    """None where that is not possible. The length is read first: a flipped bit could ask for gigabytes."""
+    """Decompress a chunk; None if it is corrupt. A corrupt length could allocate gigabytes, so check it."""
     if len(stored) < _LENGTH.size or _LENGTH.unpack_from(stored)[0] > CHUNK_BYTES:
         return None
     try:
-        found: bytes = block.decompress(stored)
+        result: bytes = block.decompress(stored)
     except block.LZ4BlockError:
         return None
-    return found
+    return result

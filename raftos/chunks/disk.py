@@ -1,14 +1,14 @@
 """All chunks of one disk: immutable, named by their content, verified on every read.
 
-Long ones have a file each (`large.py`), short ones share a few (`small.py`). A disk knows no cluster: who
-needs a chunk, and whether it may go, is decided by those who ask it.
+Large chunks have a file each (`large.py`); small ones share SQLite files (`small.py`). A disk knows nothing
+about the cluster: its callers decide which chunks are needed.
 
-    DIR/drafts/  DIR/chunks/    long ones
-    DIR/small/                  short ones
-    DIR/damaged/                long ones that were found damaged, until a right one takes their place
+    DIR/drafts/  DIR/chunks/    large chunks
+    DIR/small/                  small chunks
+    DIR/damaged/                damaged large chunks, until an intact replica replaces them
 
-Some of the file system stays free (`floor_bytes`), because a log or a state may live on it too: `keep` raises
-Full before that is touched, and reads and removals go on.
+`floor_bytes` of the file system stay free, because the journal and the state may share it. `keep` raises Full
+instead of using that space; reads and deletions still work.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from raftos.chunks.space import space_of
 from raftos.common.durable import make_folder
 
 SMALL_BYTES = 64 * 1024
-"""Chunks under this length share a file."""
+"""Chunks smaller than this are stored as rows of shared SQLite files."""
 
 
 class Disk:
-    """The chunks in a folder. Methods may be called on any thread, and block unless they return a future."""
+    """The chunks in a directory. Methods are thread-safe, and block unless they return a future."""
 
     def __init__(self, folder: Path, buffers: Buffers, floor_bytes: int | None = None) -> None:
         self._folder = folder
@@ -46,10 +46,10 @@ class Disk:
         self.floor_bytes = space.floor_bytes if floor_bytes is None else floor_bytes
 
     def keep(self, name: bytes, buffer: memoryview, size_bytes: int, *, is_verified: bool = False) -> None:
-        """Store the chunk in the first bytes of an aligned buffer; durable when this returns.
+        """Durably store the chunk in the first `size_bytes` of an aligned buffer.
 
-        `is_verified`: it has just been seen that this is its content.
-        Raises Mistaken if that is not its content, Full, and OSError for other trouble of the disk.
+        `is_verified` skips the hash check, if the caller has just done it. Raises HashMismatch, Full, and
+        OSError for other disk errors.
         """
         content = buffer[:size_bytes]
         if size_bytes < SMALL_BYTES:
@@ -58,14 +58,15 @@ class Disk:
         if not is_verified:
             _check(name, content)
         self._require_room(size_bytes)
-        with _full_disks():
+        with _translate_disk_errors():
             self._large.keep(name, buffer, size_bytes)
         self._replaced([name])
 
     def keep_small(self, chunks: Sequence[tuple[bytes, Content]]) -> Future[None]:
-        """Store short chunks, all or none, together with whatever else waits; durable when that is done.
+        """Store small chunks atomically, batched with other writes. The future completes once they are
+        durable.
 
-        Raises as `keep`, at once or in the future.
+        Raises the errors of `keep`, either immediately or through the future.
         """
         for name, content in chunks:
             _check(name, content)
@@ -74,10 +75,10 @@ class Disk:
 
         def end(written: Future[None]) -> None:
             try:
-                with _full_disks():
+                with _translate_disk_errors():
                     written.result()
                 self._replaced([name for name, _ in chunks])
-            except Exception as error:  # noqa: BLE001 - whoever waits is told
+            except Exception as error:  # noqa: BLE001 - passed to the caller through the future
                 done.set_exception(error)
             else:
                 done.set_result(None)
@@ -86,18 +87,18 @@ class Disk:
         return done
 
     def has(self, names: Collection[bytes]) -> set[bytes]:
-        """Those that are here now, and would be after a power cut."""
+        """The subset of these chunks that is durably stored."""
         found = self.small.has(names)
         return found | {name for name in names if name not in found and self._large.has(name)}
 
     def peek(self, name: bytes) -> Content | None:
-        """The content of a short chunk that is intact and can be read right now."""
+        """The content of a small chunk, if it is intact and can be read without waiting for a lock."""
         return self.small.peek(name)
 
     def read(self, name: bytes, buffer: memoryview) -> Content:
-        """The content of a chunk, in an aligned buffer or elsewhere.
+        """Read and verify a chunk. The returned content may or may not be in `buffer`, which is aligned.
 
-        Raises Missing, Damaged; a damaged copy is not here any more.
+        Raises Missing or Damaged; a damaged replica is set aside.
         """
         try:
             return self._large.read(name, buffer)
@@ -105,35 +106,35 @@ class Disk:
             return self.small.read(name)
 
     def look_again(self, name: bytes, buffer: memoryview) -> int:
-        """Read a long chunk that was set aside, if it is right after all; its size, or 0."""
+        """Reread a large chunk that was set aside as damaged; return its size if it is intact, else 0."""
         return read_aside(self._aside, name, buffer)
 
     def remove(self, names: Collection[bytes]) -> None:
-        """Remove chunks. A power cut may bring them back."""
+        """Delete chunks. The deletion is not synced, so a power failure may undo it."""
         for name in names:
             self._large.remove(name)
         self.small.remove(names).result()
         self._replaced(names)
 
     def names(self, part: int) -> list[bytes]:
-        """The names that begin with this byte, in order; also of damaged copies."""
+        """The sorted chunk names whose first byte is `part`, including those of damaged replicas."""
         damaged = {name for name in self.damaged() if name[0] == part}
         return sorted({*self._large.names(part), *self.small.names(part), *damaged})
 
     def is_empty(self) -> bool:
-        """Whether there is no chunk at all."""
+        """Whether the disk has no chunks, intact or damaged."""
         return not any(map(self.names, range(256))) and not self.small.damaged_files
 
     def damaged(self) -> set[bytes]:
-        """Chunks of which a copy was found damaged, and no right one has come since."""
+        """The large chunks that were set aside as damaged and have not been replaced."""
         return names_in(self._aside)
 
     def damage_count(self) -> int:
-        """Damaged chunks, and damaged files of small chunks."""
+        """The number of damaged large chunks plus damaged files of small chunks."""
         return len(self.damaged()) + len(self.small.damaged_files)
 
     def free_bytes(self) -> int:
-        """Room for chunks: what is free above the floor."""
+        """The free space available for chunks, which excludes `floor_bytes`."""
         return max(0, space_of(self._folder).available_bytes - self.floor_bytes)
 
     def close(self) -> None:
@@ -144,7 +145,7 @@ class Disk:
             raise Full("the disk for files is full, except for its reserved space")
 
     def _replaced(self, names: Iterable[bytes]) -> None:
-        """Forget the damaged copies of chunks that have a right one, or are gone."""
+        """Delete the damaged replicas of chunks that have been replaced or removed."""
         for name in self.damaged().intersection(names):
             for suffix in ("", PACKED):
                 (self._aside / f"{name.hex()}{suffix}").unlink(missing_ok=True)
@@ -156,8 +157,8 @@ def _check(name: bytes, content: Content) -> None:
 
 
 @contextmanager
-def _full_disks() -> Iterator[None]:
-    """A full disk is told from other trouble, however it is said."""
+def _translate_disk_errors() -> Iterator[None]:
+    """Convert out-of-space errors from the OS or SQLite to Full, and other SQLite errors to OSError."""
     try:
         yield
     except OSError as error:

@@ -1,21 +1,20 @@
-"""Chunks from 64 KiB on: a file each, which is there whole and durably, or not at all.
+"""Stores chunks of 64 KiB or more, one file each, atomically and durably.
 
-    drafts/N                 while it is written; what is left of them goes at the next start
-    chunks/AB/ABCD...        the content as it is, by the hex digits of its name
-    chunks/AB/ABCD....lz4    the content, packed
+    drafts/N                 a chunk being written; leftovers are deleted at the next start
+    chunks/AB/ABCD...        raw content, named by its hash in hex
+    chunks/AB/ABCD....lz4    compressed content
 
-A chunk is written past the page cache from aligned memory, synced, given its name, and the name is synced.
-Only then does `has` say that it is there: somebody may count on it from that moment on, and a name that is
-not synced may be gone after a power cut.
+A chunk is written with direct I/O from aligned memory, fsynced and renamed, and then its directory is
+fsynced. Only then does `has` report it, because an upload may rely on the answer, and an unsynced rename can
+be lost in a power failure.
 
-What others sync on the same disk, the log above all, waits behind all that is on its way there. So a chunk
-is written by pieces, and one piece at a time, whoever else writes: a sync waits for a megabyte instead of
-sixteen.
+Other fsyncs on the same disk, above all the journal's, wait behind all writes in flight. So chunks are
+written in 1 MiB pieces, one piece at a time across all threads: an fsync then waits for 1 MiB instead of 16.
 
-| stopped                        | left behind                                                        |
+| crash                          | leaves                                                             |
 |--------------------------------|--------------------------------------------------------------------|
-| before it has its name         | a draft, which is removed                                          |
-| before its name is synced      | the chunk, whole; it counts once its folder was synced again       |
+| before the rename              | a draft, which is deleted                                          |
+| before the directory's fsync   | the complete chunk; `has` fsyncs the directory before reporting it |
 """
 
 from __future__ import annotations
@@ -38,22 +37,22 @@ from raftos.common.durable import sync_folder
 
 PACKED = ".lz4"
 PIECE_BYTES = 1024 * 1024
-"""Shorter ones cost more processor time: 256 KiB twice as much as a chunk that is written at once."""
+"""The size of one write. Smaller ones cost more CPU: 256 KiB twice as much as one write per chunk."""
 
 _HEX_NAME = re.compile("[0-9a-f]" * 2 * NAME_BYTES)
 
 
 class ChunkFile(NamedTuple):
     read_s: float
-    """When it was stored or last read by a client: the file's mtime."""
+    """When the chunk was stored or last read by a client: the file's mtime."""
     name: bytes
     size_bytes: int
 
 
 class Large:
-    """The chunks with a file of their own. All methods block, and may be called on any thread.
+    """The chunks that have a file of their own. All methods block, and are thread-safe.
 
-    Damaged copies are moved to the folder `aside`, of the same file system.
+    Damaged replicas are moved to the directory `aside`, which must be on the same file system.
     """
 
     def __init__(self, folder: Path, aside: Path, buffers: Buffers) -> None:
@@ -63,23 +62,23 @@ class Large:
         self._numbers = count()
         self._writing, self._naming = threading.Lock(), threading.Lock()
         self._unsynced: set[bytes] = set()
-        """Chunks whose name may not be durable."""
+        """Chunks whose directory entry may not be durable yet."""
         self._synced_parts: set[int] = set()
-        """The folders that were synced since the start; a process before this one may not have come to it."""
+        """The subdirectories fsynced since startup; the previous process may have crashed before it did."""
         _make_folders(self._drafts, self._folder)
         for draft in self._drafts.iterdir():
             draft.unlink()
 
     def keep(self, name: bytes, buffer: memoryview, size_bytes: int) -> None:
         """Store a chunk durably: the first `size_bytes` of a whole buffer. Raises OSError."""
-        smaller = packed(buffer[:size_bytes])
-        if smaller is None:
+        compressed = packed(buffer[:size_bytes])
+        if compressed is None:
             self._keep(name, self._path(name), buffer, size_bytes)
             return
         other = self._buffers.take()
         try:
-            other[: len(smaller)] = smaller
-            self._keep(name, self._path(name, PACKED), other, len(smaller))
+            other[: len(compressed)] = compressed
+            self._keep(name, self._path(name, PACKED), other, len(compressed))
         finally:
             self._buffers.give(other)
 
@@ -96,13 +95,13 @@ class Large:
             with suppress(OSError):
                 draft.unlink(missing_ok=True)
             raise
-        sync_folder(path.parent)  # If this fails, the chunk does not count until it is stored again.
+        sync_folder(path.parent)  # On failure, `has` hides the chunk until it is stored again.
         self._synced_parts.add(name[0])
         self._unsynced.discard(name)
 
     def has(self, name: bytes) -> bool:
-        """Whether the chunk is there, and would be after a power cut."""
-        path = self._found(name)
+        """Whether the chunk is durably stored."""
+        path = self._existing_path(name)
         if path is None or name in self._unsynced:
             return False
         if name[0] not in self._synced_parts:
@@ -111,12 +110,12 @@ class Large:
         return True
 
     def read(self, name: bytes, buffer: memoryview) -> Content:
-        """The content, in `buffer` or elsewhere, from the disk itself.
+        """Read and verify a chunk with direct I/O. The returned content may or may not be in `buffer`.
 
-        What was written past the page cache is not in it, and reading past it is two or three times as fast.
-        Raises Missing, Damaged; a damaged copy does not count any more.
+        Chunks written with direct I/O are not in the page cache, and bypassing it is two or three times as
+        fast. Raises Missing or Damaged; a damaged replica is set aside.
         """
-        path = self._found(name) or self._path(name)
+        path = self._existing_path(name) or self._path(name)
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -131,25 +130,25 @@ class Large:
             os.close(descriptor)
 
     def _set_aside(self, path: Path, inode: int) -> None:
-        """Take a damaged copy out of the way, unless it was replaced by a right one meanwhile."""
+        """Move a damaged replica aside, unless an intact one has replaced it meanwhile."""
         with self._naming, suppress(FileNotFoundError):
             if path.stat().st_ino == inode:
                 path.replace(self._aside / path.name)
 
     def remove(self, name: bytes) -> None:
-        """Remove a chunk. A power cut may bring it back."""
+        """Delete a chunk. The deletion is not synced, so a power failure may undo it."""
         for suffix in ("", PACKED):
             self._path(name, suffix).unlink(missing_ok=True)
 
     def names(self, part: int) -> list[bytes]:
-        """The names that begin with this byte."""
+        """The chunk names whose first byte is `part`."""
         try:
             return list(names_in(self._folder / f"{part:02x}"))
         except FileNotFoundError:
             return []
 
     def files(self, part: int) -> Iterator[ChunkFile]:
-        """The chunks that begin with this byte."""
+        """Yield the read time, name and size of each chunk whose first byte is `part`."""
         for name in self.names(part):
             if status := self._stat(name):
                 yield ChunkFile(status.st_mtime, name, status.st_size)
@@ -163,7 +162,7 @@ class Large:
 
     def record_read(self, name: bytes, precision_s: float) -> None:
         """Set the read time to now, unless it is within `precision_s` of that."""
-        if abs(time.time() - self.read_time_s(name)) >= precision_s and (path := self._found(name)):
+        if abs(time.time() - self.read_time_s(name)) >= precision_s and (path := self._existing_path(name)):
             os.utime(path)
 
     def is_present(self) -> bool:
@@ -180,12 +179,12 @@ class Large:
         text = name.hex()
         return self._folder / text[:2] / f"{text}{suffix}"
 
-    def _found(self, name: bytes) -> Path | None:
+    def _existing_path(self, name: bytes) -> Path | None:
         return next((path for suffix in ("", PACKED) if (path := self._path(name, suffix)).exists()), None)
 
 
 def _make_folders(*folders: Path) -> None:
-    """Never creates parents: those of an unmounted disk would appear on the filesystem beneath it."""
+    """Create directories but not their parents, which would appear beneath the mount of an unmounted disk."""
     for folder in folders:
         folder.mkdir(0o700, exist_ok=True)
         sync_folder(folder.parent)
@@ -208,11 +207,11 @@ def read_aside(aside: Path, name: bytes, buffer: memoryview) -> int:
     return 0
 
 
-def write(file: Path, buffer: memoryview, size_bytes: int, turn: threading.Lock) -> None:
-    """Write a new file from the beginning of an aligned buffer, and sync it. Raises OSError.
+def write(file: Path, buffer: memoryview, size_bytes: int, lock: threading.Lock) -> None:
+    """Write a new file from the start of an aligned buffer, and fsync it. Raises OSError.
 
-    Past the page cache only whole pages are written: the last one is filled up, and cut off again. Whoever
-    holds `turn` writes.
+    Direct I/O needs whole pages, so the last one is padded and then truncated. Each piece is written under
+    `lock`.
     """
     whole = -(-size_bytes // PAGE_BYTES) * PAGE_BYTES
     buffer[size_bytes:whole] = bytes(whole - size_bytes)
@@ -221,7 +220,7 @@ def write(file: Path, buffer: memoryview, size_bytes: int, turn: threading.Lock)
         direct, done = _bypass_cache(descriptor), 0
         while done < whole:
             try:
-                with turn:
+                with lock:
                     done += os.pwrite(descriptor, buffer[done : min(done + PIECE_BYTES, whole)], done)
             except OSError as error:
                 if not direct or error.errno != errno.EINVAL:
@@ -235,7 +234,7 @@ def write(file: Path, buffer: memoryview, size_bytes: int, turn: threading.Lock)
 
 
 def read(descriptor: int, buffer: memoryview) -> int:
-    """Read a file, or as much of it as fits, into an aligned buffer; the number of bytes. Raises OSError."""
+    """Read as much of a file as fits into an aligned buffer, and return the byte count. Raises OSError."""
     size_bytes = min(os.fstat(descriptor).st_size, len(buffer))
     direct, done = _bypass_cache(descriptor), 0
     while done < size_bytes:
@@ -253,7 +252,7 @@ def read(descriptor: int, buffer: memoryview) -> int:
 
 
 def _bypass_cache(descriptor: int) -> bool:
-    """Whether the file system allows that; tmpfs and some on a network do not."""
+    """Enable O_DIRECT, and return whether that worked; tmpfs and some network file systems reject it."""
     try:
         fcntl.fcntl(descriptor, fcntl.F_SETFL, fcntl.fcntl(descriptor, fcntl.F_GETFL) | os.O_DIRECT)
     except OSError:

@@ -1,11 +1,11 @@
-"""Chunks under 64 KiB: rows of SQLite files, so that thousands of them share one sync.
+"""Stores chunks under 64 KiB as rows of SQLite files, so that thousands share one fsync.
 
     small/N/chunks.sqlite3            files of bounded size; a chunk may be in any of them
     small/damaged-T/chunks.sqlite3    a damaged file, never written again
 
-All writes that wait while the disk is busy share the next transaction. The intact chunks of a damaged file
-stay readable in place, and `maintain` copies them once there is room. Only `discard_damaged` deletes it.
-Version 0.3.0 can open this layout: it merges the numbered files into the last one.
+Writes that arrive while the disk is busy share the next transaction. The intact chunks of a damaged file stay
+readable in place, and `maintain` copies them once there is space. Only `discard_damaged` deletes it. Version
+0.3.0 can open this layout: it merges the numbered files into the last one.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from raftos.common.durable import make_folder, sync_folder
 FILES_PER_DISK = 32
 MIN_FILE_BYTES = 4 * 1024**2
 MAX_FILE_BYTES = 2 * 1024**3
-"""A smaller file is salvaged sooner and in less space, but a lookup may have to try every file."""
+"""Limits one SQLite file. Smaller files are salvaged faster and in less space, but slow down lookups."""
 MOVED_ROWS = 128
 ROW_OVERHEAD_BYTES = 100
 DAMAGED_PREFIX = "damaged-"
@@ -58,7 +58,7 @@ class Small:
         self._lock = threading.Lock()
         self._waiting: list[_Change] = []
         self._reading = threading.Lock()
-        """Guards lookups, and changes to the two lists. Only `_thread` changes them."""
+        """Guards lookups, and changes to `_files` and `_damaged`. Only `_thread` changes those."""
         self._files: list[SmallFile] = []
         self._damaged = [DamagedFile(each) for each in folder.glob(f"{DAMAGED_PREFIX}*")]
         for number in self._numbers():
@@ -79,16 +79,16 @@ class Small:
         return self._change((), list(names))
 
     def has(self, names: Collection[bytes]) -> set[bytes]:
-        """Those that are there, durably."""
+        """The subset of these chunks that is durably stored."""
 
         def in_file(file: SmallFile, found: set[bytes]) -> None:
-            with suppress(sqlite3.Error):  # A failing disk has nothing.
+            with suppress(sqlite3.Error):  # Treat a disk error as missing chunks.
                 found.update(name for name in names if name not in found and file.has(name))
 
         return self._search(in_file, lambda file: filter(file.chunks.__contains__, names))
 
     def names(self, part: int) -> list[bytes]:
-        """The names that begin with this byte."""
+        """The chunk names whose first byte is `part`."""
         return list(
             self._search(
                 lambda file, found: found.update(file.names(part, part)),
@@ -97,7 +97,7 @@ class Small:
         )
 
     def peek(self, name: bytes) -> Content | None:
-        """The verified content, without waiting for another thread. After None, `read` finds the reason."""
+        """A chunk's verified content, without waiting for the lock. On None, use `read` to learn why."""
         if not self._reading.acquire(blocking=False):
             return None
         try:
@@ -109,7 +109,7 @@ class Small:
             self._reading.release()
 
     def read(self, name: bytes) -> Content:
-        """Raises Missing, Damaged; a damaged copy does not count any more."""
+        """Read and verify a chunk. Raises Missing or Damaged; a damaged replica is set aside."""
 
         def in_file(file: SmallFile, found: set[bytes]) -> None:
             if not found and (content := file.read(name)) is not None:
@@ -155,7 +155,7 @@ class Small:
         self._thread.submit(discard).result()
 
     def close(self) -> None:
-        """Write what waits, then close the files."""
+        """Flush the pending writes, then close the files."""
         self._thread.shutdown()
         with self._reading:
             for file in self._files:
@@ -251,7 +251,7 @@ class Small:
                 self._set_aside(file.folder, error)
 
     def _set_aside(self, folder: Path, error: Damaged) -> None:
-        with suppress(OSError):  # On a failing disk it is read where it is.
+        with suppress(OSError):  # If the rename fails, the file is read in place.
             folder = folder.rename(self._folder / f"{DAMAGED_PREFIX}{time.time_ns()}")
             sync_folder(self._folder)
         _log.error("a file of small chunks is damaged", folder=str(folder), reason=error.message)
@@ -277,7 +277,7 @@ class Small:
         return False
 
     def _split(self, free_bytes: int) -> bool:
-        """Earlier versions kept all chunks in one file."""
+        """Move some chunks out of an oversized file, as left by earlier versions; whether to continue."""
         file = next((each for each in self._files if each.size_bytes > 2 * self.file_bytes), None)
         if file is None:
             return False

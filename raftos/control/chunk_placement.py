@@ -1,20 +1,19 @@
-"""Plans which members store each placement group.
+"""Plans which members store each placement group. They are the group's **holders**.
 
-**Rank.** For each group the members stand in an order of their own, by a hash of group and member that is
-weighted by capacity (rendezvous hashing). The first ones hold the group, but no two of one zone while another
-zone has none. So a member that comes or goes changes only its own share.
+Each group ranks the members by rendezvous hashing, weighted by capacity. The top members hold the group, with
+no two in one zone while another zone has none. So adding or removing a member moves only its own share.
 
-| a holder is                          | then                                                              |
-|--------------------------------------|-------------------------------------------------------------------|
-| silent for less than its patience    | it stays; a majority of the copies is enough to write             |
-| silent for longer, leaving           | the next in rank takes its place, if there is one                 |
-| removed, or of another cluster       | it is no holder any more, whoever is left                         |
-| full, and the group needs room       | the next in rank with room takes its place, if there is one       |
-| not the one that the rank names      | the right one comes besides, and it goes once that has everything  |
+| a holder that is                      | is                                                              |
+|---------------------------------------|-----------------------------------------------------------------|
+| silent for less than the grace period | kept; writes need only a majority of the replicas               |
+| silent for longer, or leaving         | replaced by the next in rank, if there is one                   |
+| removed, or from another cluster      | dropped, even without a replacement                             |
+| full, while the group needs space     | replaced by the next in rank with free space, if there is one   |
+| outranked by another member           | dropped once that member has been added and has all the chunks  |
 
-The patience is 10 s and one more for each GB that members hold: a restart must move nothing. Whoever was
-replaced is a **former** holder: its chunks are still read and fetched from there, until it has none left.
-A member that is short of space gets no group just for its rank.
+The grace period is 10 s plus 1 s per GB on the fullest member, so that a restart moves no data. A replaced
+member becomes a **former** holder, and still serves the group's chunks until it has none left. A member that
+is short of space gets no groups from rebalancing.
 """
 
 from __future__ import annotations
@@ -43,13 +42,13 @@ from raftos.state.domains.files import (
     copies_of,
 )
 
-PATIENCE_MS = 10_000
+GRACE_MS = 10_000
 STARVED_MS = 2_000
 GIGABYTE = 10**9
 MOST_PLACED = 4 * MAX_PLACED
-"""Groups that get other holders in one round because one is missing."""
-MOST_MOVING = 64
-"""Groups that are exchanged at a time although nobody is missing."""
+"""Maximum groups whose holders are replaced in one round."""
+MAX_MOVING = 64
+"""Maximum groups being rebalanced at a time."""
 
 
 class Candidate(NamedTuple):
@@ -62,24 +61,24 @@ class Candidate(NamedTuple):
 
 @dataclass(frozen=True)
 class Situation:
-    """All that placement depends on. Groups are as of `revision`, so they need no comparison of their own."""
+    """The input of placement, and its cache key. `revision` stands for `groups` in comparisons."""
 
     revision: int
     groups: Sequence[GroupHolders] = field(compare=False)
     stores: tuple[Keeper, ...]
-    """Of members that were not removed."""
+    """The chunk stores of the members that have not been removed."""
     silent: frozenset[str]
-    """Those that have been silent for longer than anybody waits."""
+    """The members that have been unresponsive for longer than the grace period."""
     lacking: frozenset[int]
-    """Groups of which a holder lacks chunks."""
+    """The groups in which some holder is missing chunks."""
     acted: Mapping[str, int] = field(hash=False)
-    """By member, the newest revision of a group that it has acted on."""
+    """For each member, the newest placement revision that it has acted on."""
     former: Mapping[str, frozenset[int]] = field(hash=False)
-    """By member, the groups that it has something left of."""
+    """For each member, the groups that it no longer holds but still has chunks of."""
     full: frozenset[str]
-    """Members without room for a chunk."""
+    """Members without space for another chunk."""
     cramped: frozenset[str]
-    """Members that rebalancing could fill."""
+    """Members with so little free space that rebalancing could fill them."""
     starved: frozenset[int]
     """Groups with chunks that a full holder cannot take."""
 
@@ -88,14 +87,14 @@ def plan(view: View) -> list[Command]:
     if view.level < FILES_SINCE or not view.stores:
         return []
     stores = tuple(store for store in view.stores if not _is_gone(view, store.member))
-    patience_ms = _patience_ms(view)
+    grace_ms = _grace_ms(view)
     sized = {member: report for member, report in view.reports.items() if report.capacity_bytes}
     full = frozenset(member for member, report in sized.items() if report.free_bytes < CHUNK_BYTES)
     situation = Situation(
         max((group.revision for group in view.groups), default=0),
         view.groups,
         stores,
-        frozenset(store.member for store in stores if _silent_ms(view, store.member) > patience_ms),
+        frozenset(store.member for store in stores if _silent_ms(view, store.member) > grace_ms),
         frozenset(group for report in view.reports.values() for group in report.lacking),
         {member: report.revision for member, report in view.reports.items()},
         {member: frozenset(report.former) for member, report in view.reports.items()},
@@ -107,12 +106,12 @@ def plan(view: View) -> list[Command]:
             for group in (*report.rejected, *(_overdue(report) if member in full else ()))
         ),
     )
-    return [*_placed(situation), *_withdrawn(view)]
+    return [*_plan_placement(situation), *_plan_withdrawals(view)]
 
 
 @lru_cache(maxsize=1)
-def _placed(situation: Situation) -> tuple[Place, ...]:
-    """The groups that get other holders. Mostly nothing has changed since the last round."""
+def _plan_placement(situation: Situation) -> tuple[Place, ...]:
+    """Plan the changes of holders: repairs first, else rebalancing. Cached, as the input rarely changes."""
     known = {group.group: group for group in situation.groups}
     groups = [known.get(number) or _unplaced(number) for number in range(GROUPS)]
     round_ = _Round(situation)
@@ -123,18 +122,18 @@ def _placed(situation: Situation) -> tuple[Place, ...]:
 
 
 def _overdue(report: StoreReport) -> Iterable[int]:
-    """The groups of which a member lacks chunks; a routine comparison also lists them for a moment."""
+    """The groups in which a member has been missing chunks for longer than a routine check takes."""
     return report.lacking if report.lacking_ms >= STARVED_MS else ()
 
 
 def _cramped(reports: Mapping[str, StoreReport]) -> set[str]:
-    """The margin exceeds what moves at a time, so that groups do not move back and forth."""
-    most_bytes = max((report.used_bytes for report in reports.values()), default=0)
+    """The members too full for rebalancing. The margin exceeds the data in transit, to avoid flapping."""
+    max_used_bytes = max((report.used_bytes for report in reports.values()), default=0)
     return {
         member
         for member, report in reports.items()
         if report.free_bytes + (report.tiers.cold_free_bytes if report.tiers else 0)
-        < 4 * CHUNK_BYTES + most_bytes // 4
+        < 4 * CHUNK_BYTES + max_used_bytes // 4
     }
 
 
@@ -142,25 +141,25 @@ def _unplaced(number: int) -> GroupHolders:
     return GroupHolders(number, copies_of(number), (), (), 0)
 
 
-def _patience_ms(view: View) -> int:
-    most_bytes = max((report.used_bytes for report in view.reports.values()), default=0)
-    return PATIENCE_MS + 1000 * (most_bytes // GIGABYTE)
+def _grace_ms(view: View) -> int:
+    max_used_bytes = max((report.used_bytes for report in view.reports.values()), default=0)
+    return GRACE_MS + 1000 * (max_used_bytes // GIGABYTE)
 
 
 def _silent_ms(view: View, member: str) -> int:
-    """For how long a member has been silent; what happened before this leader led says nothing."""
+    """How long a member has been unresponsive, counted from this leader's election at the earliest."""
     known = view.members.get(member)
     heard_ms_ago = known.heard_ms_ago if known else None
     return view.leading_ms if heard_ms_ago is None else min(heard_ms_ago, view.leading_ms)
 
 
 def _is_gone(view: View, member: str) -> bool:
-    """Whether it was removed, or belongs to the cluster of which this state was a snapshot."""
+    """Whether a member was removed, or belongs to the cluster from whose snapshot this one was restored."""
     return member in view.removed or member not in view.members
 
 
-def _withdrawn(view: View) -> Iterator[Command]:
-    """Forget the stores of members that were removed, once no group names them."""
+def _plan_withdrawals(view: View) -> Iterator[Command]:
+    """Yield commands that withdraw the stores of removed members, once no group refers to them."""
     named = {member for group in view.groups for member in (*group.holders, *group.former)}
     for store in view.stores:
         if _is_gone(view, store.member) and store.member not in named:
@@ -183,24 +182,26 @@ class _Round:
         )
 
     def repaired(self, group: GroupHolders) -> Placing | None:
-        """The group with everybody replaced who has to be, or None if it may stay as it is."""
-        staying = [member for member in group.holders if self._is_fine(member)]
+        """Replace a group's failed, leaving or full holders; None if no change is needed."""
+        staying = [member for member in group.holders if self._can_stay(member)]
         ranked = sorted(self._ranks[group.group], key=self._situation.full.__contains__)
         if group.group in self._situation.starved:
-            staying = self._with_room(group, staying, ranked)
+            staying = self._replace_full(group, staying, ranked)
         holders = [*staying, *(member for member in ranked if member not in staying)][: group.copies]
         if len(staying) >= group.copies:
             holders = staying
-        # Nobody takes the place of one that is silent: then it keeps it, and may come back.
-        away = [member for member in group.holders if member in self._stores and member in self._silent]
-        lasting = [member for member in away if not self._stores[member].leaving]
+        # A silent holder without a replacement keeps its place, since it may come back.
+        unresponsive = [
+            member for member in group.holders if member in self._stores and member in self._silent
+        ]
+        lasting = [member for member in unresponsive if not self._stores[member].leaving]
         holders += lasting[: max(0, group.copies - len(holders))]
         if not holders:
             return None
         return self._changed(group, holders)
 
-    def _with_room(self, group: GroupHolders, holders: list[str], ranked: Sequence[str]) -> list[str]:
-        """The holders with one full member replaced, if another has room."""
+    def _replace_full(self, group: GroupHolders, holders: list[str], ranked: Sequence[str]) -> list[str]:
+        """The holders with one full member replaced, if another has free space."""
         situation = self._situation
         full = [member for member in ranked if member in holders and member in situation.full]
         if not full or not self._have_acted(group):
@@ -213,42 +214,42 @@ class _Round:
         ]
         return [*rest, min(others, key=situation.cramped.__contains__)] if others else holders
 
-    def _is_fine(self, member: str) -> bool:
+    def _can_stay(self, member: str) -> bool:
         store = self._stores.get(member)
         return store is not None and not store.leaving and member not in self._silent
 
     def exchanged(self, groups: Sequence[GroupHolders]) -> Iterator[Placing]:
-        """Groups in which a member takes the place that its rank gives it, while few others are moving."""
+        """Yield changes that move groups towards their top-ranked members, a limited number at a time."""
         situation = self._situation
         moving = sum(map(self._is_moving, groups))
         for group in groups:
             ranked = self._ranks[group.group][: group.copies]
-            coming = [member for member in ranked if member not in group.holders]
-            coming = [each for each in coming if each in situation.acted and each not in situation.cramped]
-            going = [member for member in group.holders if member not in ranked]
-            if not coming and len(group.holders) <= group.copies:
+            to_add = [member for member in ranked if member not in group.holders]
+            to_add = [each for each in to_add if each in situation.acted and each not in situation.cramped]
+            to_drop = [member for member in group.holders if member not in ranked]
+            if not to_add and len(group.holders) <= group.copies:
                 continue
-            if not going or self._silent.intersection(group.holders):
+            if not to_drop or self._silent.intersection(group.holders):
                 continue
             if self._is_moving(group) or not self._have_acted(group):
                 continue
-            if moving >= MOST_MOVING:
+            if moving >= MAX_MOVING:
                 return
             moving += 1
-            # First one more, and one less once that has everything: so there are never fewer copies.
+            # Add a holder first, and drop one once the new one has caught up, so that no replica is lost.
             if len(group.holders) <= group.copies:
-                holders = [*group.holders, *coming[:1]]
+                holders = [*group.holders, *to_add[:1]]
             else:
-                holders = [member for member in group.holders if member != going[0]]
+                holders = [member for member in group.holders if member != to_drop[0]]
             if changed := self._changed(group, holders):
                 yield changed
 
     def _is_moving(self, group: GroupHolders) -> bool:
-        """Whether chunks of it are on their way; a former holder that is silent holds nothing up."""
+        """Whether the group's chunks are still being moved. Unresponsive former holders are ignored."""
         return group.group in self._situation.lacking or not self._silent.issuperset(group.former)
 
     def _have_acted(self, group: GroupHolders) -> bool:
-        """Whether all holders speak of the group as it is placed now."""
+        """Whether every holder's report reflects the group's current placement."""
         return all(self._has_acted(member, group) for member in group.holders)
 
     def _has_acted(self, member: str, group: GroupHolders) -> bool:
@@ -265,7 +266,7 @@ class _Round:
         return Placing(group.group, group.revision, tuple(holders), tuple(former))
 
     def _has_nothing(self, member: str, group: GroupHolders) -> bool:
-        """Whether a former holder says, knowing that it is one, that it has nothing left of a group."""
+        """Whether a former holder has seen the current placement, and reports no chunks left in the group."""
         return (
             member in group.former
             and self._has_acted(member, group)
@@ -278,7 +279,7 @@ class _Round:
 
 @lru_cache(maxsize=4)
 def _ranked(members: tuple[Candidate, ...]) -> list[tuple[str, ...]]:
-    """By group, all members: those that are to hold it first."""
+    """For each group, all members in order of preference."""
     return [_rank(group, members) for group in range(GROUPS)]
 
 
@@ -294,7 +295,7 @@ def _rank(group: int, members: tuple[Candidate, ...]) -> tuple[str, ...]:
 
 
 def _distance(group: int, member: str, capacity_bytes: int) -> float:
-    """How far a member is from a group; on average twice the capacity is half as far."""
+    """The rendezvous hash of a member for a group; lower wins. Twice the capacity halves it on average."""
     digest = blake2b(b"%d/%s" % (group, member.encode()), digest_size=8).digest()
     share = (int.from_bytes(digest, "big") + 1) / (2**64 + 1)
     return -log(share) / max(capacity_bytes / GIGABYTE, 1e-3)

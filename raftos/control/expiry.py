@@ -1,10 +1,10 @@
 """Plans the expiry and retention commands that are due.
 
-What is due a domain reads from its own tables (`Domain.due`); it names what it saw there, so that a plan
-made from a moment ago changes nothing that has changed since.
+Each domain finds what is due in its own tables (`Domain.due`). The commands are conditional on the values
+that were read, so an outdated plan has no effect.
 
-A lease of an etcd key is an exception: while nobody led its owner could not renew it. So it ends no earlier
-than after the present leader has led for the lease's whole time, which the tables do not tell.
+etcd leases are special: their owners cannot renew them while there is no leader. So one expires only after
+the current leader has led for its whole TTL, which the tables do not record.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
-"""Records which members are up.
+"""Plans the commands that mark members alive or down.
 
-| recorded | heard from within the lease | not heard from for a lease | never heard from by this leader |
-|----------|-----------------------------|----------------------------|---------------------------------|
-| alive    | -                           | mark down                  | mark down                       |
-| down     | mark alive                  | -                          | -                               |
-| joining  | -                           | -                          | -                               |
+| recorded state | responded within `down_after_ms` | silent for longer, or never responded to this leader |
+|----------------|----------------------------------|------------------------------------------------------|
+| alive          | -                                | mark down                                            |
+| down           | mark alive                       | -                                                    |
+| joining        | -                                | -                                                    |
 
-Nobody is marked down before the leader has led for one full lease: what it did not hear while it was no
-leader says nothing. Coming back is recorded at once. Who is joining registers itself when it starts.
+No member is marked down until the leader has led for `down_after_ms`, since it did not poll members before
+its election. A recovery is recorded immediately. A joining member registers itself when it starts.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ def plan(view: View) -> list[Command]:
 def _plan_one(view: View, member_id: str, member: Liveness) -> Command | None:
     if member.state == "joining":
         return None
-    heard = member.heard_ms_ago is not None and member.heard_ms_ago < view.down_after_ms
+    is_responsive = member.heard_ms_ago is not None and member.heard_ms_ago < view.down_after_ms
     if member.state == "down":
-        return members.Mark(member_id, state="alive", expect_state="down") if heard else None
-    if heard or view.leading_ms < view.down_after_ms:
+        return members.Mark(member_id, state="alive", expect_state="down") if is_responsive else None
+    if is_responsive or view.leading_ms < view.down_after_ms:
         return None
     return members.Mark(member_id, state="down", expect_state="alive")

@@ -1,13 +1,12 @@
 """Runs the planners, on the leader only.
 
-Round after round: take a view, ask every planner, submit what they propose. Planners are pure functions
-of the view, so a round that failed needs no repair: the next one looks again and proposes what is still
-needed. Nothing a round raises ends the loop.
+Each round gathers a view, runs every planner and submits the resulting commands. Planners are pure functions
+of the view, so a failed round needs no cleanup: the next one proposes whatever is still needed. No exception
+ends the loop.
 
-A round begins `interval_s` after the one before has ended, or when somebody knows of something to do
-(`wake`); so a slow cluster is never pressed. The pause is shorter while the search index catches up. On
-losing leadership the round at hand is dropped; what it submitted is either agreed or not, and conditional
-anyway.
+A round starts `interval_s` after the previous one ended, so rounds never pile up on a slow cluster. It starts
+sooner on `wake`, and while the search index catches up. Losing leadership cancels the current round; its
+commands may or may not commit, which is safe because they are conditional.
 """
 
 from __future__ import annotations
@@ -45,9 +44,9 @@ _log = structlog.get_logger(__name__)
 class ControlLoop:
     """One member's control loop.
 
-    `view(leading_ms)` gathers what the planners see, told for how long this member has led (`View`).
-    `submit(commands)` proposes each of them under a request id of its own; refusals are its answer, not
-    its failure. Both may raise: that is logged, and the next round tries again.
+    `view(leading_ms)` gathers the planners' input, given how long this member has led. `submit(commands)`
+    proposes each command under its own request id, and does not raise for rejected ones. Errors from either
+    are logged, and the next round retries.
     """
 
     def __init__(
@@ -68,12 +67,12 @@ class ControlLoop:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Run whenever this member leads. Needs a running event loop."""
+        """Start running rounds whenever this member is the leader. Needs a running event loop."""
         self._started = True
         self._follow_role()
 
     async def stop(self) -> None:
-        """Stop for good, and return when nothing runs any more."""
+        """Stop permanently, and wait for the current round to be cancelled."""
         self._started = False
         task = self._task
         self._follow_role()
@@ -81,21 +80,21 @@ class ControlLoop:
             await asyncio.wait([task])
 
     def wake(self) -> None:
-        """Begin the next round now: something is due."""
+        """Start the next round without waiting for the interval."""
         self._woken.set()
 
     def on_role(self, *, leading: bool) -> None:
-        """Tell the loop that this member leads now, or does not. A new term as leader is a new beginning."""
+        """Handle a role change. Each new term as leader restarts the loop, and `leading_ms` with it."""
         self._leading = False
         self._follow_role()
         self._leading = leading
         self._follow_role()
 
     def _follow_role(self) -> None:
-        wanted = self._started and self._leading
-        if wanted and self._task is None:
+        should_run = self._started and self._leading
+        if should_run and self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._run(), name="control")
-        elif not wanted and self._task is not None:
+        elif not should_run and self._task is not None:
             self._task.cancel()
             self._task = None
 
@@ -116,15 +115,15 @@ class ControlLoop:
             previous = steps
 
     async def _round(self, leading_ms: int) -> list[Command]:
-        """Return the commands that were submitted."""
+        """Run one round, and return the commands that it submitted; none if it failed."""
         try:
             view = await self._view(leading_ms)
             commands = [command for planner in self._planners for command in planner(view)]
             if commands:
                 await self._submit(commands)
         except RaftosError as error:
-            _log.warning("control: the next round tries again", code=error.code, reason=error.message)
-        except Exception:  # noqa: BLE001 - Whatever a round meets, the next one starts afresh.
+            _log.warning("control: a round failed; retrying", code=error.code, reason=error.message)
+        except Exception:  # noqa: BLE001 - a bug in one round must not stop the loop
             _log.error("control: a round failed unexpectedly", traceback=format_exc())
         else:
             return commands

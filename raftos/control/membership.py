@@ -1,11 +1,7 @@
-"""Forgets the names of members that were removed.
+"""Plans the deletion of the records of members that were removed from the Raft configuration.
 
-Whoever removes a member forgets it as well; but it may stop in between, and a registration that was under
-way may come after. So the leader looks again and again:
-
-| recorded | its id was removed | otherwise |
-|----------|--------------------|-----------|
-| yes      | forget             | -         |
+Removing a member normally deletes its record too. But the member that does so may crash between the two
+steps, or a registration in flight may commit afterwards, so the leader checks in every round.
 """
 
 from __future__ import annotations

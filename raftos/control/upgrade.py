@@ -1,13 +1,13 @@
-"""Enables the feature level that every member of the configuration has.
+"""Enables the highest feature level that every member of the configuration supports.
 
-| lowest registered level      | proposed                   |
-|------------------------------|----------------------------|
-| somebody has registered none | -                          |
-| not above the enabled one    | -                          |
-| above it                     | `cluster.enable` with that |
+| lowest registered level      | command                          |
+|------------------------------|----------------------------------|
+| a member has not registered  | -                                |
+| not above the enabled level  | -                                |
+| above the enabled level      | `cluster.enable` with that level |
 
-Down members count as well: one that comes back must be able to read what it missed. The leader itself is of
-the configuration, so it never proposes what its own version does not know.
+Members that are down count too, because they must be able to apply the entries that they missed. The leader
+is in the configuration, so it never proposes a level that it does not support.
 """
 
 from __future__ import annotations

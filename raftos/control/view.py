@@ -1,8 +1,8 @@
-"""What the planners see: plain data, gathered once a round.
+"""The planners' input: plain data, gathered once per round.
 
-Half of it is agreed state, read from this member's own tables, which may be a moment old; planners name
-the value they saw, so an outdated plan is refused and made anew. The other half is what only the leader
-knows: when it last heard from whom, and how long it has led.
+Part of it is committed state, read from this member's tables and possibly stale. Planned commands are
+conditional on the values read, so an outdated one is rejected and planned again. The rest is known only to
+the leader: when each member last responded, and how long it has led.
 """
 
 from __future__ import annotations
@@ -21,40 +21,40 @@ State = Literal["joining", "alive", "down"]
 
 
 class Liveness(msgspec.Struct, frozen=True):
-    """One member: what is recorded of it, and what the leader hears."""
+    """A member's recorded state, and when it last responded to the leader."""
 
     state: State
     heard_ms_ago: int | None
-    """None when this leader has never heard from it."""
+    """Milliseconds since the member last responded; None if it has never responded to this leader."""
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything a round of planning knows. Times are milliseconds."""
+    """The input of one planning round. Times are milliseconds."""
 
     leading_ms: int
     """How long this member has led."""
     down_after_ms: int
-    """The lease: a member not heard from for this long is down."""
+    """The silence after which a member is marked down."""
     members: Mapping[str, Liveness] = {}
-    """By member id."""
+    """The liveness of each registered member, by id."""
     removed: frozenset[str] = frozenset()
-    """The ids that consensus has removed."""
+    """The ids of the members removed from the Raft configuration."""
     due: tuple[Command, ...] = ()
-    """What the domains want done by now."""
+    """The expiry and retention commands that the domains report as due."""
     level: int = FIRST_LEVEL
     """The feature level that is enabled."""
     registered_levels: Mapping[str, int | None] = {}
     """The level that each member of the configuration registered, by id; None if it never registered."""
     stores: Sequence[files.Keeper] = ()
-    """The members that keep chunks."""
+    """The members that store chunks."""
     groups: Sequence[files.GroupHolders] = ()
-    """The placement groups that have holders."""
+    """The placement groups that have been assigned replica nodes."""
     reports: Mapping[str, StoreReport] = {}
-    """By member id, the reports on their chunks of those that answered the leader last."""
+    """The chunk store reports from the leader's last poll, by member id."""
 
 
 class LastHeard:
-    """When each member was last heard from. `now_s` is any clock that only goes forward."""
+    """When each member last responded to the leader. `now_s` comes from a monotonic clock."""
 
     def __init__(self) -> None:
         self._heard_s: dict[str, float] = {}
@@ -63,7 +63,7 @@ class LastHeard:
         self._heard_s.update(dict.fromkeys(member_ids, now_s))
 
     def forget(self) -> None:
-        """A new leader starts without an opinion."""
+        """Clear all times, so that a new leader starts without stale data."""
         self._heard_s.clear()
 
     def ms_ago(self, member_id: str, now_s: float) -> int | None:
@@ -72,7 +72,7 @@ class LastHeard:
 
 
 class Places:
-    """The placement groups as they are; only what has changed is read again."""
+    """A cache of the placement groups, which rereads only those that have changed."""
 
     def __init__(self) -> None:
         self._groups: dict[int, files.GroupHolders] = {}
@@ -99,9 +99,9 @@ async def gather(
     places: Places | None = None,
     reports: Mapping[str, StoreReport] | None = None,
 ) -> View:
-    """The view at cluster time `now_ms`; `query` and `due` read this member's state and raise RaftosError.
+    """Build the view at cluster time `now_ms`. `query` and `due` read local state, and raise RaftosError.
 
-    `configuration` has the ids of all who vote or learn.
+    `configuration` has the ids of all voters and learners.
     """
     known: members.Members = await query(members.List())
     enabled: cluster.Level = await query(cluster.Show())

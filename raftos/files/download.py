@@ -1,8 +1,7 @@
-"""The bytes of a file, from whoever has them: this member's own disk first, then the holders, then anybody.
+"""Streams a file's contents, reading each chunk locally, else from its holders, else from any member.
 
-Each chunk is verified before its first byte goes out. A copy that is missing, damaged or out of reach is
-passed over in mid-stream, and the reader notices nothing. Some chunks are read ahead, as far as there is
-memory.
+Each chunk is verified before its first byte is sent. If a replica is missing, damaged or unreachable, the
+download fails over to another without the client noticing. A few chunks are read ahead if buffers are free.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ Read = Callable[[int, bytes, memoryview], Awaitable[Content]]
 
 
 class Place(NamedTuple):
-    """A chunk of a file, and where in the file it begins."""
+    """A chunk of a file; `at` is its byte offset in the file."""
 
     at: int
     name: bytes
@@ -39,7 +38,7 @@ class Place(NamedTuple):
 
 
 class _Fetch(NamedTuple):
-    """A chunk that a task reads into a loan."""
+    """A chunk that a task is reading into a borrowed buffer."""
 
     place: Place
     loan: Loan
@@ -52,10 +51,10 @@ class Downloads:
         self._groups = groups
         self._peers = peers
         self.on_loss: Callable[[int], None] = lambda _group: None
-        """Hears of groups that this member holds, and of which it lacks a chunk."""
+        """Called with a group that this member holds, when one of its chunks cannot be read locally."""
 
     def peek(self, opened: files.Opened) -> bytes | None:
-        """A short file that this member can read without waiting, or None: then use `begin`."""
+        """The content of a small file if it can be read locally without waiting; on None, use `begin`."""
         if opened.size_bytes >= SMALL_BYTES or len(opened.segments) != 1:
             return None
         name = self._groups.only_chunk(opened.segments[0])
@@ -63,9 +62,9 @@ class Downloads:
         return bytes(content) if content is not None and len(content) == opened.size_bytes else None
 
     async def begin(self, opened: files.Opened, start: int, stop: int) -> Download:
-        """Get hold of the bytes from `start` up to `stop`; the first chunk is here when this returns.
+        """Start a download of the bytes from `start` up to `stop`, and wait for its first chunk.
 
-        Raises Unavailable where nobody has that. The caller must close the download.
+        Raises Unavailable if no member has that chunk. The caller must close the download.
         """
         pool = self._store.small_reads if opened.size_bytes <= PIECE_BYTES else self._store.to_readers
         read = partial(self.read, for_client=True)
@@ -86,29 +85,29 @@ class Downloads:
         is_repair: bool = False,
         for_client: bool = False,
     ) -> Content:
-        """A chunk, from anybody who has it. Raises Unavailable where nobody does."""
+        """Read a chunk from any member that has it. Raises Unavailable if none does."""
         holders = await self._groups.of(group)
-        own_id, asked, last = self._peers.own_id, set[str](), ""
+        own_id, tried, last_error = self._peers.own_id, set[str](), ""
         while True:
-            # First whoever is to have it, or was; then everybody else, who may have it all the same.
-            known = await self._peers.everyone() if asked else [own_id, *holders.holders, *holders.former]
-            members = [each for each in self._peers.ranked(known, name[0]) if each not in asked]
+            # Try this member and the current and former holders first, then all other members.
+            known = await self._peers.everyone() if tried else [own_id, *holders.holders, *holders.former]
+            members = [each for each in self._peers.ranked(known, name[0]) if each not in tried]
             if not members:
                 break
             for member in members:
-                asked.add(member)
+                tried.add(member)
                 try:
                     return await self._peers.read(member, name, buffer, for_client=for_client)
                 except RaftosError as error:
-                    last = last if isinstance(error, NotFound) else error.message
+                    last_error = last_error if isinstance(error, NotFound) else error.message
                     if member == own_id and own_id in holders.holders and not is_repair:
                         self.on_loss(group)
-        if not last:
+        if not last_error:
             raise Unavailable(f"{LOST}: no member has chunk {name.hex()}; {RESTORE_HINT}")
-        raise Unavailable(f"no reachable member has chunk {name.hex()} (last: {last})")
+        raise Unavailable(f"no reachable member has chunk {name.hex()} (last: {last_error})")
 
     async def places(self, opened: files.Opened, start: int, stop: int) -> AsyncIterator[Place]:
-        """The chunks with any of these bytes."""
+        """Yield the chunks that overlap the byte range."""
         begin = 0
         for piece in opened.segments:
             end = begin + piece.size_bytes
@@ -125,7 +124,7 @@ class Downloads:
 
 
 class Download:
-    """Some bytes of a file on their way; `read(group, name, buffer)` gets a chunk."""
+    """A download of a byte range in progress. `read(group, name, buffer)` fetches one chunk."""
 
     def __init__(
         self, store: Store, pool: BufferPool, places: AsyncIterator[Place], read: Read, span: range
@@ -144,7 +143,7 @@ class Download:
             await self._ahead[0].task
 
     async def run(self, sink: Sink) -> None:
-        """Send all of it. Raises Unavailable if a chunk cannot be read."""
+        """Send the whole range to `sink`. Raises Unavailable if a chunk cannot be read."""
         sender = Sender(self._store, sink, on_slow=self.close)
         while await self._read_ahead(1 if sender.is_slow else MOST_AHEAD):
             await self._ahead[0].task
@@ -158,12 +157,12 @@ class Download:
             loan.close_after(task)
             self._pending.appendleft(place)
 
-    async def _read_ahead(self, most: int) -> bool:
-        """Start reading up to `most` chunks; False at the end.
+    async def _read_ahead(self, limit: int) -> bool:
+        """Start reading up to `limit` chunks; return False at the end of the range.
 
         A download waits for a buffer only while it holds none, so downloads cannot deadlock.
         """
-        while len(self._ahead) < most:
+        while len(self._ahead) < limit:
             if not self._pending:
                 if (place := await anext(self._places, None)) is None:
                     break

@@ -1,7 +1,7 @@
 """Checks the replicas of files on all members, for `fs fsck` and `fs stat`.
 
-Each member compares its own disk with what it is to hold, and begins to fetch what it lacks. The one that was
-asked adds up: a chunk has as many copies as holders that answer and do not lack it.
+Each member compares its disk with the groups that it holds, and starts fetching what is missing. The member
+that received the request sums the results: a chunk has one replica per live holder that does not miss it.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ class Fsck:
     # Replicas of one file.
 
     async def _find_replicas(
-        self, wanted: verbs.FindReplicas, _who: Identity, _deadline: float
+        self, request: verbs.FindReplicas, _who: Identity, _deadline: float
     ) -> verbs.Replicas:
-        opened: files.Opened = await self._groups.ask(checked(files.Open(wanted.path)), fresh=True)
+        opened: files.Opened = await self._groups.ask(checked(files.Open(request.path)), fresh=True)
         names: set[bytes] = set()
         for each in opened.segments:
             names.update((await self._groups.ask(files.Segment(each.content, each.number))).hashes)
@@ -52,10 +52,10 @@ class Fsck:
         return verbs.Replicas([each.name for each, has in zip(everyone, complete, strict=True) if has])
 
     async def _has_all(self, member: str, names: Sequence[bytes]) -> bool:
-        return all([await self._has(member, some) == set(some) for some in _parts(names)])
+        return all([await self._has(member, batch) == set(batch) for batch in _batches(names)])
 
     async def _has(self, member: str, names: Collection[bytes]) -> set[bytes]:
-        """Those that a member has; none where it does not answer."""
+        """The subset of these chunks that a member has; empty if it does not respond."""
         try:
             async with asyncio.timeout(ASK_S):
                 return await self._peers.has(member, names)
@@ -64,9 +64,9 @@ class Fsck:
 
     # All files.
 
-    async def _inspect(self, _wanted: verbs.Inspect, _who: Identity, _deadline: float) -> verbs.Inspected:
+    async def _inspect(self, _request: verbs.Inspect, _who: Identity, _deadline: float) -> verbs.Inspected:
         lacking: list[verbs.Lack] = []
-        # Linearizable: a member that is behind would miss nothing of what it has not heard of yet.
+        # Read linearizably, or a lagging member would overlook chunks that it does not know about yet.
         table: files.AllGroups = await self._groups.ask(files.Groups(), fresh=True)
         used = await self._groups.in_use()
         held = [each.group for each in table.items if self._peers.own_id in each.holders]
@@ -80,44 +80,44 @@ class Fsck:
         self._repair.look_through([each.group for each in lacking])
         return verbs.Inspected(lacking, self._store.disk.damage_count(), self._store.is_cold_offline)
 
-    async def check(self, _wanted: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
+    async def check(self, _request: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
         status: files.Status = await self._groups.ask(files.Stat("/"), fresh=True)
         await self._groups.placed()
         known: list[members.Member] = (await self._groups.ask(members.List())).items
         alive = [member for member in known if member.state == "alive"]
         # Counted first: a chunk that changes its group during the check must not be missed.
         pending = await self._groups.pending_chunks(len(alive))
-        answers = await asyncio.gather(*(self._inspected(each, who, deadline) for each in alive))
-        live = {member.id: found for member, found in zip(alive, answers, strict=True)}
+        responses = await asyncio.gather(*(self._inspect_member(each, who, deadline) for each in alive))
+        live = {member.id: found for member, found in zip(alive, responses, strict=True)}
         lacks: defaultdict[int, Counter[bytes]] = defaultdict(Counter)
         for inspected in live.values():
             for lack in inspected.lacking:
                 lacks[lack.group].update(lack.hashes)
-        chunks = few = 0
+        chunks = under_replicated = 0
         nowhere: list[bytes] = []
         table: files.AllGroups = await self._groups.ask(files.Groups(), fresh=True)
         used = await self._groups.in_use()
         for group in (each for each in table.items if each.group in used):
             holders = sum(holder in live for holder in group.holders)
-            wanted = min(group.copies, len(live))
+            required = min(group.copies, len(live))
             async for page in self._groups.chunks(group.group):
                 chunks += len(page)
-                if holders < wanted or group.group in lacks:
+                if holders < required or group.group in lacks:
                     copies = [holders - lacks[group.group][name] for name in page]
-                    few += sum(count < wanted for count in copies)
+                    under_replicated += sum(count < required for count in copies)
                     nowhere += [name for name, count in zip(page, copies, strict=True) if count <= 0]
-        # Twice: a chunk that moves between members can be absent from each at the moment it answers.
+        # Check twice: a chunk that is moving can be absent from each member at the moment it responds.
         absent = await self._missing(list(await self._missing(nowhere, live)), live)
         lost = await self._groups.versions_with(absent)
         # Chunks that no version uses only await garbage collection.
         missing = len({name for each in lost for name in each.chunks})
-        few = min(chunks, few + pending - (len(absent) - missing))
+        under_replicated = min(chunks, under_replicated + pending - (len(absent) - missing))
         damaged = sum(inspected.damaged for inspected in live.values())
         return verbs.Checked(
-            clean=not (few or missing or damaged),
+            clean=not (under_replicated or missing or damaged),
             files=status.files,
             chunks=chunks,
-            few_copies=few,
+            few_copies=under_replicated,
             missing=missing,
             damaged=damaged,
             lost_versions=len(lost),
@@ -125,8 +125,12 @@ class Fsck:
             down=tuple(each.name for each in known if each.id not in live or live[each.id].cold_offline),
         )
 
-    async def _inspected(self, member: members.Member, who: Identity, deadline: float) -> verbs.Inspected:
-        """The findings of a live member. Raises Unavailable: one that is busy has not lost anything."""
+    async def _inspect_member(
+        self, member: members.Member, who: Identity, deadline: float
+    ) -> verbs.Inspected:
+        """Have a live member inspect its disk. Raises Unavailable, so that a timeout is not taken for
+        loss.
+        """
         try:
             if member.id == self._peers.own_id:
                 return await self._inspect(verbs.Inspect(), who, deadline)
@@ -135,11 +139,11 @@ class Fsck:
             raise Unavailable(f"{member.name} cannot list its chunks: {error.message}; try again") from error
 
     async def _missing(self, names: Sequence[bytes], live: Iterable[str]) -> set[bytes]:
-        """The chunks that no live member has. Raises RaftosError where one does not answer."""
+        """The chunks that no live member has. Raises RaftosError if a member does not respond."""
         missing: set[bytes] = set()
-        for some in _parts(names):
-            found = await asyncio.gather(*(self._peers.on_disk(member, some) for member in live))
-            missing |= set(some).difference(*found)
+        for batch in _batches(names):
+            found = await asyncio.gather(*(self._peers.on_disk(member, batch) for member in live))
+            missing |= set(batch).difference(*found)
         return missing
 
 
@@ -149,6 +153,6 @@ def _lost_version(found: Affected) -> verbs.LostVersion:
     return verbs.LostVersion(found.path, found.version, "current" if found.is_newest else "old", found.file)
 
 
-def _parts(names: Sequence[bytes]) -> Iterable[Sequence[bytes]]:
-    """As many at a time as one question takes."""
+def _batches(names: Sequence[bytes]) -> Iterable[Sequence[bytes]]:
+    """Split chunk names into batches that fit in one request."""
     return (names[start : start + files.MAX_CHUNKS] for start in range(0, len(names), files.MAX_CHUNKS))

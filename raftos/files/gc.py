@@ -1,17 +1,22 @@
 """Garbage collection of unreferenced and relocated chunks.
 
-1. They are noted as leaving (`store.py`): uploads of them wait, and whoever asks is told that they are not
-   here.
-2. The cluster is asked, linearizably, which of them are needed, and who holds their groups now.
-3. What nobody needs is deleted; and what this member no longer holds, if every present holder says it has it.
-4. The note is forgotten.
+Each member collects its own disk. The candidates are chunks that the state has released or purged, the chunks
+of groups that have moved to other members, and whatever an hourly scan of the disk finds. For each batch:
 
-Looked for are chunks that were released, all of a group that went to others, and every hour whatever is on
-the disk. A random search found no schedule in which this loses a chunk, and with any of these rules left out
-one within seconds (`tests/simulation`).
+1. Mark the chunks as leaving (`Store.leaving`): `has` now reports them as absent, and writes of them wait.
+2. Read linearizably which of them a file version or an upload needs, and which members hold their groups.
+3. Delete the unneeded chunks. Delete a needed one only if this member no longer holds its group, and every
+   current holder confirms that it has the chunk.
+4. Clear the mark.
 
-**An older state does not know newer files.** A member whose chunks come from another cluster or another
-member, as after a snapshot was restored or a member recovered, deletes only purged chunks for seven days.
+This order makes a concurrent upload safe. An upload commits its claim on a chunk before it checks for the
+chunk or sends it. If the claim commits before step 2, the chunk stays. Otherwise the upload's check comes
+after step 1, so it does not count on this replica. The simulation (`tests/simulation/chunks.py`) finds no
+schedule that loses a chunk, and finds one within seconds if any of these rules is disabled.
+
+**A restored state may be older than the disk**, and not know the newer files. So if the chunks were written
+under another cluster or member id, as after a restore or a recovery, only purged chunks are deleted for seven
+days.
 """
 
 from __future__ import annotations
@@ -33,7 +38,7 @@ from raftos.files.peers import Peers
 from raftos.files.store import Store
 from raftos.state.domains import files
 
-SPARE_S = 7 * 24 * 3600.0
+RESTORE_GRACE_S = 7 * 24 * 3600.0
 TOGETHER = files.MAX_CHUNKS
 AGAIN_S = 2.0
 LIST_S = 3600.0
@@ -43,7 +48,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """The member whose chunks these are, and since when, by its wall clock."""
+    """The member that owns the chunks on this disk, and the Unix time when it inherited them (0: never)."""
 
     cluster_id: str
     member_id: str
@@ -51,19 +56,21 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 def spared_until(file: Path, cluster_id: str, member_id: str, *, is_empty: bool) -> float:
-    """The time before which nothing is deleted. Writes down whose chunks these are. Raises OSError."""
+    """Record the disk's owner; return the Unix time until which inherited chunks are kept. Raises OSError."""
     try:
-        known = msgspec.json.decode(file.read_bytes(), type=Owner)
+        owner = msgspec.json.decode(file.read_bytes(), type=Owner)
     except (FileNotFoundError, *UNDECODABLE):
-        known = None
-    if known is None or (known.cluster_id, known.member_id) != (cluster_id, member_id):
-        known = Owner(cluster_id, member_id, 0.0 if is_empty else time.time())
-        write_json(file, known)
-    return min(known.since_s, time.time()) + SPARE_S if known.since_s else 0.0
+        owner = None
+    if owner is None or (owner.cluster_id, owner.member_id) != (cluster_id, member_id):
+        owner = Owner(cluster_id, member_id, 0.0 if is_empty else time.time())
+        write_json(file, owner)
+    return min(owner.since_s, time.time()) + RESTORE_GRACE_S if owner.since_s else 0.0
 
 
 class GarbageCollector:
-    """`spared_until_s` is of the wall clock."""
+    """Deletes unneeded chunks from this disk; before Unix time `spared_until_s`, only purged
+    ones.
+    """
 
     def __init__(self, store: Store, groups: Groups, peers: Peers, spared_until_s: float) -> None:
         self._store = store
@@ -78,13 +85,13 @@ class GarbageCollector:
 
     @property
     def former(self) -> list[int]:
-        """Groups that others hold now, and of which something is still here."""
+        """The groups that have moved to other members, but still have chunks on this disk."""
         return sorted(self._former)
 
     def start(self) -> None:
         self._tasks = [
             asyncio.create_task(self._work(), name="sweep files"),
-            asyncio.create_task(self._list(), name="list files"),
+            asyncio.create_task(self._scan_disk(), name="list files"),
         ]
         self.resume_purges()
 
@@ -107,22 +114,24 @@ class GarbageCollector:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def release(self, names: Iterable[bytes]) -> None:
-        """Nobody needed these at some revision."""
+        """Queue chunks that became unreferenced. `collect` checks again before deleting them."""
         self._released.update(names)
         self._change.set()
 
     def purge(self, names: Iterable[bytes]) -> None:
-        """An operator erased these, so they are not spared."""
+        """Queue chunks that an operator purged. They are deleted even during the grace period after a
+        restore.
+        """
         self._purged.update(names)
         self._change.set()
 
     def leave(self, groups: Collection[int]) -> None:
-        """Others hold these groups now."""
+        """Queue the groups that have moved to other members, to delete their chunks from this disk."""
         self._former.update(groups)
         self._change.set()
 
     def stay(self, groups: Collection[int]) -> None:
-        """This member holds these groups again."""
+        """Stop vacating these groups, because this member holds them again."""
         self._former.difference_update(groups)
 
     async def _work(self) -> None:
@@ -131,10 +140,11 @@ class GarbageCollector:
                 self._change.clear()
                 await self._change.wait()
             if time.time() < self._spared_until_s:
-                self._released.clear()  # The list of the disk brings them again.
+                self._released.clear()  # The hourly disk scan finds them again.
                 self._former.clear()
             try:
-                while self._purged:  # Retried after an error: a member that spares would not find them again.
+                # Keep them until deleted: during the grace period no scan would requeue them.
+                while self._purged:
                     names = list(islice(self._purged, TOGETHER))
                     await self.collect(names)
                     self._purged.difference_update(names)
@@ -145,75 +155,80 @@ class GarbageCollector:
                     if await self._vacate(group):
                         self._former.discard(group)
             except RaftosError as error:
-                _log.info("files are swept later", reason=error.message)
-            except Exception:  # noqa: BLE001 - what is not deleted now is found again later
-                _log.exception("sweeping files failed")
+                _log.info("garbage collection failed; retrying later", reason=error.message)
+            except Exception:  # noqa: BLE001 - the hourly disk scan finds the chunks again
+                _log.exception("garbage collection failed unexpectedly")
             if self._former or self._purged:
                 await asyncio.sleep(AGAIN_S)
 
     async def _vacate(self, group: int) -> bool:
-        """Delete what is here of a group that others hold; whether nothing is left."""
+        """Delete this disk's chunks of a group that has moved; return whether none remain."""
         left = 0
         async for page in self._groups.chunks(group):
-            here = await self._store.has(page)
-            left += len(here) - len(await self.collect(here))
+            stored = await self._store.has(page)
+            left += len(stored) - len(await self.collect(stored))
         return not left
 
     async def collect(self, names: Collection[bytes]) -> set[bytes]:
-        """Delete those of some chunks that may go; up to 400. Returns what is deleted. Raises RaftosError."""
-        with self._store.leaving(names) as noted:
-            if not noted:
+        """Delete the chunks that are safe to delete, of up to 400, and return them. Raises RaftosError."""
+        with self._store.leaving(names) as marked:
+            if not marked:
                 return set()
-            answer = await self._groups.ask(files.Needed(b"".join(noted)), fresh=True)
-            needed = {chunk.hash: chunk.group for chunk in answer.items}
-            gone = noted - needed.keys()
-            gone |= await self._held_by_others(needed)
-            if gone:
-                await self._store.remove(gone)
-            return gone
+            response = await self._groups.ask(files.Needed(b"".join(marked)), fresh=True)
+            needed = {chunk.hash: chunk.group for chunk in response.items}
+            deletable = marked - needed.keys()
+            deletable |= await self._held_by_others(needed)
+            if deletable:
+                await self._store.remove(deletable)
+            return deletable
 
     async def _held_by_others(self, needed: Mapping[bytes, int]) -> set[bytes]:
-        """Those of groups that this member does not hold, and that every present holder says it has."""
+        """The chunks in groups that this member does not hold, and that every current holder confirms it
+        has.
+        """
         by_group: defaultdict[int, set[bytes]] = defaultdict(set)
         for name, group in needed.items():
             by_group[group].add(name)
         if not by_group:
             return set()
-        answer = await self._groups.ask(files.Groups(), fresh=True)
+        response = await self._groups.ask(files.Groups(), fresh=True)
         # A group that is short of holders, as after a recovery, still needs the copy on this member.
-        holders = {group.group: group.holders for group in answer.items if len(group.holders) >= group.copies}
-        found: set[bytes] = set()
+        holders = {
+            group.group: group.holders for group in response.items if len(group.holders) >= group.copies
+        }
+        confirmed: set[bytes] = set()
         for group, names in by_group.items():
             if not holders.get(group) or self._peers.own_id in holders[group]:
                 continue
             try:
                 for holder in holders[group]:
-                    names &= await self._peers.has(holder, names)  # noqa: PLW2901 - fewer with each answer
+                    # Intersect the holders' responses
+                    names &= await self._peers.has(holder, names)  # noqa: PLW2901
             except RaftosError:
-                continue  # One that does not answer has not said that it has them.
-            found |= names
-        return found
+                continue  # Keep the chunks: an unresponsive holder has confirmed nothing.
+            confirmed |= names
+        return confirmed
 
-    async def _list(self) -> None:
-        """Look through the whole disk for what nobody knows."""
+    async def _scan_disk(self) -> None:
+        """Scan the whole disk once an hour, and queue the chunks that this member does not need."""
         while True:
             for part in range(PARTS):
                 await asyncio.sleep(LIST_S / PARTS)
                 try:
-                    await self._look_at(await self._store.names(part))
+                    await self._release_unneeded(await self._store.names(part))
                 except RaftosError as error:
-                    _log.info("the disk is looked through later", reason=error.message)
-                except Exception:  # noqa: BLE001 - as above
-                    _log.exception("looking through the disk failed")
+                    _log.info("the scan for unreferenced chunks failed; retrying later", reason=error.message)
+                except Exception:  # noqa: BLE001 - an error in one part must not stop the scan
+                    _log.exception("the scan for unreferenced chunks failed unexpectedly")
 
-    async def _look_at(self, names: list[bytes]) -> None:
+    async def _release_unneeded(self, names: list[bytes]) -> None:
         table = await self._groups.table()
         for start in range(0, len(names), TOGETHER):
-            some = names[start : start + TOGETHER]
-            answer = await self._groups.ask(files.Needed(b"".join(some)))
+            batch = names[start : start + TOGETHER]
+            response = await self._groups.ask(files.Needed(b"".join(batch)))
             ours = {
                 chunk.hash
-                for chunk in answer.items
+                for chunk in response.items
                 if chunk.group in table and self._peers.own_id in table[chunk.group].holders
             }
-            self.release(set(some) - ours)
+            self.release(set(batch) - ours)

@@ -1,7 +1,7 @@
-"""The placement groups as this member knows them, and what happens to chunks, as its state tells.
+"""This member's cache of the placement groups, and its access to the state's chunk tables and file events.
 
-The table is read again after it changed. It may be old at a member that is behind: good enough to read from,
-as former holders keep chunks until the present ones have them. What is stored goes to the `present` ones.
+The cache is reloaded after each placement change, and may be stale on a lagging member. That is safe for
+reads, because former holders keep chunks until the current ones have them. Writes must use `present`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raftos.state.events import EventBatch
 from raftos.state.limits import check_number
 
 PATIENCE_S = 10.0
-YOUNG_S = 5.0
+PLACEMENT_WAIT_S = 5.0
 
 EVENT_PAGE_BYTES = 256 * 1024
 
@@ -38,7 +38,9 @@ Listener = Callable[[dict[str, Any]], None]
 
 
 class Groups:
-    """`on_event(event)` hears of every event of files, as a dictionary; `on_leap()` that some were missed."""
+    """Caches placement groups. `on_event` gets each file event; `on_events_missed` follows a snapshot
+    install.
+    """
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -49,11 +51,11 @@ class Groups:
         self._last_answers: dict[type[Query], tuple[tuple[int, Query], Any]] = {}
         self.on_event: Listener = lambda _event: None
         self.on_leap: Callable[[], None] = lambda: None
-        member.machine.on_events(self._hear)
-        member.machine.on_replaced(self._leap)
+        member.machine.on_events(self._on_events)
+        member.machine.on_replaced(self._on_state_replaced)
 
     async def table(self) -> dict[int, files.GroupHolders]:
-        """All groups that have holders, by number. Raises NotReady where there are none yet."""
+        """All groups that have holders, by number. Raises NotReady if the state cannot be read yet."""
         async with self._reading:
             if self._table is None:
                 changes = self._changes
@@ -64,21 +66,21 @@ class Groups:
             return self._table
 
     async def of(self, number: int) -> files.GroupHolders:
-        """One group. Raises InvalidInput if there is none, NotReady while it has no holders yet."""
+        """One group. Raises InvalidInput for an invalid number, and NotReady while it has no holders."""
         check_number("group", number, 0, files.GROUPS - 1)
         return (await self.placed())[number]
 
     async def present(self, number: int) -> files.GroupHolders:
-        """The same, as new as all that was agreed on before: an upload is settled only for what came after.
+        """One group, read linearizably, because a commit rechecks only later placement changes.
 
-        Raises NoQuorum, too.
+        Raises NoQuorum, and the errors of `of`.
         """
         await self._member.consensus.read_barrier(time.monotonic() + PATIENCE_S)
         return await self.of(number)
 
     async def placed(self) -> dict[int, files.GroupHolders]:
-        """All groups, once they have holders: a young cluster takes a moment. Raises NotReady."""
-        until = time.monotonic() + YOUNG_S
+        """All groups, waiting briefly until a new cluster has assigned their holders. Raises NotReady."""
+        until = time.monotonic() + PLACEMENT_WAIT_S
         while len(table := await self.table()) < files.GROUPS:
             if time.monotonic() > until:
                 raise NotReady("the cluster is still assigning file replicas; try again in a moment")
@@ -87,16 +89,16 @@ class Groups:
         return table
 
     async def ask(self, query: Query, *, fresh: bool = False) -> Any:
-        """The answer of this member's state; `fresh`: linearizable. Raises RaftosError."""
+        """Run a query on this member's state, linearizably if `fresh`. Raises RaftosError."""
         deadline = time.monotonic() + PATIENCE_S
         consistency = "linearizable" if fresh else "stale"
-        [answer] = await self._member.query(MEMBER, [query], consistency, deadline)  # type: ignore[arg-type]
-        if isinstance(answer, RaftosError):
-            raise answer
-        return answer
+        [result] = await self._member.query(MEMBER, [query], consistency, deadline)  # type: ignore[arg-type]
+        if isinstance(result, RaftosError):
+            raise result
+        return result
 
     async def ask_cached(self, query: Query) -> Any:
-        """As `ask`. Reuses the last answer if neither the query nor the state has changed since."""
+        """Run a stale query, reusing the last result if neither the query nor the state has changed."""
         key = self._member.machine.applied_index, query
         last_key, result = self._last_answers.get(type(query), (None, None))
         if last_key != key:
@@ -145,8 +147,8 @@ class Groups:
                     if event["type"] == tag:
                         yield event
 
-    def _hear(self, told: Sequence[EventBatch]) -> None:
-        for each in told:
+    def _on_events(self, batches: Sequence[EventBatch]) -> None:
+        for each in batches:
             if b"files." not in each.body:
                 continue
             for _, event in _decode(each.body):
@@ -154,7 +156,7 @@ class Groups:
                     self._forget()
                 self.on_event(event)
 
-    def _leap(self) -> None:
+    def _on_state_replaced(self) -> None:
         self._forget()
         self.on_leap()
 
@@ -164,7 +166,7 @@ class Groups:
 
 
 def checked(query: Asked) -> Asked:
-    """The same, if it makes sense. Raises InvalidInput."""
+    """Validate a query or command, and return it. Raises InvalidInput."""
     query.validate()
     return query
 
@@ -175,22 +177,23 @@ def majority(group: files.GroupHolders) -> int:
 
 
 async def choose(groups: Groups, copies: int, own_id: str = "") -> int:
-    """A group with this replica count. Raises NotReady where no group has holders yet.
+    """Choose a group with this replication factor for new chunks; raises NotReady before groups are placed.
 
-    Prefers the fewest holders that are down or full, then this member unless its disk is much fuller than
-    another. Among the rest, a group is as likely as its fullest holder has room.
+    Prefers groups with the fewest holders that are down or full, then those held by this member, unless its
+    disk is much fuller than another. Ties are broken at random, weighted by the free space of the fullest
+    holder.
     """
     table = await groups.placed()
     known = await groups.ask(members.List())
     down = {member.id for member in known.items if member.state == "down"}
     candidates = [table[number] for number in files.groups_of(copies)]
     free = groups.room.free_bytes()
-    most_bytes = max(free.values(), default=0)
+    max_free_bytes = max(free.values(), default=0)
     unusable = down | {member for member, free_bytes in free.items() if free_bytes < CHUNK_BYTES}
-    preferred = own_id if 2 * free.get(own_id, most_bytes) >= most_bytes else ""
+    preferred = own_id if 2 * free.get(own_id, max_free_bytes) >= max_free_bytes else ""
 
     def rank(group: files.GroupHolders) -> tuple[int, bool, float]:
-        room_bytes = min(free.get(holder, most_bytes) for holder in group.holders)
+        room_bytes = min(free.get(holder, max_free_bytes) for holder in group.holders)
         gone = len(unusable.intersection(group.holders))
         return gone, preferred not in group.holders, random.expovariate(room_bytes + 1)
 

@@ -1,13 +1,17 @@
 """Wires together a member's part of the file store, and serves its RPCs.
 
-    Store       this member's chunks                 Uploads     a stream becomes a file
-    Groups      who holds what, as agreed            Downloads   a file becomes a stream
-    Peers       the disks of the others              Keeping     fetch what this disk lacks
-    Spreading   chunks to a majority of holders      Sweeping    delete what may go
-    Settling    the same again, if holders changed
+    Store             this member's chunks
+    Groups            which members hold each placement group
+    Peers             the chunk stores of all members
+    QuorumWriter      writes chunks to a majority of their holders
+    PreCommitRepair   restores that majority before a commit, if the holders changed
+    Uploads           stores a stream as a file
+    Downloads         streams a file
+    RepairWorker      fetches the replicas that this disk is missing, and scrubs
+    GarbageCollector  deletes the chunks that this member no longer needs
 
-The state has names, versions and needs (`state/domains/files`), the planner decides who holds which group
-(`control/chunk_placement.py`); nothing about a single copy enters the log.
+The state has paths, versions and chunk references (`state/domains/files`). A planner assigns groups to
+members (`control/chunk_placement.py`). Individual replicas are never recorded in the log.
 """
 
 from __future__ import annotations
@@ -54,7 +58,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Files:
-    """`folder` is for this member's chunks; `access` has the token with which members ask each other."""
+    """A member's file store, with its chunks in `folder`. `access` authenticates requests to peers."""
 
     def __init__(
         self,
@@ -82,11 +86,11 @@ class Files:
         self.repair = RepairWorker(self.store, self.groups, self.peers, self.downloads)
         self.gc = GarbageCollector(self.store, self.groups, self.peers, spared_s)
         self._unfilled = folder / "unfilled"
-        """There from the first start with an empty disk until that has its copies, also after a restart."""
+        """A marker file that exists from a start with an empty disk until the replicas are fetched."""
         if self.store.disk.is_empty():
             write_file(self._unfilled, b"")
         self.not_ready: str | None = None
-        """The reason why this member does not call itself ready, or None."""
+        """Why this member reports that it is not ready, or None."""
         self._revision = 0
         self._placed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -103,16 +107,16 @@ class Files:
             *fsck.served,
             *Verifier(self.store, self.groups, self.peers).served,
         )
-        """Verbs, for the API."""
+        """The RPC handlers that the API serves."""
 
     def start(self) -> None:
-        self.groups.on_event = self._hear
-        self.groups.on_leap = self._leap
+        self.groups.on_event = self._on_event
+        self.groups.on_leap = self._on_events_missed
         self.store.on_damage = self._mend
         self._member.writes.settle = PreCommitRepair(
             self._member, self.store, self.quorum_writer, self.downloads, self.peers
         ).settle
-        self.downloads.on_loss = self._lose
+        self.downloads.on_loss = self._on_chunk_missing
         self._member.report_store = self._report
         self.repair.start()
         self.gc.start()
@@ -122,14 +126,14 @@ class Files:
         self._placed.set()
         self._tasks = [
             asyncio.create_task(self._enroll(), name="enroll store"),
-            asyncio.create_task(self._follow(), name="follow groups"),
+            asyncio.create_task(self._follow_placement(), name="follow groups"),
             asyncio.create_task(self._salvage.run(), name="salvage small chunks"),
         ]
         for name in self.store.disk.damaged():
             self._mend(name)
         if self._unfilled.exists():
             self.not_ready = "this member is still fetching its file replicas"
-            self._tasks.append(asyncio.create_task(self._fill(), name="fill disk"))
+            self._tasks.append(asyncio.create_task(self._wait_for_replicas(), name="fill disk"))
 
     async def stop(self) -> None:
         if self._tiers:
@@ -144,9 +148,9 @@ class Files:
         await self.peers.close()
         await self.store.close()
 
-    # What happens.
+    # Events.
 
-    def _hear(self, event: dict[str, Any]) -> None:
+    def _on_event(self, event: dict[str, Any]) -> None:
         match event["type"]:
             case "files.stored":
                 self.repair.look_at(event["groups"])
@@ -157,40 +161,40 @@ class Files:
             case "files.placed":
                 self._placed.set()
 
-    def _leap(self) -> None:
-        """Another state took the place of this one, and what lies between was not told."""
+    def _on_events_missed(self) -> None:
+        """Recheck everything after a snapshot has replaced the state, as events were skipped."""
         self._placed.set()
         self.gc.resume_purges()
         self.repair.look_through(self.repair.held)
 
     def _recheck(self) -> None:
-        """The cold disk went offline or came back."""
+        """Recheck all replicas after the cold disk went offline or came back."""
         self.repair.look_through(self.repair.held)
         for name in self.store.disk.damaged():
             self._mend(name)
 
-    def _lose(self, group: int) -> None:
+    def _on_chunk_missing(self, group: int) -> None:
         self.repair.look_through([group])
 
     def _mend(self, name: bytes) -> None:
-        """A copy was found damaged: compare its group."""
-        task = asyncio.get_running_loop().create_task(self._mend_soon(name))
+        """Start repairing a chunk whose replica was found damaged."""
+        task = asyncio.get_running_loop().create_task(self._repair_damaged(name))
         self._tasks.append(task)
         task.add_done_callback(self._tasks.remove)
 
-    async def _mend_soon(self, name: bytes) -> None:
+    async def _repair_damaged(self, name: bytes) -> None:
         _log.error("a chunk on this disk is damaged", chunk=name.hex())
         with suppress(RaftosError):
-            await self.store.look_again(name)  # It may be the only copy there is.
+            await self.store.look_again(name)  # This may be the only replica.
         with suppress(RaftosError):
-            answer = await self.groups.ask(files.Needed(name))
-            ours = {chunk.group for chunk in answer.items}.intersection(self.repair.held)
+            needed = await self.groups.ask(files.Needed(name))
+            ours = {chunk.group for chunk in needed.items}.intersection(self.repair.held)
             self.repair.look_through(ours)
-            if not ours:  # What was set aside of it goes as the chunk would.
+            if not ours:  # Let garbage collection delete the damaged file.
                 self.gc.release([name])
 
     def _zone(self) -> str:
-        """The label `zone`. An invalid one must not keep this disk from being enrolled."""
+        """This member's `zone` label, or empty if it is invalid, so that the disk can still be enrolled."""
         zone = self._member.config.labels.get("zone", "")
         try:
             files.Enroll(self.peers.own_id, zone, self.store.disk.capacity_bytes).validate()
@@ -200,14 +204,14 @@ class Files:
         return zone
 
     async def _enroll(self) -> None:
-        """Tell the cluster that this member keeps chunks, unless it knows."""
+        """Register this member's chunk store with the cluster, unless its record is up to date."""
         own_id = self.peers.own_id
         capacity_bytes = self.store.capacity_bytes
         zone = self._zone()
         while True:
             try:
                 known = await self.groups.ask(files.Stores(), fresh=True)
-                # One that was to leave, and starts again, stays after all; whoever removes it says so again.
+                # A restart clears `leaving`; a removal that is still in progress sets it again.
                 if not any(
                     (each.member, each.zone, each.capacity_bytes, each.leaving)
                     == (own_id, zone, capacity_bytes, False)
@@ -222,36 +226,36 @@ class Files:
             else:
                 return
 
-    async def _fill(self) -> None:
-        """Wait until a new disk has its copies, as far as they exist.
+    async def _wait_for_replicas(self) -> None:
+        """Mark this member ready once its new disk has fetched all its replicas that are available.
 
-        Whoever exchanges one machine after the other waits for each to be ready, so some copy is always left.
+        A rolling replacement waits for each member to be ready, so at least one replica always remains.
         """
         while self.not_ready is not None:
             try:
                 table: files.AllGroups = await self.groups.ask(files.Groups(), fresh=True)
                 stores: files.Keepers = await self.groups.ask(files.Stores())
-                belonging = await self.peers.everyone()
+                member_ids = await self.peers.everyone()
                 used = await self.groups.in_use()
             except RaftosError:
                 await asyncio.sleep(FOLLOW_RETRY_S)
                 continue
-            # Whoever this member takes the place of may still be a holder, and this one no keeper yet.
-            keepers = {store.member for store in stores.items if not store.leaving}.intersection(belonging)
+            # The replaced member may still be a holder, and this one may not be enrolled yet.
+            enrolled = {store.member for store in stores.items if not store.leaving}.intersection(member_ids)
             groups = [group for group in table.items if group.group in used]
             held = {group.group for group in groups if self.peers.own_id in group.holders}
             if not groups or (
-                self.peers.own_id in keepers
+                self.peers.own_id in enrolled
                 and held <= self.repair.looked_through
-                and all(len(keepers.intersection(g.holders)) >= min(g.copies, len(keepers)) for g in groups)
+                and all(len(enrolled.intersection(g.holders)) >= min(g.copies, len(enrolled)) for g in groups)
             ):
                 self._unfilled.unlink(missing_ok=True)
                 self.not_ready = None
             else:
                 await asyncio.sleep(FILL_S)
 
-    async def _follow(self) -> None:
-        """Take up the groups that this member is to hold, and leave those that others hold."""
+    async def _follow_placement(self) -> None:
+        """Follow placement changes: repair the groups that this member gains, and vacate those it loses."""
         while True:
             await self._placed.wait()
             self._placed.clear()
@@ -285,46 +289,46 @@ class Files:
             rejected=self.groups.room.rejected_groups(),
         )
 
-    # Verbs for clients.
+    # RPCs for clients.
 
-    async def _choose(self, wanted: verbs.ChooseGroup, _who: Identity, _deadline: float) -> verbs.Chosen:
-        copies = (await self.groups.ask(checked(files.Policy(wanted.path)))).copies
+    async def _choose(self, request: verbs.ChooseGroup, _who: Identity, _deadline: float) -> verbs.Chosen:
+        copies = (await self.groups.ask(checked(files.Policy(request.path)))).copies
         return verbs.Chosen(await choose(self.groups, copies, self.peers.own_id), copies)
 
     async def _find_lacking(
-        self, wanted: verbs.FindLacking, _who: Identity, _deadline: float
+        self, request: verbs.FindLacking, _who: Identity, _deadline: float
     ) -> verbs.Lacking:
-        verbs.check_hashes(wanted.hashes)
-        lacking = await self.quorum_writer.lacking(wanted.group, set(wanted.hashes))
-        return verbs.Lacking([name for name in dict.fromkeys(wanted.hashes) if name in lacking])
+        verbs.check_hashes(request.hashes)
+        lacking = await self.quorum_writer.lacking(request.group, set(request.hashes))
+        return verbs.Lacking([name for name in dict.fromkeys(request.hashes) if name in lacking])
 
-    async def _store(self, wanted: verbs.Store, _who: Identity, _deadline: float) -> verbs.Stored:
-        verbs.check_contents(wanted.contents)
-        await self.quorum_writer.keep_small(wanted.group, wanted.contents)
-        return verbs.Stored(len(wanted.contents))
+    async def _store(self, request: verbs.Store, _who: Identity, _deadline: float) -> verbs.Stored:
+        verbs.check_contents(request.contents)
+        await self.quorum_writer.keep_small(request.group, request.contents)
+        return verbs.Stored(len(request.contents))
 
-    # Verbs for members.
+    # RPCs for members.
 
-    async def _has(self, wanted: verbs.AskStore, _who: Identity, _deadline: float) -> verbs.Has:
-        verbs.check_hashes(wanted.hashes)
-        find = self.store.on_disk if wanted.with_leaving else self.store.has
-        return verbs.Has(list(await find(wanted.hashes)))
+    async def _has(self, request: verbs.AskStore, _who: Identity, _deadline: float) -> verbs.Has:
+        verbs.check_hashes(request.hashes)
+        find = self.store.on_disk if request.with_leaving else self.store.has
+        return verbs.Has(list(await find(request.hashes)))
 
-    async def _keep(self, wanted: verbs.Keep, _who: Identity, _deadline: float) -> verbs.Stored:
-        verbs.check_contents(wanted.contents)
-        await self.store.keep_small([(name_of(content), content) for content in wanted.contents])
-        return verbs.Stored(len(wanted.contents))
+    async def _keep(self, request: verbs.Keep, _who: Identity, _deadline: float) -> verbs.Stored:
+        verbs.check_contents(request.contents)
+        await self.store.keep_small([(name_of(content), content) for content in request.contents])
+        return verbs.Stored(len(request.contents))
 
-    async def _read(self, wanted: verbs.ReadStore, _who: Identity, _deadline: float) -> verbs.Contained:
-        verbs.check_hashes(wanted.hashes)
+    async def _read(self, request: verbs.ReadStore, _who: Identity, _deadline: float) -> verbs.Contained:
+        verbs.check_hashes(request.hashes)
         found: list[bytes] = []
         async with self.store.to_members.buffer() as buffer:
-            for count, name in enumerate(wanted.hashes, 1):
+            for count, name in enumerate(request.hashes, 1):
                 if count % PEEKS_PER_TURN == 0:
                     await asyncio.sleep(0)
                 with suppress(Missing, Damaged):
                     found.append(bytes(self.store.peek(name) or await self.store.read(name, buffer)))
-                # The first one goes whatever its size: it is that of a claim, which may have been wrong.
+                # Always send the first chunk: the requester sized the batch by claims, which may be wrong.
                 if sum(map(len, found)) > verbs.MAX_TOGETHER_BYTES and len(found) > 1:
                     found.pop()
                     break

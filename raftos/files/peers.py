@@ -1,6 +1,6 @@
-"""The disks of all members, by the members' ids: this one's own, and the others' over their API.
+"""Access to the chunk store of any member by id: locally for this member, and over the API for the others.
 
-Bytes never go over the links of consensus: those are ordered, and what is agreed on would wait behind them.
+Chunks never use the consensus links, which are ordered, so Raft messages would queue behind them.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from raftos.security.keys import read
 from raftos.state.domains import members
 
 PATIENCE_S = 10.0
-"""How long another member may say nothing while a chunk is on its way."""
+"""How long a peer may be silent during a chunk transfer before it times out."""
 CLIENT_READ = "raftos-client-read"
 """Marks a read that counts for tiering. A header, because older members reject unknown parameters."""
 ASK_S = 1.0
 INSPECT_S = 60.0
 AVOID_S = 3.0
-"""A member that failed is asked after the others for so long."""
+"""How long a member that was unavailable is tried last."""
 
 Chunk = tuple[bytes, Content]
-"""A name and its content."""
+"""A chunk's hash and its content."""
 
 
 class Peers:
-    """`access` has the token with which members ask each other. All methods raise RaftosError."""
+    """A client of all members' chunk stores, authenticated by `access`. All methods raise RaftosError."""
 
     def __init__(self, own_id: str, store: Store, groups: Groups, access: Target) -> None:
         self.own_id = own_id
@@ -47,18 +47,20 @@ class Peers:
         credential = read(access.token)
         self._trust = Trust(access.authority, credential.pin if credential else "")
         self._pools: dict[str, Pool] = {}
-        """By URL."""
+        """Connection pools, by endpoint URL."""
         self._avoided: dict[str, float] = {}
-        """By member, until when."""
+        """For each member that was unavailable, the time until which it is tried last."""
 
     async def has(self, member: str, names: Collection[bytes], patience_s: float = ASK_S) -> set[bytes]:
-        """Those that a member has, synced."""
+        """The subset of these chunks that a member has durably stored."""
         if member == self.own_id:
             return await self._store.has(names)
         return set((await self._ask(member, verbs.HAS, verbs.AskStore(list(names)), patience_s)).hashes)
 
     async def on_disk(self, member: str, names: Collection[bytes]) -> set[bytes]:
-        """As `has`, including chunks that garbage collection is examining."""
+        """The chunks on a member's disk. Unlike `has`, includes those that garbage collection is
+        examining.
+        """
         if member == self.own_id:
             return await self._store.on_disk(names)
         request = verbs.AskStore(list(names), with_leaving=True)
@@ -68,22 +70,22 @@ class Peers:
             return await self.has(member, names, PATIENCE_S)
 
     async def keep(self, member: str, name: bytes, buffer: memoryview, size_bytes: int) -> None:
-        """Have a member store the chunk at the beginning of a buffer; it has synced it when this returns.
+        """Durably store on a member the chunk at the start of a buffer.
 
-        The content has been compared with the name.
+        The caller must have verified the content against `name`.
         """
         if member == self.own_id:
             await self._store.keep(name, buffer, size_bytes, is_verified=True)
             return
         pool = await self._pool(member)
-        with self._judging(member):
+        with self._track_failures(member):
             path = f"/v1/stores/{name.hex()}"
             body = buffer[:size_bytes]
             async with pool.exchange(pool.pick(), "PUT", path, body, patience_s=PATIENCE_S) as reply:
                 await reply.answer()
 
     async def keep_small(self, member: str, chunks: Sequence[Chunk]) -> None:
-        """The same with short chunks, up to 3 MiB together."""
+        """Durably store small chunks on a member, up to 3 MiB in total."""
         if member == self.own_id:
             await self._store.keep_small(chunks)
             return
@@ -93,11 +95,11 @@ class Peers:
     async def read(
         self, member: str, name: bytes, buffer: memoryview, *, for_client: bool = False
     ) -> Content:
-        """The verified content of a chunk on a member's disk, in the buffer or elsewhere."""
+        """Read and verify a chunk from a member. The returned content may or may not be in `buffer`."""
         if member == self.own_id:
             return await self._store.read(name, buffer, for_client=for_client)
         pool = await self._pool(member)
-        with self._judging(member):
+        with self._track_failures(member):
             path = f"/v1/stores/{name.hex()}"
             headers = f"{CLIENT_READ}: 1\r\n" if for_client else ""
             async with pool.exchange(
@@ -109,25 +111,25 @@ class Peers:
         return content
 
     async def read_small(self, member: str, names: Sequence[bytes]) -> list[Chunk]:
-        """The short chunks that a member has of these, as many as travel together."""
-        answer = await self._ask(member, verbs.READ, verbs.ReadStore(list(names)), PATIENCE_S)
-        wanted = set(names)
-        return [(name, each) for each in answer.contents if (name := name_of(each)) in wanted]
+        """Read those of these small chunks that a member has, as many as fit in one response."""
+        response = await self._ask(member, verbs.READ, verbs.ReadStore(list(names)), PATIENCE_S)
+        requested = set(names)
+        return [(name, each) for each in response.contents if (name := name_of(each)) in requested]
 
     async def promote(self, member: str, names: list[bytes]) -> int:
         """Have another member move chunks to its hot tier; returns the bytes moved."""
         try:
-            answer = await self._ask(member, verbs.PROMOTE, verbs.PromoteChunks(names), verbs.WARM_S)
+            response = await self._ask(member, verbs.PROMOTE, verbs.PromoteChunks(names), verbs.WARM_S)
         except NotFound:  # A version without tiers.
             return 0
-        return answer.moved_bytes
+        return response.moved_bytes
 
     async def inspect(self, member: str) -> verbs.Inspected:
-        """Have another member compare its disk with what it is to hold."""
+        """Have another member compare its disk with the groups that it holds."""
         return await self._ask(member, verbs.INSPECT, verbs.Inspect(), INSPECT_S)
 
     def ranked(self, candidates: Iterable[str], turn: int = 0) -> list[str]:
-        """Members without repetition: this one, then those that did not fail lately, `turn` by turn."""
+        """Order members for trying: this one first, recently failed ones last, the rest rotated by `turn`."""
         now = time.monotonic()
         found = [each for each in dict.fromkeys(candidates) if each != self.own_id]
         found = found[turn % len(found) :] + found[: turn % len(found)] if found else []
@@ -142,12 +144,12 @@ class Peers:
         for pool in self._pools.values():
             await pool.close()
 
-    async def _ask(self, member: str, verb: Verb[Wanted, Given], wanted: Wanted, patience_s: float) -> Given:
+    async def _ask(self, member: str, verb: Verb[Wanted, Given], message: Wanted, patience_s: float) -> Given:
         pool = await self._pool(member)
-        request = Request("POST", verb.route, msgspec.msgpack.encode(wanted), MSGPACK)
-        with self._judging(member):
-            answer = await pool.send(pool.pick(), request, patience_s)
-        return msgspec.msgpack.decode(answer.body, type=verb.answer)
+        request = Request("POST", verb.route, msgspec.msgpack.encode(message), MSGPACK)
+        with self._track_failures(member):
+            response = await pool.send(pool.pick(), request, patience_s)
+        return msgspec.msgpack.decode(response.body, type=verb.answer)
 
     async def _pool(self, member: str) -> Pool:
         endpoint = (await self._groups.ask(members.Get(id=member))).endpoint
@@ -158,8 +160,8 @@ class Peers:
         return self._pools[endpoint]
 
     @contextmanager
-    def _judging(self, member: str) -> Iterator[None]:
-        """Remember whether a member did what it was asked for."""
+    def _track_failures(self, member: str) -> Iterator[None]:
+        """Mark a member as avoided if the request raises Unavailable, and clear the mark on success."""
         try:
             yield
         except RaftosError as error:

@@ -1,17 +1,17 @@
-"""Chunk repair and scrubbing: fetches the replicas that this member lacks.
+"""Chunk repair and scrubbing: fetches the replicas that this member is missing.
 
-| a group is looked through                | from                                  |
+| a group is checked                       | starting from                         |
 |------------------------------------------|---------------------------------------|
-| when chunks were stored in it            | where the last look ended             |
-| when this member begins to hold it       | its beginning                         |
-| at the start, every hour, and on request | its beginning                         |
-| when a copy was found damaged or missing | its beginning                         |
+| when chunks were stored in it            | where the last pass ended             |
+| when this member becomes its holder      | the beginning                         |
+| at startup, every hour, and on request   | the beginning                         |
+| when a replica is damaged or missing     | the beginning                         |
 
-Every chunk is read once in two weeks, to see whether it is still right.
+Scrubbing reads and verifies every chunk once in two weeks.
 
-Groups of which the fewest holders are alive come first. Copies that are made again go slower than what
-clients send; what is new does not. A chunk that nobody has stays lacking, and is retried with
-exponential backoff. New chunks of its group are still fetched at once.
+Groups with the fewest live holders are repaired first. Re-replication is rate-limited, but fetching new
+chunks is not. A chunk that no member has is retried with exponential backoff, without delaying the new chunks
+of its group.
 """
 
 from __future__ import annotations
@@ -37,16 +37,16 @@ from raftos.state.domains import files, members
 PAGE = 400
 WORKERS = 2
 REST_S = 0.1
-"""A group rests this long after a pass, so that a stream of small uploads is fetched in batches."""
+"""The pause after a pass over a group, so that a stream of small uploads is fetched in batches."""
 FEW = 8
-"""With more groups to look through, it is worth asking first which have any chunk."""
+"""When more groups than this are due, the empty ones are first filtered out with a single query."""
 FETCHES = 3
 """Chunks that a worker fetches at the same time."""
 REPAIR_BYTES_PER_S = 120 * 1024 * 1024
 AGAIN_S = 1.0
-"""How soon a group that still lacks something is looked through again."""
-MAX_AGAIN_S = 60.0
-"""The delay doubles up to this while a group makes no progress."""
+"""The initial delay before a group with missing chunks is checked again."""
+MAX_RETRY_S = 60.0
+"""The longest retry delay; the delay doubles while a group makes no progress."""
 COMPARE_S = 3600.0
 SCRUB_S = 14 * 24 * 3600.0
 SCRUB_REST_S = 0.05
@@ -56,7 +56,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Position(NamedTuple):
-    """The last chunk of a group up to which this disk has everything."""
+    """A cursor in a group's chunk list, up to which this disk has every chunk."""
 
     revision: int = 0
     name: bytes = b""
@@ -80,29 +80,28 @@ class RepairWorker:
         self._peers = peers
         self._downloads = downloads
         self._positions: dict[int, Position] = {}
-        """By group that this member holds."""
+        """The cursor of each group that this member holds."""
         self._due: dict[int, float] = {}
-        """Groups to look through, and from when on."""
+        """The groups to check, each with the earliest time for its next pass."""
         self._backoffs: dict[int, _Backoff] = {}
-        self._looks = 0
+        self._check_requests = 0
         self._busy: set[int] = set()
         self._unchecked: set[int] = set()
         """Groups that were due when the placement changed. They count as lacking until their next pass."""
         self._change = asyncio.Event()
         self.lacking: dict[int, int] = {}
-        """By group, how many chunks this member is to have and has not; those not looked through count as 1.
-        """
+        """The number of chunks missing from this disk, by group. An unchecked group counts as 1."""
         self.sizes: dict[int, int] = {}
-        """By group, the bytes of the chunks that this member is to have."""
+        """The total bytes of each group that this member holds."""
         self.looked_through: set[int] = set()
-        """Groups of which this member has what could be had, as of some moment since it holds them."""
+        """The groups that have had a complete pass since this member became their holder."""
         self.misses_small_chunks = False
         """Whether a small chunk was missing that this disk probably had; the salvage worker resets it."""
         self._lacking_since: float | None = None
         self._tasks: list[asyncio.Task[None]] = []
 
     def lacking_ms(self) -> int:
-        """For how long anything has been lacking."""
+        """How long this member has been continuously missing chunks; 0 if it is missing none."""
         if not self.lacking:
             self._lacking_since = None
             return 0
@@ -126,7 +125,7 @@ class RepairWorker:
         return list(self._positions)
 
     def hold(self, held: Collection[int]) -> None:
-        """Hold these groups from now on, and no others."""
+        """Set the groups that this member holds, and schedule a full check of the new ones."""
         for group in self._positions.keys() - held:
             for known in (self._positions, self._due, self._backoffs, self.lacking, self.sizes):
                 known.pop(group, None)
@@ -138,17 +137,17 @@ class RepairWorker:
         self.look_through([group for group in held if group not in self._positions])
 
     def look_through(self, groups: Collection[int]) -> None:
-        """Compare whole groups."""
+        """Schedule a check of these groups from the beginning."""
         for group in groups:
-            self._positions[group] = Position()  # Another one than any look has begun at.
+            self._positions[group] = Position()  # A new object, so that a pass in progress sees the reset.
             self.lacking.setdefault(group, 1)
             if group in self._backoffs:
                 self._backoffs[group] = self._backoffs[group]._replace(retry_s=0.0)
         self.look_at(groups)
 
     def look_at(self, groups: Collection[int]) -> None:
-        """Look for what is new in those groups that this member holds."""
-        self._looks += 1
+        """Schedule a check for new chunks in those of these groups that this member holds."""
+        self._check_requests += 1
         for group in groups:
             if group in self._positions:
                 self._due[group] = 0.0
@@ -160,8 +159,8 @@ class RepairWorker:
             self.look_through(self.held)
 
     async def _scrub(self) -> None:
-        """Read every chunk now and then: a disk does not say by itself what it has lost."""
-        part = random.randrange(PARTS)  # noqa: S311 - so that it gets round, however often this member restarts
+        """Read and verify every chunk periodically, to detect silent corruption."""
+        part = random.randrange(PARTS)  # noqa: S311 - a random start covers all parts despite restarts
         while True:
             await asyncio.sleep(SCRUB_S / PARTS)
             part = (part + 1) % PARTS
@@ -169,7 +168,7 @@ class RepairWorker:
                 for name in await self._store.names(part):
                     await self._store.scrub(name)
                     await asyncio.sleep(SCRUB_REST_S)
-            except Exception:  # noqa: BLE001 - the next part is as good
+            except Exception:  # noqa: BLE001 - an error in one part must not stop the scrub
                 _log.exception("scrubbing files failed")
 
     async def _work(self) -> None:
@@ -179,11 +178,13 @@ class RepairWorker:
             try:
                 await self._catch_up(group)
             except RaftosError as error:
-                _log.info("a group of files is looked through again later", group=group, reason=error.message)
-                self._again(group)
-            except Exception:  # noqa: BLE001 - one group must not keep the others from their copies
-                _log.exception("looking through a group of files failed", group=group)
-                self._again(group)
+                _log.info(
+                    "repair of a placement group failed; retrying later", group=group, reason=error.message
+                )
+                self._retry_later(group)
+            except Exception:  # noqa: BLE001 - an error in one group must not stop the repair of the others
+                _log.exception("repair of a placement group failed unexpectedly", group=group)
+                self._retry_later(group)
             finally:
                 asyncio.get_running_loop().call_later(REST_S, self._release, group)
 
@@ -192,12 +193,12 @@ class RepairWorker:
         if group in self._due:
             self._change.set()
 
-    def _again(self, group: int) -> None:
+    def _retry_later(self, group: int) -> None:
         if group in self._positions:
             self._due[group] = time.monotonic() + AGAIN_S
 
     async def _next(self) -> int:
-        """The most endangered group that is due."""
+        """Wait for a group to be due, and return the one with the fewest live holders."""
         while True:
             now = time.monotonic()
             due = [group for group, from_s in self._due.items() if from_s <= now and group not in self._busy]
@@ -216,10 +217,10 @@ class RepairWorker:
                     await self._change.wait()
 
     async def _with_chunks(self, due: Sequence[int]) -> list[int]:
-        """Those that have any chunk; nothing is lacking of the others."""
-        looks = self._looks
+        """Return the due groups that have chunks, and mark the empty ones as checked."""
+        looks = self._check_requests
         used = await self._groups.in_use()
-        if looks == self._looks:  # Else some of them may have got their first one meanwhile.
+        if looks == self._check_requests:  # Otherwise an empty group may have gained a chunk meanwhile.
             for group in due:
                 if group not in used:
                     self._due.pop(group, None)
@@ -239,7 +240,7 @@ class RepairWorker:
         return min(due, key=living)
 
     async def _catch_up(self, group: int) -> None:
-        """Go through a group from where it was left, and fetch what is not here."""
+        """Check a group from its cursor on, and fetch the chunks that are missing from this disk."""
         self._unchecked.discard(group)
         position = begin = self._positions[group]
         backoff = self._backoffs.get(group, _Backoff())
@@ -253,7 +254,7 @@ class RepairWorker:
             if page.items:
                 position = Position(page.items[-1].revision, page.items[-1].hash)
             lacking |= missing
-            # A look that was asked for meanwhile begins where that one says.
+            # Do not advance the cursor if a full check has reset it meanwhile.
             if not lacking and self._positions.get(group) is begin:
                 self._positions[group] = begin = position
             if len(page.items) < PAGE:
@@ -276,7 +277,7 @@ class RepairWorker:
         if new := names - known:
             _log.warning("chunks could not be fetched", group=group, count=len(new), first=min(new).hex())
         if new or was_retried:
-            delay_s = min(2 * delay_s, MAX_AGAIN_S) if names == known else AGAIN_S
+            delay_s = min(2 * delay_s, MAX_RETRY_S) if names == known else AGAIN_S
             retry_s = time.monotonic() + delay_s
         self._backoffs[group] = _Backoff(names, delay_s, retry_s)
         self._due.setdefault(group, retry_s)  # A pass that was requested meanwhile is not delayed.
@@ -285,26 +286,26 @@ class RepairWorker:
         self, group: int, chunks: Sequence[files.StoredChunk], deferred: frozenset[bytes], *, is_repair: bool
     ) -> set[bytes]:
         """Fetch the chunks that are not here, except `deferred` ones; returns those still missing."""
-        here = await self._store.has([chunk.hash for chunk in chunks])
-        wanted = [chunk for chunk in chunks if chunk.hash not in here and chunk.hash not in deferred]
-        if wanted and group in self._positions:  # Delays `node remove`: that member may have the only copy.
-            self.lacking.setdefault(group, len(wanted))
-        small = [chunk for chunk in wanted if chunk.size_bytes < SMALL_BYTES]
-        large = [chunk for chunk in wanted if chunk.size_bytes >= SMALL_BYTES]
+        stored = await self._store.has([chunk.hash for chunk in chunks])
+        missing = [chunk for chunk in chunks if chunk.hash not in stored and chunk.hash not in deferred]
+        if missing and group in self._positions:  # Delays `node remove`: that member may have the only copy.
+            self.lacking.setdefault(group, len(missing))
+        small = [chunk for chunk in missing if chunk.size_bytes < SMALL_BYTES]
+        large = [chunk for chunk in missing if chunk.size_bytes >= SMALL_BYTES]
         if small and is_repair and (self.sizes.get(group) or group not in self.looked_through):
             self.misses_small_chunks = True  # They are not the first chunks of a group that was empty.
         lacking = await self._fetch_small(group, small)
         self.misses_small_chunks |= bool(lacking)
-        lacking |= deferred.intersection(chunk.hash for chunk in chunks) - here
-        turns = asyncio.Semaphore(FETCHES)
+        lacking |= deferred.intersection(chunk.hash for chunk in chunks) - stored
+        slots = asyncio.Semaphore(FETCHES)
 
         async def fetch(chunk: files.StoredChunk) -> bool:
-            async with turns:
+            async with slots:
                 began = time.monotonic()
                 found = await self._fetch_large(group, chunk)
                 if is_repair and found:
-                    least_s = FETCHES * WORKERS * chunk.size_bytes / REPAIR_BYTES_PER_S
-                    await asyncio.sleep(max(0.0, began + least_s - time.monotonic()))
+                    min_duration_s = FETCHES * WORKERS * chunk.size_bytes / REPAIR_BYTES_PER_S
+                    await asyncio.sleep(max(0.0, began + min_duration_s - time.monotonic()))
                 return found
 
         found = await asyncio.gather(*map(fetch, large))
@@ -325,34 +326,34 @@ class RepairWorker:
             return True
 
     async def _fetch_small(self, group: int, chunks: Sequence[files.StoredChunk]) -> set[bytes]:
-        """Fetch short chunks, many at a time; returns those still missing."""
-        wanted = {chunk.hash: chunk.size_bytes for chunk in chunks}
-        if not wanted:
+        """Fetch small chunks in batches, and return those still missing."""
+        missing = {chunk.hash: chunk.size_bytes for chunk in chunks}
+        if not missing:
             return set()
         holders = await self._groups.of(group)
         first = self._peers.ranked([*holders.holders, *holders.former], group)
         for member in dict.fromkeys([*first, *await self._peers.everyone()]):
-            left = wanted.copy() if member != self._peers.own_id else {}
+            left = missing.copy() if member != self._peers.own_id else {}
             while left:
-                # Each is asked for once: a member that lacks the first of them may have the others.
-                asked = _together(left)
+                # Request each chunk once per member: one that lacks this batch may have the next.
+                batch = _next_batch(left)
                 try:
-                    found = await self._peers.read_small(member, asked)
+                    found = await self._peers.read_small(member, batch)
                 except RaftosError:
                     break
                 await self._store.keep_small(found)
                 for name, _ in found:
-                    del wanted[name]
-                for name in asked:
+                    del missing[name]
+                for name in batch:
                     del left[name]
-        return set(wanted)
+        return set(missing)
 
 
-def _together(wanted: dict[bytes, int]) -> list[bytes]:
-    """As many chunks as travel in one answer."""
+def _next_batch(missing: dict[bytes, int]) -> list[bytes]:
+    """The next batch of chunks that fits in one response."""
     found: list[bytes] = []
     size_bytes = 0
-    for name, length in wanted.items():
+    for name, length in missing.items():
         size_bytes += length
         if size_bytes > MAX_TOGETHER_BYTES or len(found) == files.MAX_CHUNKS:
             break

@@ -1,8 +1,8 @@
 """Writes chunks to a majority of their replica nodes, and confirms that before a commit.
 
-As many holders are asked at once as are needed, this member first; the others fetch the chunk later, from
-whoever has it, so that each member sends each byte about once. One that fails or takes long is passed over:
-another holder is asked as well.
+A chunk is sent concurrently to just enough holders, starting with this member. The other holders fetch it
+later from any replica, so each member sends each byte about once. If a holder fails or is slow, the chunk is
+sent to another as well.
 """
 
 from __future__ import annotations
@@ -41,41 +41,45 @@ class QuorumWriter:
         self._peers = peers
 
     async def lacking(self, group: int, names: Collection[bytes]) -> set[bytes]:
-        """The chunks that fewer than a majority of the holders say they have now."""
+        """The chunks that are not confirmed by a majority of the group's current holders."""
         holders = await self._groups.present(group)
-        most = majority(holders)
+        quorum = majority(holders)
         have: Counter[bytes] = Counter()
         lack: Counter[bytes] = Counter()
-        asked = {asyncio.ensure_future(self._peers.has(each, names)) for each in holders.holders}
+        pending = {asyncio.ensure_future(self._peers.has(each, names)) for each in holders.holders}
         try:
-            # It is over once no answer that is still to come could change anything.
-            while asked and any(
-                have[name] < most and lack[name] <= len(holders.holders) - most for name in names
+            # Stop once the outstanding responses cannot change the result.
+            while pending and any(
+                have[name] < quorum and lack[name] <= len(holders.holders) - quorum for name in names
             ):
-                done, asked = await asyncio.wait(asked, timeout=ASK_S, return_when=asyncio.FIRST_COMPLETED)
+                done, pending = await asyncio.wait(
+                    pending, timeout=ASK_S, return_when=asyncio.FIRST_COMPLETED
+                )
                 if not done:
                     break
-                for answer in done:
-                    found = set() if isinstance(answer.exception(), RaftosError) else answer.result()
+                for response in done:
+                    found = set() if isinstance(response.exception(), RaftosError) else response.result()
                     have.update(found)
                     lack.update(name for name in names if name not in found)
         finally:
-            await _end(asked)
-        return {name for name in names if have[name] < most}
+            await _cancel_and_wait(pending)
+        return {name for name in names if have[name] < quorum}
 
     async def is_new(self, group: int, name: bytes) -> bool:
-        """Whether this member is to have a chunk and has it not: then hardly anybody has, and it is sent."""
+        """Whether this member holds the group but lacks the chunk, which is then probably new to the
+        cluster.
+        """
         holders = (await self._groups.of(group)).holders
-        with suppress(RaftosError):  # A disk that fails says nothing: the others are asked.
+        with suppress(RaftosError):  # If the local disk fails, the caller checks with the other holders.
             return self._peers.own_id in holders and not await self._peers.has(self._peers.own_id, [name])
         return False
 
     async def keep(self, group: int, name: bytes, buffer: memoryview, size_bytes: int) -> None:
-        """Have a chunk stored. Raises NoQuorum, NoSpace."""
+        """Store a chunk on a majority of its group's holders. Raises NoQuorum, NoSpace."""
         await self._keep(group, name[0], lambda member: self._peers.keep(member, name, buffer, size_bytes))
 
     async def keep_small(self, group: int, contents: Sequence[bytes]) -> None:
-        """The same with short chunks together."""
+        """Store a batch of small chunks on a majority of the group's holders. Raises NoQuorum, NoSpace."""
         chunks: list[Chunk] = [(name_of(content), content) for content in contents]
         if chunks:
             await self._keep(group, chunks[0][0][0], lambda member: self._peers.keep_small(member, chunks))
@@ -100,7 +104,7 @@ class QuorumWriter:
         sending: set[asyncio.Future[None]] = set()
         errors: list[RaftosError] = []
         try:
-            while missing > 0:  # Below 0 if a slow holder ends together with the one asked in its place.
+            while missing > 0:  # Negative if a slow holder and its substitute finish together.
                 while others and len(sending) < missing:
                     sending.add(asyncio.ensure_future(send(others.pop(0))))
                 if len(sending) < missing:
@@ -119,11 +123,11 @@ class QuorumWriter:
                     else:
                         raise error
         finally:
-            await _end(sending)
+            await _cancel_and_wait(sending)
 
 
 def _failure(group: files.GroupHolders, errors: Sequence[RaftosError]) -> RaftosError:
-    """The reason why a chunk is not on enough disks."""
+    """The error for a chunk that did not reach a majority of its holders."""
     last = f" (last: {errors[-1].message})" if errors else ""
     needed = f"{majority(group)} of the {len(group.holders)} replicas of this file must store it"
     if any(isinstance(error, NoSpace) for error in errors):
@@ -132,22 +136,21 @@ def _failure(group: files.GroupHolders, errors: Sequence[RaftosError]) -> Raftos
     return NoQuorum(f"{needed}, and too few are available{last}; try again in a moment")
 
 
-async def _end(tasks: Collection[asyncio.Future[Any]]) -> None:
-    """Cancel what nobody needs any more, and wait until it no longer reads the caller's memory."""
+async def _cancel_and_wait(tasks: Collection[asyncio.Future[Any]]) -> None:
+    """Cancel the tasks, and wait until they have stopped reading the caller's buffer."""
     for task in tasks:
         task.cancel()
     if tasks:
         await asyncio.wait(tasks)
 
 
-# A chunk counts as stored with a majority of the holders of that moment, and the others fetch it only once
-# its segment is finished. If members were replaced while the upload went on, one copy may be left: so it is
-# copied first, and the file acknowledged then. `python -m tests.simulation.chunks --without again` shows
-# why.  A commit with a chunk that no member has is rejected here, because the replicated state cannot see
-# disks.
+# A chunk counts as stored once a majority of its holders at that time have it, and the others fetch it only
+# when its segment is finished. If holders were replaced during the upload, a single replica may be left, so
+# the chunk is copied again before the commit (see `python -m tests.simulation.chunks --without again`). A
+# commit with a chunk that no member has is rejected here, because the replicated state cannot see disks.
 
 AT_ONCE = 3
-MOST_RESUMABLE = 256
+MAX_RESUMABLE = 256
 
 
 class PreCommitRepair:
@@ -163,7 +166,7 @@ class PreCommitRepair:
         self._downloads = downloads
 
     async def settle(self, commit: Command, batch: Sequence[Write], deadline: float) -> None:
-        """Have enough copies of an upload's chunks. Raises RaftosError; what was copied then stays."""
+        """Ensure that an upload's chunks have enough replicas. Raises RaftosError; progress is retained."""
         assert isinstance(commit, files.Commit | files.CommitMany | files.Part)
         upload = commit.upload
         await self._member.consensus.read_barrier(deadline)
@@ -191,7 +194,7 @@ class PreCommitRepair:
         """Raises Conflict if no member has one of the chunks."""
         for start in range(self._verified.get(upload, 0), len(names), files.MAX_CHUNKS):
             if start:
-                if upload not in self._verified and len(self._verified) >= MOST_RESUMABLE:
+                if upload not in self._verified and len(self._verified) >= MAX_RESUMABLE:
                     del self._verified[next(iter(self._verified))]
                 self._verified[upload] = start
             for name in await self._unconfirmed(set(names[start : start + files.MAX_CHUNKS])):
@@ -223,15 +226,15 @@ class PreCommitRepair:
         if not names:
             return names
         members = await self._peers.everyone()
-        asked = [asyncio.ensure_future(self._peers.has(each, names)) for each in members]
+        pending = [asyncio.ensure_future(self._peers.has(each, names)) for each in members]
         try:
-            for answer in asyncio.as_completed(asked):
+            for response in asyncio.as_completed(pending):
                 with suppress(RaftosError):
-                    names = names - await answer
+                    names = names - await response
                 if not names:
                     return names
         finally:
-            for task in asked:
+            for task in pending:
                 abandon(task)
         return names
 
@@ -244,11 +247,11 @@ class PreCommitRepair:
                 await self._copy(group, sorted(lacking))
 
     async def _copy(self, group: int, names: Sequence[bytes]) -> None:
-        turns = asyncio.Semaphore(AT_ONCE)
+        slots = asyncio.Semaphore(AT_ONCE)
 
         async def copy(name: bytes) -> None:
-            # As an upload has: with memory for what members send, two of them could wait for each other.
-            async with turns, self._store.from_clients.buffer() as buffer:
+            # Use the clients' pool, as uploads do; with the members' pool two members could deadlock.
+            async with slots, self._store.from_clients.buffer() as buffer:
                 content = await self._downloads.read(group, name, buffer)
                 if len(content) < SMALL_BYTES:
                     await self._quorum_writer.keep_small(group, [bytes(content)])

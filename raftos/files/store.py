@@ -1,12 +1,12 @@
-"""The chunks of this member, for its event loop: what the disk does, on threads.
+"""An asynchronous interface to this member's chunks, which runs disk operations on threads.
 
-**Leaving.** Chunks that may be deleted are noted as leaving first. Until it is decided, whoever asks for one
-is told that it is not here, and whoever brings one waits. An upload claims its chunks before it asks or
-brings, and the decision asks the cluster after the note: so either the cluster knows of the claim, and the
-chunk stays, or the upload comes too late to count on the copy that goes.
+**Leaving.** Garbage collection marks its candidates as leaving before it checks whether they are needed.
+While a chunk is marked, `has` reports it as absent, and writes of it wait. An upload claims a chunk before it
+checks for it or writes it. So either the collector sees the claim and keeps the chunk, or the upload sees the
+mark and does not count on this replica.
 
-**Memory.** Content travels in buffers that are used again. What comes from clients, comes from members, goes
-to readers and goes to members has some of its own each: so members never wait for each other in a circle.
+**Buffers.** Transfers from clients, from members, to readers and to members each have their own buffer pool,
+so that members cannot deadlock waiting for each other's buffers.
 """
 
 from __future__ import annotations
@@ -35,8 +35,11 @@ THREADS = 4
 PEEK_S = 0.001
 PEEK_DEBT_S = 0.02
 PEEK_PAUSE_S = 1.0
-"""Short chunks are read on the event loop, which costs less than a handoff. Once reads have exceeded PEEK_S
-each by PEEK_DEBT_S in total, the disk is slow, and threads read for this long or ten times that debt."""
+"""The minimum time for which small reads move to threads when the disk is slow.
+
+Small chunks are normally read on the event loop, which is cheaper. The disk counts as slow once the time that
+reads took beyond PEEK_S each adds up to PEEK_DEBT_S. The pause is at least ten times that sum.
+"""
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
@@ -64,9 +67,9 @@ class Spool:
     async def read_into(self, buffer: memoryview) -> None:
         _require_whole(await self._run(os.preadv, self._descriptor, [buffer], 0), self.size_bytes)
 
-    async def _run(self, job: Callable[[*Given], Value], *given: *Given) -> Value:
-        with _typed():
-            return await _to_its_end(self._store.run(job, *given))
+    async def _run(self, job: Callable[[*Given], Value], *args: *Given) -> Value:
+        with _disk_errors():
+            return await _run_to_completion(self._store.run(job, *args))
 
 
 def _require_whole(read_bytes: int, expected_bytes: int) -> None:
@@ -75,14 +78,16 @@ def _require_whole(read_bytes: int, expected_bytes: int) -> None:
 
 
 class Store:
-    """Belongs to the event loop; what it raises is that of `Disk`."""
+    """This member's chunks. Use it only on the event loop; methods raise the errors of `Disk`."""
 
     def __init__(self, folder: Path, floor_bytes: int | None = None, cold: ColdTier | None = None) -> None:
         buffers = Buffers(4 * BUFFERS)
         self.from_clients, self.from_members = BufferPool(buffers), BufferPool(buffers)
         self.to_readers, self.to_members = BufferPool(buffers), BufferPool(buffers)
         self.small_reads = BufferPool(Buffers(BUFFERS))
-        """Small files never queue behind large ones. They touch only the first pages of these buffers."""
+        """A pool for small files, so that they never queue behind large ones. Few of its pages are
+        touched.
+        """
         self.pools = {
             "from_clients": self.from_clients,
             "from_members": self.from_members,
@@ -99,15 +104,15 @@ class Store:
         self.is_closed = False
         self._peek_debt_s = self._peek_from_s = 0.0
         self._leaving: set[bytes] = set()
-        self._asked: dict[object, set[bytes]] = {}
-        """For each question under way, what has been leaving at any moment since it was asked."""
-        self._decided = asyncio.Event()
+        self._hidden_by_call: dict[object, set[bytes]] = {}
+        """For each `has` call in flight, the chunks that were leaving at any time since it started."""
+        self._unmarked = asyncio.Event()
         self.on_damage: Callable[[bytes], None] = lambda _name: None
-        """Hears of chunks whose copy was found damaged, and is not here any more."""
+        """Called with each chunk whose replica was found damaged and set aside."""
 
     @property
     def capacity_bytes(self) -> int:
-        """Of both tiers."""
+        """The total capacity of the hot and cold tiers."""
         return self.disk.capacity_bytes + (self.tiered.cold.capacity_bytes if self.tiered else 0)
 
     @property
@@ -123,36 +128,36 @@ class Store:
     async def keep(
         self, name: bytes, buffer: memoryview, size_bytes: int, *, is_verified: bool = False
     ) -> None:
-        """Store the chunk at the beginning of a buffer; synced when this returns."""
-        await self._wait_for({name})
-        with _typed():
-            # The buffer is in use until the thread is done with it, whoever is cancelled meanwhile.
+        """Durably store the chunk at the start of a buffer."""
+        await self._wait_until_unmarked({name})
+        with _disk_errors():
+            # The thread uses the buffer until it finishes, even if the caller is cancelled.
             keep = partial(self.disk.keep, is_verified=is_verified)
-            await _to_its_end(self.run(keep, name, buffer, size_bytes))
+            await _run_to_completion(self.run(keep, name, buffer, size_bytes))
 
     async def keep_small(self, chunks: Sequence[tuple[bytes, Content]]) -> None:
-        """Store short chunks; synced when this returns."""
-        await self._wait_for({name for name, _ in chunks})
-        with _typed():
+        """Durably store a batch of small chunks."""
+        await self._wait_until_unmarked({name for name, _ in chunks})
+        with _disk_errors():
             await asyncio.wrap_future(await self.run(self.disk.keep_small, chunks))
 
     async def has(self, names: Collection[bytes]) -> set[bytes]:
-        """Those that are here, synced, and stay."""
-        # The disk answers for many, one after the other: the first may be deleted before the last is seen.
-        question = object()
-        left = self._asked[question] = set(self._leaving)
+        """The subset of these chunks that is durably stored and not being garbage-collected."""
+        # The disk checks chunks one by one, so the first may be deleted before the last is checked.
+        call = object()
+        hidden = self._hidden_by_call[call] = set(self._leaving)
         try:
-            return await self.on_disk(names) - left
+            return await self.on_disk(names) - hidden
         finally:
-            del self._asked[question]
+            del self._hidden_by_call[call]
 
     async def on_disk(self, names: Collection[bytes]) -> set[bytes]:
-        """Those that are here now, even if garbage collection is examining them."""
-        with _typed():
+        """The subset of these chunks that is on disk, even if garbage collection is examining them."""
+        with _disk_errors():
             return await self.run(self.disk.has, names)
 
     def peek(self, name: bytes) -> Content | None:
-        """A short chunk without waiting, or None: then use `read`."""
+        """The content of a small chunk if it can be read without waiting; on None, use `read`."""
         began_s = time.monotonic()
         if self.is_closed or began_s < self._peek_from_s:
             return None
@@ -163,29 +168,29 @@ class Store:
         return content
 
     async def read(self, name: bytes, buffer: memoryview, *, for_client: bool = False) -> Content:
-        """The content, in the buffer or elsewhere. Only a read `for_client` makes the chunk hot."""
+        """Read and verify a chunk, into `buffer` or new memory. Only a read `for_client` makes it hot."""
         try:
-            content = await _to_its_end(self.run(self.disk.read, name, buffer))
+            content = await _run_to_completion(self.run(self.disk.read, name, buffer))
         except Damaged:
             self.on_damage(name)
             raise
         except OSError as error:
-            # As good as damaged for whoever asks: another member's copy will do.
+            # Report an I/O error as damage, so that the caller tries another replica.
             raise Damaged(f"chunk {name.hex()} cannot be read from this disk: {error}") from error
         if for_client:
             self.on_client_read(name)
         return content
 
     async def look_again(self, name: bytes) -> None:
-        """Take back a copy that was set aside, if it is right: a disk may fail to read for a moment."""
+        """Restore a replica that was set aside if it now verifies; the read error may have been transient."""
         async with self.to_members.buffer() as buffer:
-            if size_bytes := await _to_its_end(self.run(self.disk.look_again, name, buffer)):
+            if size_bytes := await _run_to_completion(self.run(self.disk.look_again, name, buffer)):
                 await self.keep(name, buffer, size_bytes, is_verified=True)
 
     @contextmanager
     def spool(self) -> Iterator[Spool]:
         """A scratch file on the chunk disk. Raises NotReady if that is full or failing."""
-        with _typed():
+        with _disk_errors():
             if self.disk.free_bytes() < CHUNK_BYTES:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             file = TemporaryFile(dir=self._folder, buffering=0)  # noqa: SIM115 - closed below
@@ -197,10 +202,10 @@ class Store:
             file.close()
 
     async def name_of(self, content: Content) -> bytes:
-        return await _to_its_end(self.run(name_of, content))
+        return await _run_to_completion(self.run(name_of, content))
 
     async def scrub(self, name: bytes) -> None:
-        """Read a chunk and see whether it is right, if it is still here."""
+        """Verify a chunk by reading it, if it still exists. Damage is reported to `on_damage`."""
         async with self.to_members.buffer() as buffer:
             with suppress(Missing, Damaged):
                 await self.read(name, buffer)
@@ -209,33 +214,33 @@ class Store:
         return await self.run(self.disk.names, part)
 
     async def remove(self, names: Collection[bytes]) -> None:
-        """Delete chunks that are noted as `leaving`."""
+        """Delete chunks, which must be marked as `leaving`."""
         assert self._leaving.issuperset(names)
-        # The note has to last as long as the thread does, whoever is cancelled meanwhile.
-        await _to_its_end(self.run(self.disk.remove, names))
+        # The mark must last until the thread finishes, even if the caller is cancelled.
+        await _run_to_completion(self.run(self.disk.remove, names))
 
     @contextmanager
     def leaving(self, names: Collection[bytes]) -> Iterator[set[bytes]]:
-        """Note chunks that may be deleted, until it is decided and done; those that nobody has noted yet."""
-        noted = set(names) - self._leaving
-        self._leaving |= noted
-        for left in self._asked.values():
-            left.update(noted)
+        """Mark chunks as leaving during the block, and yield those that were not marked already."""
+        marked = set(names) - self._leaving
+        self._leaving |= marked
+        for hidden in self._hidden_by_call.values():
+            hidden.update(marked)
         try:
-            yield noted
+            yield marked
         finally:
-            self._leaving -= noted
-            self._decided.set()
+            self._leaving -= marked
+            self._unmarked.set()
 
-    async def _wait_for(self, names: set[bytes]) -> None:
+    async def _wait_until_unmarked(self, names: set[bytes]) -> None:
         while not self._leaving.isdisjoint(names):
-            self._decided.clear()
-            await self._decided.wait()
+            self._unmarked.clear()
+            await self._unmarked.wait()
 
-    def run(self, job: Callable[[*Given], Value], *given: *Given) -> asyncio.Future[Value]:
+    def run(self, job: Callable[[*Given], Value], *args: *Given) -> asyncio.Future[Value]:
         if self.is_closed:
             raise NotReady("this member is stopping; retry at another one")
-        return asyncio.get_running_loop().run_in_executor(self._threads, job, *given)
+        return asyncio.get_running_loop().run_in_executor(self._threads, job, *args)
 
     async def close(self) -> None:
         self.is_closed = True
@@ -244,16 +249,16 @@ class Store:
 
 
 @contextmanager
-def _typed() -> Iterator[None]:
-    """Trouble of the disk as an error that whoever asked understands."""
+def _disk_errors() -> Iterator[None]:
+    """Convert a disk's OSError to NotReady, which clients can retry."""
     try:
         yield
     except OSError as error:
         raise NotReady(f"this member cannot write files to its disk: {error.strerror}") from error
 
 
-async def _to_its_end(job: asyncio.Future[Value]) -> Value:
-    """Wait for a job that goes on when its caller is cancelled, and let the caller go only then."""
+async def _run_to_completion(job: asyncio.Future[Value]) -> Value:
+    """Await a thread's job. If the caller is cancelled, wait for the job to finish before re-raising."""
     try:
         return await asyncio.shield(job)
     except asyncio.CancelledError:

@@ -1,14 +1,13 @@
-"""A stream of bytes becomes a file: claimed, stored by a majority of its holders, committed.
+"""Stores a stream as a file: claims its chunks, writes them to a majority of their holders, and commits.
 
-    read some chunks -> claim them -> have them stored, while the next ones are read -> ... -> commit
+    read some chunks -> claim them -> store them while reading the next -> ... -> commit
 
-Nothing is visible before the commit, and nothing is acknowledged before that is agreed on. What was claimed
-for an upload that does not come to its end is given back at once; if this member stops, an hour later.
+A claim protects a chunk from garbage collection. The file is neither visible nor acknowledged until the
+commit. A failed upload releases its claims immediately; if this member crashes, they expire after an hour.
 
-The memory of a chunk is free again once it is stored, so the client is read no faster than the disks take it.
+A chunk's buffer is released only once the chunk is stored, which limits the client to the speed of the disks.
 
-Short files that come at the same time are claimed, stored and committed together
-(`client/files/bundler.py`).
+Concurrent small files are claimed, stored and committed in batches (`client/files/bundler.py`).
 """
 
 from __future__ import annotations
@@ -42,25 +41,24 @@ from raftos.state.command import Command, Ok, decode_result, new_request_id
 from raftos.state.domains import files
 
 PATIENCE_S = 30.0
-"""How long the end of an upload is tried while the cluster has no leader, or does not say what became of it.
-"""
+"""How long an upload's command is retried while there is no leader or its outcome is unknown."""
 MOST_UNDER_WAY = 6
-"""Chunks of one upload that are stored at the same time."""
+"""Maximum chunks of one upload that are being stored concurrently."""
 TOGETHER = 4
-"""Chunks that are claimed at once, as each claim has to be agreed on ..."""
-SOON_S = 0.1
-"""... if the next one comes that soon, and there is memory for it."""
+"""Maximum chunks per claim. Claims are batched because each must be committed."""
+CLAIM_WAIT_S = 0.1
+"""How long a claim waits for the next chunk to join its batch, if a buffer is free."""
 RETRY_S = 0.1
-SHORT_AT_ONCE = 512
-"""Short files that are being stored at the same time."""
+MAX_CONCURRENT_SMALL = 512
+"""Maximum small files being stored concurrently."""
 SAME_GROUP_S = 2.0
-"""How long short files go to the group that was chosen for the first of them: so they are stored together."""
+"""How long small files keep going to the same placement group, so that they can be batched."""
 
 Value = TypeVar("Value")
 
 
 class UploadRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """The file to be made, as far as the client has said what it is."""
+    """The path of the file to write, and the client's optional expectations about it."""
 
     path: str
     size_bytes: int | None = None
@@ -69,9 +67,9 @@ class UploadRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """An upload whose chunks are stored, and that is nothing yet. `sent_bytes` had to be stored for it.
+    """An upload whose chunks are stored but not yet committed. `sent_bytes` excludes deduplicated chunks.
 
-    `sha256` is empty if nobody wanted it.
+    `sha256` is empty if it was not requested.
     """
 
     upload: bytes
@@ -81,12 +79,12 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 def is_short(size_bytes: int | None) -> TypeGuard[int]:
-    """Whether a file of this size goes together with others."""
+    """Whether a file of this size is small enough to be batched with others."""
     return size_bytes is not None and 0 < size_bytes < SMALL_BYTES
 
 
 class Uploads:
-    """All uploads that this member takes as a stream."""
+    """Handles the streaming uploads that this member receives."""
 
     def __init__(self, member: Member, store: Store, groups: Groups, quorum_writer: QuorumWriter) -> None:
         self._member = member
@@ -95,26 +93,26 @@ class Uploads:
         self._quorum_writer = quorum_writer
         self._abandoning: set[asyncio.Task[None]] = set()
         self._chosen: dict[int, tuple[float, int]] = {}
-        """By number of copies, the group of short files, and until when."""
+        """For each replication factor, the expiry time and number of the group used for small files."""
         self._bundler = Bundler(self)
-        self._short = asyncio.Semaphore(SHORT_AT_ONCE)
+        self._short = asyncio.Semaphore(MAX_CONCURRENT_SMALL)
 
-    async def receive(self, who: Identity, wish: UploadRequest, fill: Fill) -> tuple[files.Written, int]:
-        """Make a file of a stream: its version, and the bytes that had to be stored. Raises RaftosError."""
-        if is_short(wish.size_bytes):
-            async with self.reading(wish.size_bytes, fill) as content:
+    async def receive(self, who: Identity, request: UploadRequest, fill: Fill) -> tuple[files.Written, int]:
+        """Store a stream as a file; return its version and the bytes newly stored. Raises RaftosError."""
+        if is_short(request.size_bytes):
+            async with self.reading(request.size_bytes, fill) as content:
                 sha256 = hashlib.sha256(content).hexdigest()
-                _compare(wish, len(content), sha256)
-                return await self.write_short(who, wish.path, content, sha256, wish.expect_version)
+                _check_declared(request, len(content), sha256)
+                return await self.write_short(who, request.path, content, sha256, request.expect_version)
 
         async def end(stored: Stored) -> files.Written:
-            return await self._commit(who, wish, stored)
+            return await self._commit(who, request, stored)
 
-        return await self.take_in(wish.path, wish.size_bytes, fill, end)
+        return await self.take_in(request.path, request.size_bytes, fill, end)
 
     @asynccontextmanager
     async def reading(self, size_bytes: int, fill: Fill) -> AsyncIterator[memoryview]:
-        """The body of a short file. It is longer than was said if more comes."""
+        """Read a small file's body and take an upload slot. One extra byte reveals an overlong body."""
         buffer = memoryview(bytearray(size_bytes + 1))
         content = buffer[: await fill(buffer)]  # Before taking a slot, which a slow client would block.
         try:
@@ -136,9 +134,9 @@ class Uploads:
         expect_version: int | None = None,
         headers: dict[str, str] | None = None,
     ) -> tuple[files.Written, int]:
-        """Make a file of at least one byte and under SMALL_BYTES, together with others of this moment.
+        """Store a non-empty file under SMALL_BYTES, batched with concurrent ones.
 
-        Its version, and the bytes that had to be stored. Raises RaftosError.
+        Returns its version and the bytes newly stored. Raises RaftosError.
         """
         files.check_file(path)
         files.check_headers(headers or {})
@@ -150,7 +148,7 @@ class Uploads:
         chunk = Chunk(name_of(content), content)
         short = Short(path, chunk, sha256, expect_version, headers or {})
         try:
-            # From wherever somebody writes, the files are theirs.
+            # Drop the address, so that one principal's writes share a batch wherever they come from.
             writer = msgspec.structs.replace(who, address="")
             version, sent_bytes = await self._bundler.put(short, group, writer)
         except Unavailable:
@@ -159,7 +157,7 @@ class Uploads:
         return files.Written(path, version, len(content), sha256), sent_bytes
 
     async def spread(self, chunks: Sequence[Chunk], claimed: files.ClaimedMany) -> list[int]:
-        """Store what is new to the cluster without asking who has it; the bytes of each that were stored."""
+        """Store the claimed chunks that lack a majority, and return the bytes sent for each."""
         groups: defaultdict[int, dict[bytes, memoryview]] = defaultdict(dict)
         known: defaultdict[int, set[bytes]] = defaultdict(set)
         for chunk, group, stored in zip(chunks, claimed.groups, claimed.stored, strict=True):
@@ -171,9 +169,9 @@ class Uploads:
             here = known[group]
             if here:
                 here -= await self._quorum_writer.lacking(group, here)
-            wanted = {name: data for name, data in contents.items() if name not in here}
-            await self._quorum_writer.keep_small(group, [bytes(data) for data in wanted.values()])
-            sent |= {name: len(data) for name, data in wanted.items()}
+            to_send = {name: data for name, data in contents.items() if name not in here}
+            await self._quorum_writer.keep_small(group, [bytes(data) for data in to_send.values()])
+            sent |= {name: len(data) for name, data in to_send.items()}
         return [sent.pop(chunk.name, 0) for chunk in chunks]
 
     async def take_in(
@@ -186,11 +184,11 @@ class Uploads:
         *,
         with_sha256: bool = True,
     ) -> tuple[Value, int]:
-        """Store a stream for a file at this path, and have `end` make something of it.
+        """Store a stream's chunks for a file at `path`, then call `end` to commit them.
 
-        `look` sees every chunk in its order, on a thread. The SHA-256 costs more than all else, so it is left
-        out if it is not needed. Returns what `end` does, and the bytes that had to be stored. If anything
-        fails, the upload is given up. Raises RaftosError.
+        `look` is called with every chunk in order, on a thread. SHA-256 is the largest cost, so it is
+        optional. Returns the result of `end` and the bytes newly stored. Any failure abandons the upload.
+        Raises RaftosError.
         """
         policy = await self._groups.ask(files.Policy(path))
         check_room(policy, size_bytes or 0)
@@ -214,15 +212,15 @@ class Uploads:
             task.add_done_callback(self._abandoning.discard)
             raise
 
-    async def _commit(self, who: Identity, wish: UploadRequest, stored: Stored) -> files.Written:
-        _compare(wish, stored.size_bytes, stored.sha256)
+    async def _commit(self, who: Identity, request: UploadRequest, stored: Stored) -> files.Written:
+        _check_declared(request, stored.size_bytes, stored.sha256)
         command = files.Commit(
-            stored.upload, wish.path, stored.size_bytes, stored.sha256, wish.expect_version
+            stored.upload, request.path, stored.size_bytes, stored.sha256, request.expect_version
         )
         return await self.submit(who, command, files.Written)
 
     async def submit(self, who: Identity, command: Command, answer: type[Value]) -> Value:
-        """Have a command agreed on, under one request id until it is known what became of it."""
+        """Commit a command, retrying under one request id until its outcome is known."""
         if isinstance(command, files.ClaimMany):
             who = MEMBER  # This member computed the hashes; a restricted caller may not claim any.
         until = time.monotonic() + PATIENCE_S
@@ -240,7 +238,7 @@ class Uploads:
             await asyncio.sleep(RETRY_S)
 
     async def keep(self, group: int, name: bytes, buffer: memoryview, size_bytes: int) -> bool:
-        """Have a chunk stored by a majority of its holders; whether that took sending it."""
+        """Ensure that a majority of its holders have a chunk; return whether it had to be sent."""
         if not await self._quorum_writer.is_new(group, name) and not await self._quorum_writer.lacking(
             group, [name]
         ):
@@ -256,7 +254,7 @@ class Uploads:
         return self._store
 
     async def _abandon(self, upload: bytes) -> None:
-        """Give back what was claimed; if that fails, it runs out by itself."""
+        """Release an upload's claims. If that fails, they expire later."""
         deadline = time.monotonic() + PATIENCE_S
         await self._member.submit(MEMBER, [(None, files.Abandon(upload))], deadline)
 
@@ -266,11 +264,11 @@ class Uploads:
         await self._bundler.close()
 
 
-def _compare(wish: UploadRequest, size_bytes: int, sha256: str) -> None:
-    """Hold what came against what was said. Raises InvalidInput."""
-    if wish.size_bytes is not None and size_bytes != wish.size_bytes:
-        raise InvalidInput(f"received {size_bytes} bytes, expected {wish.size_bytes}; retry the upload")
-    if wish.sha256 is not None and wish.sha256 != sha256:
+def _check_declared(request: UploadRequest, size_bytes: int, sha256: str) -> None:
+    """Check the received size and SHA-256 against the declared ones. Raises InvalidInput."""
+    if request.size_bytes is not None and size_bytes != request.size_bytes:
+        raise InvalidInput(f"received {size_bytes} bytes, expected {request.size_bytes}; retry the upload")
+    if request.sha256 is not None and request.sha256 != sha256:
         raise InvalidInput(
             f"the received data has the SHA-256 {sha256}, which is not the declared one; retry the upload"
         )
@@ -285,7 +283,7 @@ class _Chunk(NamedTuple):
 
 
 class _Upload:
-    """One of them: what was claimed so far, and what is under way."""
+    """One upload in progress: its claimed chunks, and the writes in flight."""
 
     def __init__(
         self, uploads: Uploads, upload: bytes, group: int, look: Callable[[memoryview], None]
@@ -295,10 +293,10 @@ class _Upload:
         self.id = upload
         self._group = group
         self._names: list[bytes] = []
-        """The chunks of the present segment that are claimed."""
+        """The claimed chunks of the current segment."""
         self._segment = 0
         self._read: list[_Chunk] = []
-        """The next ones, which are not claimed yet."""
+        """The chunks that have been read but not yet claimed."""
         self._storing: set[asyncio.Task[None]] = set()
         self.size_bytes = self.sent_bytes = 0
 
@@ -312,7 +310,7 @@ class _Upload:
             if self._read or not self.size_bytes:
                 await self._store()
             while self._storing:
-                await self._settle(asyncio.FIRST_EXCEPTION)
+                await self._wait_for_writes(asyncio.FIRST_EXCEPTION)
         finally:
             for chunk in self._read:
                 chunk.loan.close()
@@ -321,22 +319,22 @@ class _Upload:
             if self._storing:
                 await asyncio.wait(self._storing)
 
-    async def _settle(self, until: str) -> None:
+    async def _wait_for_writes(self, until: str) -> None:
         done, self._storing = await asyncio.wait(self._storing, return_when=until)
         for task in done:
             task.result()
 
     async def _read_chunk(self, receiver: Receiver) -> bool:
-        """Read the next chunk; whether another one may follow.
+        """Read the next chunk, and return whether another may follow.
 
-        Only who has no chunk that is still to be claimed waits for memory: so somebody always goes on.
+        An upload waits for a buffer only while it holds no unclaimed chunks, so uploads cannot deadlock.
         """
         loan = Loan(self._uploads.store.from_clients)
         if self._read and not loan.take_spare():
             await self._store()
         receiving = asyncio.create_task(receiver.receive(loan))
         try:
-            if self._read and not (await asyncio.wait([receiving], timeout=SOON_S))[0]:
+            if self._read and not (await asyncio.wait([receiving], timeout=CLAIM_WAIT_S))[0]:
                 await self._store()
             if size_bytes := await receiving:
                 name = await self._uploads.store.run(self._digest, loan.buffer[:size_bytes])
@@ -355,14 +353,14 @@ class _Upload:
         return name_of(content)
 
     async def _store(self) -> None:
-        """Claim what was read, and begin to store it."""
+        """Claim the chunks read so far, and start storing them."""
         if len(self._names) == files.MAX_CHUNKS:
-            # The next claim says that all of this segment is synced.
+            # Claiming the next segment asserts that this one is durable.
             while self._storing:
-                await self._settle(asyncio.FIRST_EXCEPTION)
+                await self._wait_for_writes(asyncio.FIRST_EXCEPTION)
             self._names, self._segment = [], self._segment + 1
         while len(self._storing) + len(self._read) > MOST_UNDER_WAY:
-            await self._settle(asyncio.FIRST_COMPLETED)
+            await self._wait_for_writes(asyncio.FIRST_COMPLETED)
         sent = len(self._names)
         self._names.extend(chunk.name for chunk in self._read)
         last_bytes = self._read[-1].size_bytes if self._read else 0

@@ -1,8 +1,8 @@
-"""A machine that runs tasks and is no member: three to five members carry hundreds of them.
+"""The daemon of an agent: a node that runs tasks but is not a member. A few members serve hundreds.
 
-It keeps no state of the cluster and listens on no port. One sync after the other waits at a member, so news
-reach it at once, also behind a network that lets nobody in. It finds the cluster again by the members it has
-known last, which it writes down.
+An agent stores no cluster state and listens on no port. Its heartbeats long-poll a member, so it receives
+updates immediately, even behind a firewall. It saves the members' endpoints to find the cluster after a
+restart.
 """
 
 from __future__ import annotations
@@ -32,17 +32,19 @@ from raftos.node.local_agent import SYNC_S, load_of, settings_of
 from raftos.rpc.cluster import STATUS, ShowStatus
 
 LOOK_S = 30.0
-"""How often it asks who the members are."""
+"""How often the agent refreshes its list of members."""
 
 _log = structlog.get_logger(__name__)
 
 
 async def serve_tasks(config: AgentConfig, file: Path) -> None:
-    """Run tasks until SIGTERM or SIGINT; they go on for as long as their lease lasts. Raises StartupError."""
+    """Run the agent until SIGTERM or SIGINT; tasks continue while their leases last. Raises
+    StartupError.
+    """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    # All agents begin somewhere else, or the first member would have all of them.
+    # Shuffle the endpoints, so that agents spread over the members.
     endpoints = tuple(random.sample(config.endpoints, len(config.endpoints)))
     access = Target(endpoints, config.token, authority=config.authority)
     core = Core(access, timeout_s=SYNC_S, attempt_timeout_s=SYNC_S)
@@ -50,9 +52,9 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     lock = _lock(data)
     settings = settings_of(apply_overrides(config), data, "", access)
     agent = Agent(settings, core, data / "agent", lambda: load_of(probe))
-    machines = NodeRouter(config.name, agent, core, access)
-    errands = CallHandler(machines.served, access)
-    agent.heartbeats.on_errands = errands.take
+    router = NodeRouter(config.name, agent, core, access)
+    calls = CallHandler(router.served, access)
+    agent.heartbeats.on_errands = calls.take
     probe.count_tasks = lambda: agent.running
     work = [
         asyncio.create_task(agent.run(), name="agent"),
@@ -66,14 +68,14 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
         for task in work:
             task.cancel()
         await asyncio.gather(*work, return_exceptions=True)
-        await errands.close()
-        await machines.close()
+        await calls.close()
+        await router.close()
         await core.close()
         os.close(lock)
 
 
 def _lock(folder: Path) -> int:
-    """A lock on the folder, which ends with this process: two agents would both answer for its tasks."""
+    """Lock the data directory until this process exits, so that two agents never manage the same tasks."""
     try:
         make_folder(folder)
         lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
@@ -96,7 +98,7 @@ async def _sample(probe: LoadSampler) -> None:
 
 
 async def _follow_members(core: Core, config: AgentConfig, file: Path) -> None:
-    """Know the members, and the certificates of the cluster, and write both down for the next start."""
+    """Track the members' endpoints and the cluster's CA certificates, and save them for the next start."""
     known = set(config.endpoints)
     while True:
         with suppress(RaftosError):

@@ -1,23 +1,23 @@
-"""What a member does without being asked, each job at its own interval.
+"""A member's background jobs, each at its own interval.
 
-    register      until the cluster knows who and where this member is, and its feature level
-    sample        the load of this machine
-    checkpoint    move SQLite's write-ahead log into the database, on a thread
-    beat          tell peers which beacons they lack, forget old ones
-    history       the load of every node, for the page
-    hear          on the leader: ask every member, so that control knows who answers, and compare states
-    verdict       where the disk did not take the verdict on this member's state: write it now
-    audit         what operators did, and once a minute how many strangers were refused
-    renew         the certificate, with TLS: browsers take none that is older than a year
-    wrap          with two cluster secrets: wrap the store key of the secrets under both
+    register      register this member's name, address and feature level, until that succeeds
+    sample        sample the host's load
+    checkpoint    checkpoint SQLite's write-ahead log, on a thread
+    beat          send peers the beacons that they are missing, and expire old ones
+    history       record the load of every node, for the dashboard
+    hear          on the leader: poll every member for liveness, and compare state hashes
+    verdict       retry writing the verdict on this member's state, if the disk rejected it
+    audit         record operators' actions, and once a minute the number of rejected clients
+    renew         renew the TLS certificate, since browsers reject those older than a year
+    wrap          while there are two cluster secrets: wrap the secret store's key under both
     scan          check the state for damage (`scan.py`)
     space         measure the disk, and notify the peers when only its reserve is left
     jobs          on the leader: delete the expired files of jobs
     control       on the leader: the planners (raftos/control)
     scheduler     on the leader: tasks and agents (`scheduler/loop.py`)
 
-A member that only holds its connection open is not alive, so `hear` counts answers, not connections.
-A job that fails is logged and tried again; none of them may take the member down.
+Liveness counts responses, not connections, because a hung member can keep its connection open. A job that
+fails is logged and retried; no job may crash the member.
 """
 
 from __future__ import annotations
@@ -53,19 +53,19 @@ WAL_CHECK_S = 0.25
 """On a nearly full disk, an oversized write-ahead log gets a checkpoint this often."""
 REGISTER_RETRY_S = 0.25
 REFUSED_RETRY_S = 10.0
-"""A name that is taken, or a bug, does not go away in a moment; each time is logged."""
+"""The retry interval after a rejected registration, whose cause is rarely transient. Each is logged."""
 VERDICT_RETRY_S = 1.0
 WRAP_S = 0.25
-SUM_UP_S = 60.0
+AUDIT_SUMMARY_S = 60.0
 RENEW_S = 24 * 3600.0
 REPORTS_PER_LEASE = 5
-"""How many times a silent member is asked before `down_after_ms` is over."""
+"""How many times the leader polls each member within `down_after_ms`."""
 
 _log = structlog.get_logger(__name__)
 
 
 class Background:
-    """Built before consensus starts, so that no change of role is missed; `start` sets it going."""
+    """Runs the background jobs. Create it before consensus starts, so that it misses no role change."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Background:
             asyncio.create_task(_every(job_expiry.INTERVAL_S, self.expire_job_files), name="jobs"),
         ]
         self._tasks.append(asyncio.create_task(self._audit.run(), name="audit"))
-        self._tasks.append(asyncio.create_task(_every(SUM_UP_S, self._audit.sum_up), name="refusals"))
+        self._tasks.append(asyncio.create_task(_every(AUDIT_SUMMARY_S, self._audit.sum_up), name="refusals"))
         if self._renew is not None:
             self._tasks.append(asyncio.create_task(_every(RENEW_S, self._renew_certificate), name="renew"))
         if len(self._member.credentials.secrets) > 1:
@@ -130,16 +130,16 @@ class Background:
             try:
                 await self._member.register()
             except (Unavailable, Expired):
-                rest_s = REGISTER_RETRY_S
+                delay_s = REGISTER_RETRY_S
             except RaftosError as error:
-                _log.error("this member could not register itself; it tries again", reason=error.message)
-                rest_s = REFUSED_RETRY_S
-            except Exception:  # noqa: BLE001 - as in `_every`: without its level no member gets on
+                _log.error("this member could not register itself; retrying", reason=error.message)
+                delay_s = REFUSED_RETRY_S
+            except Exception:  # noqa: BLE001 - keep retrying: upgrades wait for this member's level
                 _log.exception("background work failed", job="register")
-                rest_s = REFUSED_RETRY_S
+                delay_s = REFUSED_RETRY_S
             else:
                 return
-            await asyncio.sleep(rest_s)
+            await asyncio.sleep(delay_s)
 
     async def _sample(self) -> None:
         self._probe.sample()
@@ -153,7 +153,7 @@ class Background:
         try:
             await asyncio.to_thread(machine.checkpoint)
         except CannotApply as error:
-            _log.warning("no checkpoint for now", reason=str(error))
+            _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
         else:
             self._checkpointed_index = index
         self._checkpoint_due_s = time.monotonic() + CHECKPOINT_INTERVAL_S
@@ -184,7 +184,7 @@ class Background:
         if self._member.consensus.status().role == Role.LEADER:
             self._heard.note(await self._member.monitor.receive(), time.monotonic())
 
-    # What control sees and does.
+    # The control loop's input and output.
 
     async def _view(self, leading_ms: int) -> View:
         now_s = time.monotonic()
@@ -202,10 +202,10 @@ class Background:
         )
 
     async def _query(self, query: Query) -> Any:
-        [answer] = await self._member.query(MEMBER, [query], "stale", self._deadline())
-        if isinstance(answer, RaftosError):
-            raise answer
-        return answer
+        [result] = await self._member.query(MEMBER, [query], "stale", self._deadline())
+        if isinstance(result, RaftosError):
+            raise result
+        return result
 
     async def _submit(self, commands: Sequence[Command]) -> None:
         writes = [(None, command) for command in commands]
@@ -222,5 +222,5 @@ async def _every(interval_s: float, job: Callable[[], Awaitable[None]]) -> None:
         await asyncio.sleep(interval_s)
         try:
             await job()
-        except Exception:  # noqa: BLE001 - background work must outlive what happens to it; the log says what
+        except Exception:  # noqa: BLE001 - a failed job is logged, and runs again at its next interval
             _log.exception("background work failed", job=getattr(job, "__name__", str(job)))

@@ -1,12 +1,12 @@
-"""A member's data directory: whose it is, and that one daemon at a time uses it.
+"""A member's data directory: its owner's identity, and the lock that admits one daemon at a time.
 
-    identity.json    {"cluster_id", "member_id", "format"}, written before anything else, and at an upgrade
-    removed.json     {"reason"}, once the member was removed from the cluster: it does not start again
+    identity.json    {"cluster_id", "member_id", "format"}, written first, and again at an upgrade
+    removed.json     {"reason"}, once the member is removed from the cluster; it then cannot start
     journal/         the log (raftos/consensus/journal)
-    snapshots/       the state as of some indexes (raftos/consensus/snapshots)
+    snapshots/       snapshots of the state (raftos/consensus/snapshots)
     state/           the applied state, SQLite (raftos/state)
 
-A directory that cannot be used is refused with one sentence, and nothing in it is changed.
+An unusable directory is rejected with a StartupError, and left unchanged.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ FIRST_RELEASE_LEVEL = 2
 
 
 def read_secrets(path: Path) -> tuple[bytes, ...]:
-    """The cluster's secret; while it changes two, the one in use first.
+    """Read the cluster secret, or during a rotation both secrets, the active one first.
 
-    Raises StartupError when the file is missing, open to others or malformed.
+    Raises StartupError if the file is missing, accessible to other users or malformed.
     """
     try:
         status = path.stat()
         lines = read_text(path, MAX_SECRET_BYTES).split()
     except (OSError, InvalidInput) as error:
         raise StartupError(f"cannot read the secret file {path}: {error}") from error
-    # A file that somebody else provides, as Kubernetes does, may be read by way of a group.
+    # A file owned by another user, such as a Kubernetes secret, may be group-readable.
     private = stat.S_IRWXG | stat.S_IRWXO if status.st_uid == os.geteuid() else stat.S_IWGRP | stat.S_IRWXO
     if status.st_mode & private:
         raise StartupError(f"the secret file {path} is open to other users; run `chmod 600 {path}`")
@@ -59,7 +59,7 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """Whose data a directory holds; kept in `identity.json`."""
+    """The owner and format of a data directory, stored in `identity.json`."""
 
     cluster_id: str
     member_id: str
@@ -68,28 +68,30 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class DataDirectory:
-    """A member's directory, locked for this process. Raises StartupError and then changed nothing in it."""
+    """A member's data directory, locked by this process. Raises StartupError without modifying it."""
 
     def __init__(self, config: Config) -> None:
         self.path = Path(config.data_dir)
         self._identity = Identity(config.cluster_id, config.member_id)
         self._lock = self._take_lock()
         try:
-            self._refuse_foreign()
-        except BaseException:  # Nobody has this object yet who could let go of the lock.
+            self._check_identity()
+        except BaseException:  # The caller has no object to close yet, so release the lock here.
             self.close()
             raise
 
     @property
     def min_peer_level(self) -> int:
-        """The first release cannot read today's log, and announces the same level as the second.
+        """The lowest feature level accepted from peers, which excludes peers that run the first release.
 
-        The second cannot open its data, so in a cluster that it created, that level means the first.
+        The first release cannot read the current log, but announces the same level as the second. The second
+        cannot open the first's data, so in a cluster created by the first release, that level means the
+        first.
         """
         return FIRST_RELEASE_LEVEL + 1 if self._identity.from_first_release is True else FIRST_LEVEL
 
     def claim(self) -> None:
-        """Record durably whose directory it is, before anything else is written to a new one."""
+        """Durably record the owner of a new directory, before anything else is written to it."""
         if self._read_identity() is None:
             self.record_format()
 
@@ -99,7 +101,7 @@ class DataDirectory:
             self._write(self.path / "identity.json", msgspec.json.encode(self._identity))
 
     def retire(self, reason: str) -> None:
-        """Remember durably that this member was removed. Raises StartupError."""
+        """Durably record that this member was removed from the cluster. Raises StartupError."""
         self._write(self.path / REMOVED, msgspec.json.encode({"reason": reason}))
 
     def _write(self, target: Path, content: bytes) -> None:
@@ -118,7 +120,7 @@ class DataDirectory:
         self.close()
 
     def _take_lock(self) -> int:
-        """A lock on the directory itself: it needs no file, and ends with the process however that ends."""
+        """Lock the directory itself, which needs no lock file and is released however the process exits."""
         try:
             make_folder(self.path)
             lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
@@ -134,7 +136,7 @@ class DataDirectory:
             ) from error
         return lock
 
-    def _refuse_foreign(self) -> None:
+    def _check_identity(self) -> None:
         if (self.path / REMOVED).exists():
             raise Expelled(
                 f"the member whose data is in {self.path} was removed from the cluster; let the machine join "

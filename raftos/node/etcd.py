@@ -1,9 +1,9 @@
-"""The listener for software that speaks etcd's protocol, if one is configured.
+"""The optional listener for etcd clients.
 
-It is beside the API: bound before anything else starts, served within the member's TLS. Twice a minute it
-tells the other members where it is. On the leader history is compacted when it has been kept for
-`etcd_keep_history_s`; how far it was at which time is known in memory alone, so a new leader keeps it up to
-twice as long.
+Its port is bound before the rest of the member starts, and it uses the API's TLS settings. Every 20 seconds
+the member announces the endpoint to its peers, and the leader compacts history older than
+`etcd_keep_history_s`. The age of revisions is tracked only in memory, so a new leader may retain history up
+to twice as long.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from raftos.member.member import Member
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import etcd
 
-CHORES_S = 20.0
+MAINTENANCE_S = 20.0
 
 _log = structlog.get_logger(__name__)
 
 
 def listener_of(config: Config) -> socket.socket | None:
-    """The socket for it. Raises StartupError where that is taken."""
+    """Bind the etcd port; None if none is configured. Raises StartupError if it is in use."""
     return listen(config.etcd_listen) if config.etcd_listen else None
 
 
@@ -46,7 +46,7 @@ async def served(
     pin: str,
     context: ssl.SSLContext | None,
 ) -> AsyncIterator[None]:
-    """Serve until this is left; nothing at all without a listener."""
+    """Serve etcd's protocol during the block; do nothing without a listener."""
     if listener is None:
         yield
         return
@@ -66,17 +66,17 @@ async def served(
 
 async def _do_chores(member: Member, gateway: Gateway) -> None:
     past: deque[tuple[float, int]] = deque()
-    """When the revision was which, the oldest first."""
+    """Samples of (time, revision), oldest first."""
     while True:
         try:
             gateway.announce()
         except RaftosError as error:
-            _log.warning("clients of etcd do not hear of this member for now", reason=error.message)
+            _log.warning("cannot announce this member's etcd endpoint; retrying later", reason=error.message)
         try:
             await _compact(member, past)
         except RaftosError as error:
-            _log.warning("the history of the etcd keys stays for now", reason=error.message)
-        await asyncio.sleep(CHORES_S)
+            _log.warning("cannot compact the etcd history; retrying later", reason=error.message)
+        await asyncio.sleep(MAINTENANCE_S)
 
 
 async def _compact(member: Member, past: deque[tuple[float, int]]) -> None:

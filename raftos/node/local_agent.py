@@ -1,7 +1,7 @@
 """Builds the agent that runs inside a member.
 
-Tasks of a daemon that runs as root run as `task_user`, by default `nobody`, who may enter none of the
-daemon's folders: so they work beneath `/var/tmp`. Any other daemon runs them as itself, in its own folder.
+A root daemon runs tasks as `task_user`, by default `nobody`. That user cannot enter the daemon's directories,
+so tasks work under `/var/tmp`. Any other daemon runs tasks as itself, in its own data directory.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ UNPRIVILEGED = "nobody"
 MIN_UID_BASE, MAX_UID_BASE = 1_000, 2**31 - UID_RANGE
 MAX_PROCESSES = 2**22
 SYNC_S = 3.5
-"""How long one sync is tried, at one member after the other."""
+"""The timeout of one heartbeat, including failover to other members."""
 
 
 class LocalAgent:
-    """The machine of a member: its part in tasks, and the way to all the other ones. Raises StartupError.
+    """A member's agent, and its router for requests about nodes. Raises StartupError.
 
-    `access` is the way to this member's own API, `errand` the one to machines that do not listen.
+    `access` points to this member's own API. `errand` calls agents that have no API listener.
     """
 
     def __init__(
@@ -59,20 +59,20 @@ class LocalAgent:
             timeout_s=SYNC_S,
             attempt_timeout_s=SYNC_S,
         )
-        # The others first: it is needed while this member is away.
-        away = msgspec.structs.replace(access, endpoints=(*others, endpoint))
-        settings = settings_of(config, data, endpoint, away)
+        # The lease renewer tries the other members first, because it runs while this one is down.
+        renewer_access = msgspec.structs.replace(access, endpoints=(*others, endpoint))
+        settings = settings_of(config, data, endpoint, renewer_access)
         self._agent = Agent(settings, self._core, data / "agent", lambda: load_of(probe))
-        self._machines = NodeRouter(
+        self._router = NodeRouter(
             config.name, self._agent, self._core, access, runs=config.tasks, errand=errand
         )
-        self.served = self._machines.served
-        """Verbs about machines, for the API."""
+        self.served = self._router.served
+        """The handlers of the node RPCs, for the API to serve."""
         probe.count_tasks = lambda: self._agent.running
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Run tasks, unless that is switched off."""
+        """Run the agent during the block, unless the setting `tasks` is false."""
         agent = asyncio.create_task(self._agent.run(), name="agent") if self._takes_tasks else None
         try:
             yield
@@ -80,12 +80,12 @@ class LocalAgent:
             if agent is not None:
                 agent.cancel()
                 await asyncio.wait([agent])
-            await self._machines.close()
+            await self._router.close()
             await self._core.close()
 
 
 def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access: Target) -> Settings:
-    """Raises StartupError where tasks cannot run as they are to."""
+    """Build an agent's settings from the configuration. Raises StartupError if they are unusable."""
     user = user_of(config)
     work = data / "agent" / "work" if user is None else task_directories(config).work
     for name, value in config.task_env.items():
@@ -165,7 +165,7 @@ def _accounts(config: Config | AgentConfig, *, isolated: bool) -> Accounts:
 
 
 def _labels(config: Config | AgentConfig, *, isolated: bool) -> dict[str, str]:
-    """The machine's labels. Whether it is isolated follows from how it runs tasks: nobody can claim it."""
+    """The node's labels. Those for isolation and encryption are detected, and cannot be configured."""
     detected = {ISOLATED, PRIVATE_UIDS, ENCRYPTED}
     labels = {label: value for label, value in config.labels.items() if label not in detected}
     if fscrypt.key_id_of(Path(config.data_dir)):
@@ -178,21 +178,19 @@ def _labels(config: Config | AgentConfig, *, isolated: bool) -> dict[str, str]:
 def user_of(config: Config | AgentConfig) -> str | None:
     """The user that tasks run as; None for the daemon's own. Raises StartupError."""
     own = os.geteuid()
-    wanted = config.task_user or (UNPRIVILEGED if own == 0 else None)
-    if wanted is None:
+    name = config.task_user or (UNPRIVILEGED if own == 0 else None)
+    if name is None:
         return None
     try:
-        found = pwd.getpwnam(wanted).pw_uid
+        uid = pwd.getpwnam(name).pw_uid
     except KeyError:
         raise StartupError(
-            f"there is no user {wanted} on this machine to run tasks as; choose another task_user, or set "
+            f"there is no user {name} on this machine to run tasks as; choose another task_user, or set "
             "tasks to false"
         ) from None
-    if found != own != 0:
-        raise StartupError(
-            f"only root can run tasks as {wanted}; start the daemon as root, or unset task_user"
-        )
-    return None if found == own else wanted
+    if uid != own != 0:
+        raise StartupError(f"only root can run tasks as {name}; start the daemon as root, or unset task_user")
+    return None if uid == own else name
 
 
 def load_of(probe: LoadSampler) -> Load:

@@ -1,6 +1,6 @@
-"""The daemon's log on stderr, our own events and those of libraries alike.
+"""The daemon's log on stderr, including the messages of libraries.
 
-One JSON object a line for programs; for a person at a terminal time, level, event and the rest.
+Each line is a JSON object, or readable text if stderr is a terminal.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def _renderers() -> list[structlog.typing.Processor]:
             structlog.dev.ConsoleRenderer(
                 colors=not os.environ.get("NO_COLOR"),
                 pad_event_to=0,
-                # The usual one shows the variables of each function, tokens and passwords among them.
+                # The default formatter prints local variables, which include tokens and passwords.
                 exception_formatter=structlog.dev.plain_traceback,
             )
         ]
@@ -47,5 +47,5 @@ def configure_logs(level: str, member: str) -> None:
             processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *last],
         )
     )
-    # Libraries are heard from warnings upwards: what they do all day is their own business.
+    # Log only warnings and above from libraries.
     logging.basicConfig(handlers=[handler], level=max(number, logging.WARNING), force=True)

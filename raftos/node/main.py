@@ -2,12 +2,12 @@
 
     python -m raftos --config FILE
 
-(`offline.py` has the commands that work on files instead.)
+`offline.py` has the commands that work on files instead.
 
-Order of a start: data directory (encryption key, lock, identity), API port, state, consensus, API. Everything
-that can refuse early does so before a byte is written, with one sentence on stderr and exit code 1. A stop
-(SIGTERM, SIGINT) begins with the leadership, while everything still runs; then it is the reverse: background
-work, the requests at hand, consensus, state.
+Startup order: data directory (encryption key, lock, identity), API port, state, consensus, API. Checks run as
+early as possible, before anything is written, and fail with a message on stderr and exit code 1. On SIGTERM
+or SIGINT a leader first transfers leadership; then the parts stop in reverse order: background jobs, requests
+in flight, consensus, state.
 """
 
 from __future__ import annotations
@@ -75,18 +75,18 @@ if TYPE_CHECKING:
     from raftos.security.certificates import Certificates
 
 HAND_OVER_S = 0.3
-"""How long a leader that stops tries to hand over; without it the others wait for an election timeout."""
+"""The timeout of the leadership transfer at shutdown, which spares the others an election timeout."""
 SWITCH_INTERVAL_S = 0.0005
-"""The disk thread needs the interpreter after each sync; at 5 ms a busy loop would delay every write."""
+"""The GIL switch interval. The disk thread needs the GIL after each fsync; 5 ms would delay every write."""
 
-BELONGING_S = 0.25
-"""How often a member looks whether its cluster still counts it in."""
+QUORUM_POLL_S = 0.25
+"""How often a starting member checks whether it has reached a quorum of its cluster."""
 
 _log = structlog.get_logger(__name__)
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run one member until it is told to stop, or work on its files. Returns the exit code."""
+    """Run a node until it is stopped, or run an offline command. Returns the exit code."""
     words = sys.argv[1:] if arguments is None else arguments
     if words and words[0] in offline.WORDS:
         return offline.main(words)
@@ -99,15 +99,15 @@ def main(arguments: list[str] | None = None) -> int:
     source.add_argument("--config", type=Path, help="the member's configuration, a JSON file")
     source.add_argument("--start", help="cluster discovery settings as JSON, as passed by `raftos start`")
     try:
-        given = parser.parse_args(words)
-        if given.start is not None:
-            _find_and_serve(msgspec.json.decode(given.start, type=Start))
+        options = parser.parse_args(words)
+        if options.start is not None:
+            _find_and_serve(msgspec.json.decode(options.start, type=Start))
         else:
-            _serve_configured(given.config)
+            _serve_configured(options.config)
     except RaftosError as error:
         sys.stderr.write(f"raftos: {error.message}\n")
         if isinstance(error, Fault):
-            # Not in good order: SQLite would move a log whose sync may have failed into the database.
+            # Skip cleanup: SQLite would checkpoint a write-ahead log whose fsync may have failed.
             sys.stderr.flush()
             os._exit(error.exit_code)
         return error.exit_code
@@ -127,7 +127,7 @@ def _serve_configured(file: Path) -> None:
 
 
 def _find_and_serve(start: Start) -> None:
-    """Run a member once it belongs to a cluster. Raises StartupError."""
+    """Discover or bootstrap the cluster, then run the member. Raises StartupError."""
     folder = Folder(start)
     key = NodeStorage(folder.data, NodeStorage.of(folder.config_file).source).unlock()
     preview = folder.preview()
@@ -148,9 +148,9 @@ def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Fo
 
 
 def _allow_many_connections() -> None:
-    """Every watcher holds a connection open; many systems allow 1 024 files until they are asked."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    """Raise the open-file limit, often 1,024 by default, since every watcher holds a connection."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
 async def run(
@@ -160,23 +160,23 @@ async def run(
     folder: Folder | None = None,
     key: bytes | None = None,
 ) -> None:
-    """Serve until SIGTERM or SIGINT. Raises StartupError, or Fault when this member may not go on.
+    """Serve until SIGTERM or SIGINT. Raises StartupError, or Fault if continuing could lose data.
 
-    `folder` is that of a member with seeds. `key` is the data key of an encrypted node.
+    `folder` is given for a member started with seeds. `key` is the data key of an encrypted node.
     """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     secrets = read_secrets(Path(config.secret_file))
-    user_of(config)  # It may refuse the configuration, and nothing has been written yet.
+    user_of(config)  # Reject an invalid task user before anything is written.
     with DataDirectory(config) as directory, port.take() as listener:
         directory.claim()
         async with running(config, secrets, directory, listener, begun, key, folder) as driver:
-            gc.freeze()  # What the start made stays; the collector need not look at it again.
+            gc.freeze()  # Startup objects are permanent, so exclude them from Python's GC.
             _log.info("serving", api=config.api_address, peers=config.peer_address)
-            belonging = asyncio.create_task(_note_belonging(driver, folder.belongs)) if folder else None
+            belonging = asyncio.create_task(_record_membership(driver, folder.belongs)) if folder else None
             try:
-                await _until(stop, driver.failed)
+                await _wait_for_stop(stop, driver.failed)
             except Expelled as removed:
                 stop_supervisor(directory.path / "agent")  # Service instances would run forever.
                 directory.retire(removed.message)
@@ -188,7 +188,7 @@ async def run(
 
 
 def _open_files(member: Member, folder: Path, access: Target, key: bytes | None) -> Files:
-    """Raises StartupError where the disk is full, or does not work."""
+    """Open the member's file store. Raises StartupError if the disk is full or failing."""
     try:
         return Files(member, folder, access, protect_cold=partial(protect_cold, folder, key))
     except (OSError, sqlite3.Error) as error:
@@ -205,7 +205,7 @@ async def running(
     key: bytes | None = None,
     folder: Folder | None = None,
 ) -> AsyncIterator[Driver]:
-    """All parts of one member, started in order and stopped in reverse."""
+    """Start all parts of a member in order, and stop them in reverse when the block ends."""
     path, (host, port) = directory.path, listener.getsockname()[:2]
     foreign = etcd.listener_of(config)
     certificates, refusals = _certificates(config, secrets), AuthThrottle()
@@ -275,44 +275,46 @@ def _dns(member: Member) -> AbstractAsyncContextManager[None]:
 
 
 async def _announce(config: Config, endpoint: str, pin: str) -> None:
-    """Tell the local network where this member is, until cancelled, if it can be reached from there."""
+    """Announce this member on the local network until cancelled, unless it listens only on loopback."""
     if is_loopback(config.api_address) or not lan.is_installed():
         return
     try:
         async with lan.announced(config.member_id, endpoint, pin):
             await asyncio.Event().wait()
-    except Exception as error:  # noqa: BLE001 - whatever a network has against it, the member serves all the same
+    except Exception as error:  # noqa: BLE001 - the announcement is optional
         _log.info("not announced on the local network", reason=str(error) or type(error).__name__)
 
 
 def _certificates(config: Config, secrets: tuple[bytes, ...]) -> Certificates | None:
-    """The contexts of this member for TLS; None without it."""
+    """This member's certificates and TLS contexts; None if TLS is off."""
     if not config.tls:
         return None
-    from raftos.security.certificates import Certificates  # A cluster without TLS starts sooner without it.
+    from raftos.security.certificates import Certificates  # Slow to import.
 
     return Certificates(secrets, certificate_names(config))
 
 
 def _addresses(machine: Machine) -> dict[str, str]:
-    """Where each member, by id, said last that its peers find it."""
+    """The last registered peer address of each member, by id."""
     with closing(machine.reader()) as reader:
         known: members.Members = reader.query(members.List())
     return {member.id: member.peer_address for member in known.items if member.peer_address}
 
 
-async def _note_belonging(driver: Driver, belongs: Callable[[], None]) -> None:
-    # Nobody leads a member that was removed.
+async def _record_membership(driver: Driver, belongs: Callable[[], None]) -> None:
+    # A removed member has no leader, so a quorum shows that this one still belongs to the cluster.
     while not driver.status().has_quorum:  # noqa: ASYNC110 - there is no event for it
-        await asyncio.sleep(BELONGING_S)
+        await asyncio.sleep(QUORUM_POLL_S)
     try:
         belongs()
     except StartupError as error:
-        _log.warning("once removed, this member would join anew at its next start", reason=error.message)
+        _log.warning(
+            "cannot record the incarnation; if removed, this member would rejoin", reason=error.message
+        )
 
 
-async def _until(stop: asyncio.Event, failed: asyncio.Future[None]) -> None:
-    """Wait for either. Raises Fault when consensus found that going on could lose data."""
+async def _wait_for_stop(stop: asyncio.Event, failed: asyncio.Future[None]) -> None:
+    """Wait for a stop signal or a consensus failure. Raises Expelled, or Fault for any other failure."""
     stopped = asyncio.ensure_future(stop.wait())
     ends: list[asyncio.Future[Any]] = [stopped, failed]
     await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
@@ -324,7 +326,7 @@ async def _until(stop: asyncio.Event, failed: asyncio.Future[None]) -> None:
 
 
 async def _step_down(member: Member) -> None:
-    """Want nothing new from now on, and let another member lead while this one still serves."""
+    """Mark this member as stopping, and transfer leadership while it is still serving."""
     member.is_stopping = True
     if member.consensus.status().role == Role.LEADER:
         try:

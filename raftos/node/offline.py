@@ -1,19 +1,19 @@
-"""What is done to files while no daemon has them open: look at a snapshot, restore one, recover a member.
+"""Offline commands, run while the daemon is stopped: inspect or restore a snapshot, and recover a member.
 
     python -m raftos snapshot inspect FILE
     python -m raftos snapshot restore FILE --config CONFIG
     python -m raftos recover --config CONFIG [--yes CLUSTER]
 
-The command line runs these as processes of their own, because it knows nothing of consensus. What was found
-or done goes to stdout as one JSON object, sentences go to stderr, the exit code is the error's.
-`snapshot inspect` also runs on Windows and macOS, so modules that need Linux are imported on use.
+The CLI runs these as subprocesses, because it does not import consensus. The result goes to stdout as one
+JSON object, and messages to stderr; an error determines the exit code. `snapshot inspect` also runs on
+Windows and macOS, so modules that need Linux are imported on use.
 
-**Restoring** fills the empty data directory of one initial member of a new cluster. The state in the file is
-given to the new cluster, and becomes the newest snapshot of the member, which its daemon starts from:
+**Restoring** fills the empty data directory of an initial member of a new cluster. The state in the file gets
+the new cluster's id, and becomes the snapshot from which the member starts:
 
     identity.json -> restoring/ (the state, then the snapshot made of it) -> snapshots/
 
-Interrupted before the last step, which is one rename, it may be begun again.
+The last step is an atomic rename, so an interrupted restore can be run again.
 
 **Recovering** makes a stopped member the only voter of its cluster (`raftos/consensus/quorum_recovery.py`).
 """
@@ -46,15 +46,15 @@ from raftos.state.adoption import adopt
 from raftos.state.snapshot import copied, refuse_unfit
 
 WORDS = ("snapshot", "recover")
-"""The first word of what belongs here; anything else runs a daemon."""
+"""The offline subcommands of `python -m raftos`; any other arguments run a daemon."""
 RESTORING = "restoring"
 INTERRUPTED = 130
-_BEFORE = {"identity.json", f"identity.json{DRAFT}", RESTORING, "files"}
-"""What a data directory may hold that was never used: what an interrupted restore leaves, and chunks."""
+_ALLOWED_BEFORE_RESTORE = {"identity.json", f"identity.json{DRAFT}", RESTORING, "files"}
+"""The entries allowed in a directory to restore into: chunks, and leftovers of an interrupted restore."""
 
 
 class Inspected(msgspec.Struct, frozen=True, kw_only=True):
-    """A snapshot file: what its header says, and whether the rest of it is as it was written."""
+    """A snapshot file's header fields, and whether its contents passed verification."""
 
     file: str
     size_bytes: int
@@ -74,7 +74,7 @@ class Inspected(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Restored(msgspec.Struct, frozen=True):
-    """A member whose data directory holds the state of a snapshot now."""
+    """The result of restoring a snapshot into a member's data directory."""
 
     member: str
     data_dir: str
@@ -83,7 +83,7 @@ class Restored(msgspec.Struct, frozen=True):
 
 
 class RecoveredMember(msgspec.Struct, frozen=True):
-    """A member that is the only voter of its cluster now, and the ids it goes on without."""
+    """The result of a recovery: the sole remaining voter, and the ids of the dropped members."""
 
     member: str
     cluster: str
@@ -93,10 +93,10 @@ class RecoveredMember(msgspec.Struct, frozen=True):
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run one of the commands above. Returns the exit code."""
-    chosen = _parser().parse_args(arguments)
+    """Run an offline command. Returns the exit code."""
+    options = _parser().parse_args(arguments)
     try:
-        value = chosen.run(chosen)
+        value = options.run(options)
     except RaftosError as error:
         sys.stderr.write(f"raftos: {error.message}\n")
         return error.exit_code
@@ -115,7 +115,7 @@ def _parser() -> argparse.ArgumentParser:
     snapshot = words.add_parser("snapshot", help="snapshot files").add_subparsers(required=True)
     inspect_ = snapshot.add_parser("inspect", help="verify a snapshot file and print a summary")
     inspect_.add_argument("file", type=Path)
-    inspect_.set_defaults(run=lambda chosen: inspect(chosen.file))
+    inspect_.set_defaults(run=lambda options: inspect(options.file))
     restore_ = snapshot.add_parser(
         "restore", help="restore a snapshot into the empty data directory of an initial member"
     )
@@ -123,19 +123,19 @@ def _parser() -> argparse.ArgumentParser:
     restore_.add_argument("--config", required=True, type=Path)
     restore_.add_argument("--paused", action="store_true", help="start no task, trigger or service")
     restore_.set_defaults(
-        run=lambda chosen: restore(chosen.file, _config(chosen.config), paused=chosen.paused)
+        run=lambda options: restore(options.file, _config(options.config), paused=options.paused)
     )
     recover_ = words.add_parser("recover", help="make a stopped member the only voter of its cluster")
     recover_.add_argument("--config", required=True, type=Path)
     recover_.add_argument(
         "--yes", metavar="CLUSTER", help="the cluster's name, to skip the confirmation prompt"
     )
-    recover_.set_defaults(run=lambda chosen: recover(_config(chosen.config), chosen.yes))
+    recover_.set_defaults(run=lambda options: recover(_config(options.config), options.yes))
     return parser
 
 
 def _config(file: Path) -> Config:
-    """The configuration in a file, with its data unlocked. Raises InvalidInput, StartupError."""
+    """Load a configuration file, and unlock its encrypted data. Raises InvalidInput, StartupError."""
     from raftos.encryption.storage import unlock_node
 
     try:
@@ -150,9 +150,9 @@ def _config(file: Path) -> Config:
 
 
 def inspect(file: Path) -> Inspected:
-    """Read a whole snapshot. Raises RaftosError where not even its header can be read."""
+    """Verify a whole snapshot file. Raises RaftosError only if its header is unreadable."""
     summary, trouble = None, None
-    with _opened(file) as source:
+    with _open(file) as source:
         header = snapshots.read_header(source)
         source.seek(0)
         try:
@@ -189,7 +189,7 @@ def _members_in(configuration: bytes) -> list[dict[str, str]]:
 
 
 def restore(file: Path, config: Config, *, paused: bool = False) -> Restored:
-    """Let a member of a new cluster begin with the state in a snapshot. Raises RaftosError."""
+    """Restore a snapshot as the initial state of a member of a new cluster. Raises RaftosError."""
     from raftos.node.directory import DataDirectory
 
     if config.joined:
@@ -197,14 +197,14 @@ def restore(file: Path, config: Config, *, paused: bool = False) -> Restored:
             "a snapshot is restored on the initial members of a new cluster; this one joined later"
         )
     folder = Path(config.data_dir)
-    _refuse_used(folder)
+    _require_unused(folder)
     with DataDirectory(config) as directory:
         directory.claim()
         work = folder / RESTORING
         try:
             shutil.rmtree(work, ignore_errors=True)
             work.mkdir(mode=0o700)
-            header = _put_together(file, config, work, paused=paused)
+            header = _convert_snapshot(file, config, work, paused=paused)
             work.rename(folder / "snapshots")
             sync_folder(folder)
         except (OSError, sqlite3.Error) as error:
@@ -212,18 +212,18 @@ def restore(file: Path, config: Config, *, paused: bool = False) -> Restored:
     return Restored(config.name, config.data_dir, header.index, header.revision)
 
 
-def _refuse_used(folder: Path) -> None:
-    if folder.is_dir() and (found := {each.name for each in folder.iterdir()} - _BEFORE):
+def _require_unused(folder: Path) -> None:
+    if folder.is_dir() and (found := {each.name for each in folder.iterdir()} - _ALLOWED_BEFORE_RESTORE):
         raise InvalidInput(
             f"{folder} is not empty (it holds {', '.join(sorted(found))}); a snapshot is restored into an "
             "empty data directory only, nothing was changed"
         )
 
 
-def _put_together(file: Path, config: Config, work: Path, *, paused: bool) -> snapshots.Header:
-    """Make the snapshot of the new cluster out of the old one's; returns its header."""
+def _convert_snapshot(file: Path, config: Config, work: Path, *, paused: bool) -> snapshots.Header:
+    """Convert the old cluster's snapshot to one of the new cluster, and return its header."""
     state = work / "state.db"
-    with _opened(file) as source, state.open("wb") as target:
+    with _open(file) as source, state.open("wb") as target:
         decoder = snapshots.Decoder(source)
         if why := unreadable(decoder.header.state_format):
             raise InvalidInput(f"{file} {why}")
@@ -250,7 +250,7 @@ def _put_together(file: Path, config: Config, work: Path, *, paused: bool) -> sn
     return header
 
 
-def _opened(file: Path) -> BinaryIO:
+def _open(file: Path) -> BinaryIO:
     try:
         return file.open("rb")
     except OSError as error:
@@ -263,7 +263,7 @@ def _opened(file: Path) -> BinaryIO:
 def recover(
     config: Config, answer: str | None, ask: Callable[[], str] = sys.stdin.readline
 ) -> RecoveredMember:
-    """Make a stopped member the only voter, once its cluster's name was given. Raises RaftosError."""
+    """Make a stopped member the only voter, after confirmation by cluster name. Raises RaftosError."""
     from raftos.node.directory import DataDirectory
 
     if not (Path(config.data_dir) / "identity.json").exists():
@@ -277,7 +277,7 @@ def recover(
             raise InvalidInput(
                 f"{answer!r} is not the name of this cluster, {config.cluster!r}; nothing was changed"
             )
-        # Its state may be older than its files: it deletes none for a while, as if they were another's.
+        # The state may be older than the chunks, so trigger garbage collection's grace period.
         (directory.path / "files" / "owner.json").unlink(missing_ok=True)
         done = make_sole_voter(directory.path, config)
     return RecoveredMember(config.name, config.cluster, done.index, done.term, list(done.dropped))

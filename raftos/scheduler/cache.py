@@ -1,12 +1,11 @@
 """The leader's in-memory view of nodes and unfinished tasks.
 
-It is built once from the tables, when a member begins to lead, and from then on events move it; nothing else
-does. So a plan that was refused, or lost with its answer, leaves no trace here, and the next round plans
-anew.
+The cache is loaded from the tables when a member becomes leader, and then follows committed events. Planning
+does not modify it, so a plan that is rejected or lost leaves no trace, and the next round plans from scratch.
 
-Tasks of one submission are interchangeable, and so are submissions that want the same: they stand in one
-**line**, the oldest first. However many wait, a round looks at the heads of a few lines. Nodes stand in a
-**ranking**, the emptiest first: a heap in which an outdated entry is skipped by its number.
+The tasks of a submission are interchangeable, and so are submissions with the same demand. These share a
+`DemandQueue`, oldest first, so a round examines only the heads of a few queues however many tasks wait. Nodes
+are in `ranking`, a heap with the least used first, whose outdated entries are skipped.
 """
 
 from __future__ import annotations
@@ -39,9 +38,9 @@ from raftos.state.events import EventBatch
 WAIT_BUCKETS_S = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 21600.0)
 FAILED_STARTS = 3
 REST_MS = 60_000
-"""A node on which so many starts in a row failed is given nothing for so long."""
+"""How long a node gets no tasks after `FAILED_STARTS` consecutive failed starts."""
 LOAD_STEPS = 10
-"""Live load counts in tenths, so that a node does not change its rank with every report."""
+"""Load is rounded down to tenths, so that a node's rank does not change with every heartbeat."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
@@ -56,21 +55,21 @@ class Ranked(NamedTuple):
 
 
 class TaskLocation(msgspec.Struct, gc=False):
-    """Where an open task is: its node, its attempt, and whether it may run."""
+    """The node, attempt number and state of an assigned task."""
 
     node: str
     attempt: int
     state: int
     node_fault: bool = False
-    """Its node reported that it cannot start tasks."""
+    """Whether the node reported that it cannot start tasks."""
 
 
 class Node(msgspec.Struct):
-    """A machine: what it has, what of it is free, and what it holds."""
+    """A node as the scheduler sees it: its capacity, free resources and assigned tasks."""
 
     name: str
     agent: Agent | None = None
-    """The record of whoever has, or had, this name."""
+    """The record of the agent that has, or last had, this name."""
     is_known: bool = False
     alive: bool = False
     draining: bool = False
@@ -80,19 +79,19 @@ class Node(msgspec.Struct):
     level: int = TASKS_SINCE
     tasks: set[int] = set()
     too_large: set[int] = set()
-    """Those of them that it could not start any more: it has less than it had."""
+    """Assigned tasks that no longer fit because the node's capacity has shrunk."""
     load: int = 0
     forecaster: Forecaster = msgspec.field(default_factory=Forecaster)
     failed_starts: int = 0
     rests_until_ms: int = 0
     obstacle: str = ""
-    """Why the last one did not start, as its agent says it."""
+    """The agent's reason for the last failed start."""
     rank: int = 0
-    """The number of its present entry in the ranking."""
+    """The version of the node's current entry in the ranking."""
 
     def used(self, free: dict[str, int]) -> float:
-        """The share in use of what is scarcest here, if so much is free."""
-        shares = [1 - free[name] / most for name, most in self.capacity.items() if most]
+        """The fraction in use of the node's scarcest resource, given these free amounts."""
+        shares = [1 - free[name] / total for name, total in self.capacity.items() if total]
         return max(shares, default=0.0)
 
 
@@ -100,24 +99,24 @@ LineKey = tuple[int, frozenset[tuple[str, int]], frozenset[tuple[str, str]], int
 
 
 class Queue(msgspec.Struct):
-    """The tasks of one submission that wait, and how many are under way."""
+    """The pending tasks of one submission, and the number of its assigned tasks."""
 
     number: int
     demand: Demand
     line: LineKey
     since_ms: int
     waits: bool
-    """For other submissions, or for its end."""
+    """Whether the submission is held, because it waits for other submissions or is being cancelled."""
     waiting: dict[int, None] = {}
     under_way: int = 0
     explained: str = ""
     usual_ms: float | None = None
-    """How long its tasks take, rather more than less; None until one has ended."""
+    """The estimated task duration, biased upwards; None until a task has ended."""
     blocked: str = ""
-    """Why its secrets cannot be delivered now."""
+    """Why the submission's secrets cannot be delivered now; empty if they can."""
 
     def most(self) -> int:
-        """How many of it may be placed now."""
+        """How many of the submission's tasks may be placed now."""
         if self.waits or self.blocked:
             return 0
         parallel = self.demand.parallel
@@ -125,13 +124,13 @@ class Queue(msgspec.Struct):
 
 
 class DemandQueue(msgspec.Struct):
-    """Submissions that want the same. `order` is a heap of their numbers, some of which left again."""
+    """Submissions with the same demand. `order` is a heap of their ids, from which removal is lazy."""
 
     key: LineKey
     members: set[int] = set()
     order: list[int] = []
     known: set[int] = set()
-    """What is in `order`."""
+    """The ids in `order`, as a set."""
 
     def add(self, number: int) -> None:
         self.members.add(number)
@@ -160,7 +159,7 @@ class DemandQueue(msgspec.Struct):
 
 
 class SchedulerCache:
-    """Built for one leader. Times are milliseconds of cluster time."""
+    """The scheduler's state during one leader's term. Times are milliseconds of cluster time."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {}
@@ -170,21 +169,21 @@ class SchedulerCache:
         self.lines: dict[LineKey, DemandQueue] = {}
         self.places: dict[int, TaskLocation] = {}
         self.ahead: set[int] = set()
-        """Those of them that may not run yet."""
+        """Tasks that are assigned to a node but not yet allowed to start."""
         self.avoid: dict[int, str] = {}
-        """Where a task that waits was last, and did not get on."""
+        """For each requeued task, the node on which its last attempt failed or was lost."""
         self.resting: list[tuple[int, int]] = []
-        """A heap of times and tasks that are not placed before; some have moved on since."""
+        """A heap of (not-before time, task) for delayed tasks. Entries not in `asleep` are stale."""
         self.asleep: set[int] = set()
-        """The tasks that still rest."""
+        """Pending tasks that may not be placed yet."""
         self.ranking: list[Ranked] = []
         self._used: dict[str, None] = {}
         self.changes = 0
-        """Grows with whatever may give a planner something to do."""
-        self._news: dict[str, list[tuple[int, int]]] = {}
-        """Nodes for which there is something new, each with the attempts that may start."""
+        """Incremented by each entry with task or agent events, which may give a planner work."""
+        self._updates: dict[str, list[tuple[int, int]]] = {}
+        """The nodes that have updates, each with the attempts newly allowed to start."""
         self._ended_now: set[int] = set()
-        """Tasks that ended with this entry, and did not succeed."""
+        """Tasks that failed or were cancelled in the current log entry."""
         self.ended: Counter[str] = Counter()
         """Tasks that ended under this leader, by state."""
         self.waits = Histogram(WAIT_BUCKETS_S)
@@ -195,11 +194,11 @@ class SchedulerCache:
         self.has_blocked = False
         """Whether any submission was blocked under this leader."""
         self.has_ended = False
-        """Whether a submission ended, or began to, since somebody looked."""
+        """Whether a submission has ended or begun to be cancelled since the scheduler last reset this."""
         self.cancelled: set[int] = set()
-        """Submissions of which something was cancelled. Whether it is all of it, the tables say (`hold`)."""
+        """Submissions with cancelled tasks. The caller checks the tables for which of them to `hold`."""
 
-    # From the tables
+    # Loading from the tables
 
     def load(
         self,
@@ -208,7 +207,7 @@ class SchedulerCache:
         agents: Iterable[Agent],
         now_ms: int,
     ) -> None:
-        """Fill an empty board."""
+        """Fill an empty cache."""
         for each in submissions:
             self._queue(each.id, each.demand, each.created_ms, waits=each.waits).explained = each.explained
         for task in tasks:
@@ -221,7 +220,7 @@ class SchedulerCache:
         self._rank_used()
 
     def know(self, agent: Agent) -> None:
-        """Take in how a machine is recorded now."""
+        """Add or update a node from its agent's record."""
         node = self._node(agent.name)
         if node.agent is not None:
             self.names.pop(node.agent.id, None)
@@ -231,7 +230,7 @@ class SchedulerCache:
         node.capacity, node.free = agent.capacity, agent.capacity.copy()
         node.level = agent.supported_level
         node.too_large.clear()
-        for task in node.tasks:  # It may have some of what it did not have a moment ago.
+        for task in node.tasks:  # Recompute usage, as the node's resources may have changed.
             demand = self.queues[task >> NUMBER_BITS].demand
             self._use(node, demand, 1)
             if any(agent.capacity.get(name, 0) < amount for name, amount in demand.needs.items()):
@@ -240,15 +239,15 @@ class SchedulerCache:
         self.rank(node)
 
     def note_explained(self, explained: Iterable[tuple[int, str]]) -> None:
-        """Why these submissions wait is on record now."""
-        for number, sentence in explained:
+        """Record that these pending reasons have been committed."""
+        for number, reason in explained:
             if number in self.queues:
-                self.queues[number].explained = sentence
-                if sentence == self.queues[number].blocked:
+                self.queues[number].explained = reason
+                if reason == self.queues[number].blocked:
                     self.unexplained.discard(number)
 
     def forget(self, name: str) -> None:
-        """A machine that is known no more; what it held is still there until it is lost."""
+        """Mark a node as removed. Its tasks stay assigned to it until they are declared lost."""
         node = self.nodes.get(name)
         if node is not None:
             if node.agent is not None:
@@ -256,20 +255,20 @@ class SchedulerCache:
             node.is_known = node.alive = False
             self.rank(node)
 
-    # From the events
+    # Following events
 
-    def follow(self, told: EventBatch) -> list[str]:
-        """Move the board on by the events of one entry; the names of agents to look up anew."""
-        if b"tasks." not in told.body and b"agents." not in told.body:
+    def follow(self, batch: EventBatch) -> list[str]:
+        """Apply the events of one log entry; return the names of the agents whose records changed."""
+        if b"tasks." not in batch.body and b"agents." not in batch.body:
             return []
         agents = []
         self._ended_now.clear()
-        for _, event in _decode(told.body):
+        for _, event in _decode(batch.body):
             kind = event["type"]
             if kind.startswith("agents."):
                 agents.append(event["name"])
             elif kind.startswith("tasks."):
-                getattr(self, "_" + kind.removeprefix("tasks."))(event, told.time_ms)
+                getattr(self, "_" + kind.removeprefix("tasks."))(event, batch.time_ms)
         self._rank_used()
         self.changes += 1
         return agents
@@ -279,13 +278,13 @@ class SchedulerCache:
         queue = self._queue(number, _demand(event["demand"]), now_ms, waits=event["waits"])
         at = number << NUMBER_BITS | first
         queue.waiting.update(dict.fromkeys(range(at, at + event["count"])))
-        self._line_up(queue)
+        self._sync_demand_queue(queue)
 
     def _released(self, event: dict[str, Any], _now_ms: int) -> None:
         queue = self.queues.get(int(event["id"]))
         if queue is not None:
             queue.waits = False
-            self._line_up(queue)
+            self._sync_demand_queue(queue)
 
     def _assigned(self, event: dict[str, Any], now_ms: int) -> None:
         state = RUNNING if event["started"] else ASSIGNED
@@ -295,10 +294,10 @@ class SchedulerCache:
             self._place(task, TaskLocation(event["node"], attempt, state))
             if state == RUNNING:
                 self._observe_wait(task, now_ms)
-        self._news.setdefault(event["node"], [])
+        self._updates.setdefault(event["node"], [])
 
     def _started(self, event: dict[str, Any], now_ms: int) -> None:
-        started = self._news.setdefault(event["node"], [])
+        started = self._updates.setdefault(event["node"], [])
         for task in map(task_of, event["tasks"]):
             self.places[task].state = RUNNING
             self.ahead.discard(task)
@@ -307,7 +306,7 @@ class SchedulerCache:
             together = self.queues[task >> NUMBER_BITS].demand.together or 1
             if rank_of(task, together) == 0:  # The other ranks wait for the head's ports.
                 for place in filter(None, map(self.places.get, range(task + 1, task + together))):
-                    self._news.setdefault(place.node, [])
+                    self._updates.setdefault(place.node, [])
 
     def _observe_wait(self, task: int, now_ms: int) -> None:
         self.waits.observe((now_ms - self.queues[task >> NUMBER_BITS].since_ms) / 1000)
@@ -317,7 +316,7 @@ class SchedulerCache:
             self.places[task].state = STOPPING
             self.ahead.discard(task)
             self.cancelled.add(task >> NUMBER_BITS)
-        self._news.setdefault(event["node"], [])
+        self._updates.setdefault(event["node"], [])
 
     def _returned(self, event: dict[str, Any], now_ms: int) -> None:
         number, why = int(event["id"]), event["why"]
@@ -326,22 +325,22 @@ class SchedulerCache:
             self._released(event, now_ms)
             self._ended_now.clear()
         for task in map(task_of, event["tasks"]):
-            place = self._lift(task)
+            place = self._unplace(task)
             if place is not None:
                 if why != "recalled" or place.node_fault:
                     self.avoid[task] = place.node
                 self._note_start(place.node, now_ms, failed=why == "not_started" or place.node_fault)
-            # Given back, and ended with another one of its group a moment later: that is told first.
+            # A task can be requeued and then end with its group in one entry; the end event comes first.
             if task not in self._ended_now:
                 self._wait(task, event["not_before_ms"], now_ms)
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
         self.ended[event["state"]] += len(event["tasks"])
         for task in map(task_of, event["tasks"]):
-            place = self._lift(task)
+            place = self._unplace(task)
             if place is None:
                 self._leave_queue(task)
-                self._line_up(self.queues[task >> NUMBER_BITS])
+                self._sync_demand_queue(self.queues[task >> NUMBER_BITS])
             elif event["state"] == "succeeded":
                 self._note_start(place.node, now_ms, failed=False)
         if event["state"] != "succeeded":
@@ -353,19 +352,19 @@ class SchedulerCache:
             self._drop(int(event["id"]))
 
     def hold(self, number: int) -> None:
-        """Place no more of a submission: it is being cancelled, a thousand tasks at a time."""
+        """Stop placing a submission that is being cancelled, which takes one command per 1,000 tasks."""
         self.has_ended = True
         if (queue := self.queues.get(number)) is not None:
             queue.waits = True
-            self._line_up(queue)
+            self._sync_demand_queue(queue)
 
     def block(self, number: int, reason: str) -> None:
-        """Place no tasks of a submission; an empty reason ends that."""
+        """Block the placement of a submission's tasks; an empty reason unblocks it."""
         queue = self.queues[number]
         if queue.blocked != reason:
             queue.blocked, self.has_blocked = reason, True
             self.unexplained.add(number)
-            self._line_up(queue)
+            self._sync_demand_queue(queue)
 
     # Tasks
 
@@ -384,20 +383,20 @@ class SchedulerCache:
                 self.unchecked.add(number)
         return queue
 
-    def _line_up(self, queue: Queue) -> None:
-        """Have the submission stand in its line if any of its tasks may be placed, and only then."""
-        line = self.lines.get(queue.line)
+    def _sync_demand_queue(self, queue: Queue) -> None:
+        """Keep the submission in its demand queue exactly while it has tasks that may be placed."""
+        demand_queue = self.lines.get(queue.line)
         if queue.most() > 0:
-            if line is None:
-                line = self.lines[queue.line] = DemandQueue(queue.line)
-            line.add(queue.number)
-        elif line is not None:
-            self._leave_line(line, queue.number)
+            if demand_queue is None:
+                demand_queue = self.lines[queue.line] = DemandQueue(queue.line)
+            demand_queue.add(queue.number)
+        elif demand_queue is not None:
+            self._leave_demand_queue(demand_queue, queue.number)
 
-    def _leave_line(self, line: DemandQueue, number: int) -> None:
-        line.discard(number)
-        if not line.members:
-            del self.lines[line.key]
+    def _leave_demand_queue(self, demand_queue: DemandQueue, number: int) -> None:
+        demand_queue.discard(number)
+        if not demand_queue.members:
+            del self.lines[demand_queue.key]
 
     def _wait(self, task: int, not_before_ms: int, now_ms: int) -> None:
         queue = self.queues[task >> NUMBER_BITS]
@@ -409,10 +408,10 @@ class SchedulerCache:
         else:
             self.asleep.discard(task)
             queue.waiting[task] = None
-        self._line_up(queue)
+        self._sync_demand_queue(queue)
 
     def release_due(self, now_ms: int) -> None:
-        """Let tasks and nodes whose rest is over take part again."""
+        """Requeue the delayed tasks whose not-before time has passed."""
         while self.resting and self.resting[0][0] <= now_ms:
             _, task = heapq.heappop(self.resting)
             if task in self.asleep:
@@ -428,7 +427,7 @@ class SchedulerCache:
     def _place(self, task: int, place: TaskLocation) -> None:
         queue = self.queues[task >> NUMBER_BITS]
         queue.under_way += 1
-        self._line_up(queue)
+        self._sync_demand_queue(queue)
         self.places[task] = place
         if place.state == ASSIGNED:
             self.ahead.add(task)
@@ -436,8 +435,8 @@ class SchedulerCache:
         node.tasks.add(task)
         self._use(node, queue.demand, 1)
 
-    def _lift(self, task: int) -> TaskLocation | None:
-        """Take a task from its node."""
+    def _unplace(self, task: int) -> TaskLocation | None:
+        """Remove a task from its node, and return its former location, if any."""
         place = self.places.pop(task, None)
         if place is not None:
             self.ahead.discard(task)
@@ -445,16 +444,16 @@ class SchedulerCache:
             queue.under_way -= 1
             node.tasks.discard(task)
             self._use(node, queue.demand, -1)
-            self._line_up(queue)
-            self._news.setdefault(place.node, [])
+            self._sync_demand_queue(queue)
+            self._updates.setdefault(place.node, [])
         return place
 
     def _drop(self, number: int) -> None:
         self.unchecked.discard(number)
         self.unexplained.discard(number)
         queue = self.queues.pop(number, None)
-        if queue is not None and (line := self.lines.get(queue.line)) is not None:
-            self._leave_line(line, number)
+        if queue is not None and (demand_queue := self.lines.get(queue.line)) is not None:
+            self._leave_demand_queue(demand_queue, number)
 
     # Nodes
 
@@ -472,7 +471,7 @@ class SchedulerCache:
         self._used[node.name] = None
 
     def _rank_used(self) -> None:
-        """Rank those anew whose room has changed, each once for all tasks of an entry."""
+        """Re-rank the nodes whose free resources changed, once per log entry instead of once per task."""
         for name in self._used:
             self.rank(self.nodes[name])
         self._used.clear()
@@ -484,21 +483,21 @@ class SchedulerCache:
             node.rests_until_ms = now_ms + REST_MS
 
     def failing(self, now_ms: int) -> dict[str, str]:
-        """The nodes that rest because nothing starts there, by name, each with the reason."""
+        """The nodes in backoff after failed starts, by name, each with the reason."""
         return {node.name: node.obstacle for node in self.nodes.values() if node.rests_until_ms > now_ms}
 
     @property
     def has_news(self) -> bool:
-        """Whether there is something new for any node."""
-        return bool(self._news)
+        """Whether any node has updates to be sent."""
+        return bool(self._updates)
 
     def take_news(self) -> list[tuple[str, list[tuple[int, int]]]]:
-        """The nodes for which there is something new, with the attempts that may start; each once."""
-        news, self._news = self._news, {}
-        return list(news.items())
+        """Return and clear the nodes that have updates, each with the attempts newly allowed to start."""
+        updates, self._updates = self._updates, {}
+        return list(updates.items())
 
     def report(self, name: str, load: float) -> None:
-        """How busy a machine says it is."""
+        """Record the load that a node reported, from 0 to 1."""
         node = self._node(name)
         step = int(load * LOAD_STEPS)
         if node.load != step:
@@ -506,14 +505,14 @@ class SchedulerCache:
             self.rank(node)
 
     def took(self, task: int, wall_ms: float) -> None:
-        """How long a task ran. One that took long counts at once, short ones little by little."""
+        """Update a submission's duration estimate. It rises immediately and falls gradually."""
         queue = self.queues.get(task >> NUMBER_BITS)
         if queue is not None:
             before = wall_ms if queue.usual_ms is None else queue.usual_ms
             queue.usual_ms = max(wall_ms, before + (wall_ms - before) / 8)
 
     def rank(self, node: Node) -> None:
-        """Give a node its place in the ranking, after it changed."""
+        """Update a node's position in the ranking after a change."""
         node.rank += 1
         if node.alive and not node.draining:
             heapq.heappush(self.ranking, Ranked(node.used(node.free), node.load, node.name, node.rank))

@@ -1,19 +1,21 @@
 """Processes agent heartbeats: liveness, leases and lost attempts.
 
-**Nothing runs twice.** An agent runs an attempt only while that is covered by a lease, which an answer gives
-from the moment the agent *sent* its sync. Here is the other side of it (docs/decisions/tasks.md has the whole
-argument):
+**Two attempts of a task never run concurrently.** An agent runs an attempt only under a lease. A heartbeat
+response grants the lease, counted from when the agent *sent* the heartbeat, and the node's supervisor kills
+the command when it expires. The leader's side is as follows (docs/decisions/tasks.md has the full argument):
 
-1. This leader has claimed its term (`agents.lead`) before it hears anybody. What earlier leaders planned is
-   refused.
-2. A sync is noted first (`hear`); then a read barrier confirms that this member still leads; only then it is
-   answered (`answer`). So the next leader begins later than any agent sent a sync that this one answered.
-3. An attempt is given up only when its agent was silent for the whole of `down_after_ms` (or the task's own
-   `lost_after_ms`), and this leader has led for as long. The lease is a fifth shorter.
-4. What is given up stays so: whatever the agent says of it until that is agreed, it is told to stop.
+1. The leader commits `agents.lead` for its term before it accepts heartbeats. Commands planned by earlier
+   leaders are then rejected.
+2. It records a heartbeat (`receive`), confirms its leadership with a read barrier, and only then responds
+   (`answer`). So every heartbeat that earned a lease was sent before the next leader was elected.
+3. It declares an attempt lost only once the agent has been silent for `down_after_ms` (or the task's own
+   `lost_after_ms`) within this term. The lease is a fifth shorter, so it has expired by then.
+4. That decision is final: until `tasks.lose` commits, an agent that reports the attempt is told to stop it.
 
-This file does no I/O and reads no clock: `now_s` is any clock that only goes forward, and the same in all
-calls.
+For example, with `down_after_ms` = 5,000, a heartbeat sent at 0 s extends the lease to 4 s. Without another,
+the command is killed by 4 s, and the task is requeued no earlier than 5 s.
+
+This module does no I/O and reads no clock: `now_s` must come from the same monotonic clock in all calls.
 """
 
 from __future__ import annotations
@@ -46,15 +48,16 @@ from raftos.state.domains.tasks import (
 from raftos.state.domains.tasks.queries import Work
 
 LEASE_SHARE = 0.8
-"""Of the silence after which an attempt is given up: clocks may differ by as much as the rest."""
-DEAF_S = 0.5
-"""A leader looks ten times a second. If it was away for longer than this, the rest does not count."""
+"""The lease as a fraction of the timeout after which an attempt is lost. The rest allows for clock drift."""
+MAX_TICK_GAP_S = 0.5
+"""The most that one gap between ticks counts as agent silence; a longer gap means that the leader stalled."""
 LONG_MS = 10_000
-"""Tasks that a machine gave back stand behind one that takes long: nobody is given more of them ahead."""
+"""The duration recorded for a task that a node returned unstarted, so that fewer are queued in advance."""
 MAX_RESULT_BYTES = 64 * 1024
 MAX_PART_BYTES = 1024 * 1024
-"""Results in one command: an entry of the log takes twice that. And the work in one answer to an agent, which
-may travel between members with many others."""
+"""Limits the results in one command, at half the size of a log entry. Also limits the assignments in one
+response, which may be batched with many others between members.
+"""
 MAX_DEPTH = 100
 MAX_REASON_CHARACTERS = 1_000
 
@@ -68,24 +71,21 @@ class Key(NamedTuple):
     attempt: int
 
 
-"""A task and its attempt."""
-
-
 class LastHeartbeat(msgspec.Struct):
-    """An agent as it spoke last."""
+    """The latest heartbeat from an agent."""
 
     at_s: float
-    """By the clock of `HeartbeatTracker._listen`."""
+    """The arrival time, on the clock of `HeartbeatTracker._advance_clock`."""
     via: str
-    """The member it came by."""
+    """The id of the member that relayed the heartbeat."""
     held: set[Key]
     sync: Sync
     waits: bool = False
-    """For news. One that does not will speak in a moment, and is told then."""
+    """Whether the agent is long-polling. If not, it gets its updates with its next heartbeat."""
 
 
 class HeartbeatTracker:
-    """One leader's view of the agents; it has led since `leading_s`. `work_of` reads what tasks are about."""
+    """Tracks agents during one term, which began at `leading_s`. `work_of` loads task definitions."""
 
     def __init__(
         self,
@@ -99,35 +99,35 @@ class HeartbeatTracker:
         self.cache = cache
         self._term = term
         self._last_s = leading_s
-        self._listened_s = 0.0
-        """How long this leader has led, without the time in which it stood still itself."""
+        self._clock_s = 0.0
+        """Seconds since this member became leader, excluding its own stalls."""
         self._down_after_ms = down_after_ms
         self._work_of = work_of
-        self._heard: dict[str, LastHeartbeat] = {}
+        self._last_heartbeats: dict[str, LastHeartbeat] = {}
         self.on_health_change: Callable[[], None] = lambda: None
         self._given_up: set[Key] = set()
         self._withheld: dict[Key, float] = {}
         """Since when each attempt has had no lease because its agent's level is too low to receive it."""
         self._refused: dict[str, str] = {}
-        """Why agents may not take part, by id, until they are answered."""
+        """Why each agent's registration was rejected, by id, until the response is sent."""
 
-    # What they say
+    # Receiving heartbeats
 
-    def receive(self, syncs: Sequence[Sync], via: str, now_s: float) -> list[Command]:
-        """Note what agents say, and what has to be agreed on before they are answered."""
+    def receive(self, heartbeats: Sequence[Sync], via: str, now_s: float) -> list[Command]:
+        """Record heartbeats, and return the commands that must commit before the responses are sent."""
         commands: list[Command] = []
         endings: list[Ending] = []
         starts: list[Starting] = []
         listened_s = self._listen(now_s)
-        for sync in syncs:
+        for sync in heartbeats:
             if sync.about is not None:
                 commands += self._register(sync.agent, sync.about)
-            # By its id: whoever had its name before is somebody else.
+            # Track agents by id, because a different agent may have had the same name.
             held = {Key(task_of(each.task), each.attempt) for each in sync.held}
-            last = self._heard.get(sync.agent)
+            last = self._last_heartbeats.get(sync.agent)
             if last is not None and _health(sync) != _health(last.sync):
                 self.on_health_change()
-            self._heard[sync.agent] = LastHeartbeat(listened_s, via, held, sync)
+            self._last_heartbeats[sync.agent] = LastHeartbeat(listened_s, via, held, sync)
             for key in self._withheld.keys() & held:
                 del self._withheld[key]
             name = self.cache.names.get(sync.agent)
@@ -145,9 +145,9 @@ class HeartbeatTracker:
                 for wanted in sync.starts
                 if (task_of(wanted.task), wanted.attempt) not in self._given_up
             ]
-        for part in _parts(endings, lambda item: len(item.result)):
+        for part in _batches(endings, lambda item: len(item.result)):
             commands.append(tasks.Finish(tuple(part), groups=any(map(self._is_unstarted_of_group, part))))
-        commands += [tasks.Start(self._term, tuple(part)) for part in _parts(starts)]
+        commands += [tasks.Start(self._term, tuple(part)) for part in _batches(starts)]
         return commands
 
     def _excuse_node_fault(self, item: Ending) -> Ending:
@@ -173,10 +173,10 @@ class HeartbeatTracker:
             known.address,
         ):  # fmt: skip
             return []
-        wanted = self.cache.nodes.get(about.name)
-        is_same = wanted is not None and wanted.agent is not None and wanted.agent.id == agent_id
-        if wanted is not None and wanted.tasks and not is_same:
-            # Whoever had the name may still run them; the newcomer would be told to do the same once more.
+        namesake = self.cache.nodes.get(about.name)
+        is_same = namesake is not None and namesake.agent is not None and namesake.agent.id == agent_id
+        if namesake is not None and namesake.tasks and not is_same:
+            # The name's previous agent may still run its tasks, and the new one would run them too.
             self._refused[agent_id] = (
                 f"the previous node named {about.name!r} may still be running its tasks; this node is "
                 "admitted once they are marked lost"
@@ -186,50 +186,50 @@ class HeartbeatTracker:
         return [agents.Register(term=self._term, id=agent_id, **fields)]
 
     def refuse(self, agent_id: str, reason: str) -> None:
-        """An agent could not be registered."""
+        """Record why an agent's registration was rejected, for its next response."""
         self._refused[agent_id] = reason
 
-    # What they are told, once that was agreed on and a barrier has confirmed that this member leads
+    # Responding, after the commands have committed and a read barrier has confirmed leadership
 
     def via(self, agent_id: str) -> str | None:
-        """The member that an agent spoke to last."""
-        heard = self._heard.get(agent_id)
-        return heard.via if heard else None
+        """The id of the member that relayed the agent's last heartbeat, if any."""
+        last = self._last_heartbeats.get(agent_id)
+        return last.via if last else None
 
     def answer(self, sync: Sync) -> Told:
-        """The answer to a sync that was heard."""
+        """Build the response to a heartbeat that was passed to `receive`."""
         if sync.agent in self._refused:
             return Told(refused=self._refused.pop(sync.agent))
         name = self.cache.names.get(sync.agent)
         if name is None:
             return Told(introduce=True)
-        heard = self._heard.get(sync.agent)
-        is_latest = heard is not None and heard.sync is sync
+        last = self._last_heartbeats.get(sync.agent)
+        is_latest = last is not None and last.sync is sync
         held = (
-            heard.held
-            if heard and is_latest
-            else {Key(task_of(each.task), each.attempt) for each in sync.held}
+            last.held if last and is_latest else {Key(task_of(each.task), each.attempt) for each in sync.held}
         )
         ended = {Key(task_of(each.task), each.attempt) for each in sync.ends}
-        wanted = {Key(task_of(each.task), each.attempt) for each in sync.starts}
-        told = self._news(self.cache.nodes[name], held | wanted, ended)
-        told = msgspec.structs.replace(
-            told,
+        starting = {Key(task_of(each.task), each.attempt) for each in sync.starts}
+        response = self._updates_for(self.cache.nodes[name], held | starting, ended)
+        response = msgspec.structs.replace(
+            response,
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
-            granted=tuple(_attempt(key) for key in sorted(wanted) if self._may_run(name, key)),
+            granted=tuple(_attempt(key) for key in sorted(starting) if self._may_run(name, key)),
             noted=tuple(Attempt(each.task, each.attempt) for each in sync.ends),
         )
-        if heard and is_latest:
-            heard.waits = sync.wait_ms > 0 and not told.brings_news()
-        return told
+        if last and is_latest:
+            last.waits = sync.wait_ms > 0 and not response.brings_news()
+        return response
 
     def loads(self) -> dict[str, dict[str, int | float]]:
-        """How busy those are that are no members, by their ids, as members say it of themselves."""
+        """The load of each live agent that is not a member, by id, in the format of a member's status."""
         found = {}
         for node in self.cache.nodes.values():
-            heard = self._heard.get(node.agent.id) if node.agent and not node.agent.endpoint else None
-            if node.agent is not None and heard is not None and node.alive:
-                load, running = heard.sync.load, sum(task not in self.cache.ahead for task in node.tasks)
+            last = (
+                self._last_heartbeats.get(node.agent.id) if node.agent and not node.agent.endpoint else None
+            )
+            if node.agent is not None and last is not None and node.alive:
+                load, running = last.sync.load, sum(task not in self.cache.ahead for task in node.tasks)
                 found[node.agent.id] = {
                     "tasks_running": running,
                     "cpu_percent": round(load.cpu * 100, 1),
@@ -240,11 +240,11 @@ class HeartbeatTracker:
     def reported_loads(self, *, with_members: bool) -> dict[str, Load]:
         """The load in the last heartbeat of each live node, by name."""
         return {
-            node.name: self._heard[node.agent.id].sync.load
+            node.name: self._last_heartbeats[node.agent.id].sync.load
             for node in self.cache.nodes.values()
             if node.alive
             and node.agent
-            and node.agent.id in self._heard
+            and node.agent.id in self._last_heartbeats
             and (with_members or not node.agent.endpoint)
         }
 
@@ -252,34 +252,32 @@ class HeartbeatTracker:
         """The latest report on each service instance, by task. A node reports only on its own."""
         reports: dict[int, InstanceReport] = {}
         for node in self.cache.nodes.values():
-            if node.agent and (heard := self._heard.get(node.agent.id)) and heard.sync.instances:
+            if node.agent and (last := self._last_heartbeats.get(node.agent.id)) and last.sync.instances:
                 own = {name_of(task): task for task in node.tasks}
-                reports |= {own[each.task]: each for each in heard.sync.instances if each.task in own}
+                reports |= {own[each.task]: each for each in last.sync.instances if each.task in own}
         return reports
 
     def silent_ms(self, name: str) -> float:
-        """For how long this leader has not heard from a node."""
+        """Milliseconds since a node's last heartbeat, or since this term began if it has sent none."""
         node = self.cache.nodes.get(name)
-        heard = self._heard.get(node.agent.id) if node and node.agent else None
-        return (self._listened_s - (heard.at_s if heard else 0.0)) * 1000
+        last = self._last_heartbeats.get(node.agent.id) if node and node.agent else None
+        return (self._clock_s - (last.at_s if last else 0.0)) * 1000
 
     def news(self) -> dict[str, list[tuple[str, Told]]]:
-        """The news for agents since they spoke: by the member they came by, each agent's id with it."""
-        found: dict[str, list[tuple[str, Told]]] = {}
+        """Take the updates for long-polling agents, as (agent id, response) lists by relaying member."""
+        by_member: dict[str, list[tuple[str, Told]]] = {}
         for name, started in self.cache.take_news():
             node = self.cache.nodes[name]
-            heard = self._heard.get(node.agent.id) if node.agent else None
-            if node.agent is None or heard is None or not heard.waits:
+            last = self._last_heartbeats.get(node.agent.id) if node.agent else None
+            if node.agent is None or last is None or not last.waits:
                 continue
-            granted = tuple(
-                _attempt(key) for key in started if key in heard.held and self._may_run(name, key)
-            )
-            told = msgspec.structs.replace(self._news(node, heard.held, set()), granted=granted)
-            if told != Told():
-                found.setdefault(heard.via, []).append((node.agent.id, told))
-                # It speaks again once it has this; if this is lost, it does so when its time is over.
-                heard.waits = False
-        return found
+            granted = tuple(_attempt(key) for key in started if key in last.held and self._may_run(name, key))
+            response = msgspec.structs.replace(self._updates_for(node, last.held, set()), granted=granted)
+            if response != Told():
+                by_member.setdefault(last.via, []).append((node.agent.id, response))
+                # The agent sends a heartbeat on receiving this, or when its poll times out if this is lost.
+                last.waits = False
+        return by_member
 
     def _may_run(self, name: str, key: Key) -> bool:
         place = self.cache.places.get(key.task)
@@ -289,11 +287,11 @@ class HeartbeatTracker:
         )  # fmt: skip
 
     def _own(self, node: Node) -> set[Key]:
-        """The attempts that are the node's."""
+        """The attempts assigned to a node, except those declared lost."""
         return {Key(task, self.cache.places[task].attempt) for task in node.tasks} - self._given_up
 
-    def _news(self, node: Node, held: set[Key], ended: set[Key]) -> Told:
-        """Everything that an agent which holds these attempts, and saw those end, does not know yet."""
+    def _updates_for(self, node: Node, held: set[Key], ended: set[Key]) -> Told:
+        """The assignments and stop orders for an agent that reports these `held` and `ended` attempts."""
         places, own = self.cache.places, self._own(node)
         stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
         new: list[Key] = []
@@ -313,7 +311,7 @@ class HeartbeatTracker:
 
     def _assigned(self, new: list[Key], level: int) -> Iterable[Assigned]:
         found = self._work_of(task for task, _ in new) if new else {}
-        left_bytes = MAX_PART_BYTES  # The next answer has the rest.
+        left_bytes = MAX_PART_BYTES  # The remaining assignments go in the next response.
         for task, attempt in new:
             if (work := found.get(task)) is None or left_bytes <= 0:
                 continue
@@ -339,31 +337,33 @@ class HeartbeatTracker:
             )
 
     def _head(self, task: int, together: int) -> str | None:
-        """The node of the first of those that were placed together."""
+        """The node of the first task in a task's group; None if it has no group or that task is unplaced."""
         if together == 1:
             return None
         place = self.cache.places.get(task - rank_of(task, together))
         return place.node if place else None
 
-    # Who is silent
+    # Failure detection
 
     def tick(self, now_s: float) -> list[Command]:
-        """Record who came and went, and give up what ran, or was to run, where nobody speaks any more."""
+        """Return the commands that mark nodes down or alive, and declare the attempts of silent nodes
+        lost.
+        """
         commands: list[Command] = []
         self._given_up = {key for key in self._given_up if self._is_open(key)}
         listened_s = self._listen(now_s)
         for name, node in self.cache.nodes.items():
-            heard = self._heard.get(node.agent.id) if node.agent else None
+            last = self._last_heartbeats.get(node.agent.id) if node.agent else None
             silent_ms = self.silent_ms(name)
             if silent_ms < self._down_after_ms:
-                if heard and node.is_known and not node.alive:
+                if last and node.is_known and not node.alive:
                     commands.append(agents.Mark(self._term, name, "alive"))
                 continue
             if node.alive:
                 commands.append(agents.Mark(self._term, name, "down"))
             self._give_up(node, silent_ms)
         self._give_up_withheld(listened_s)
-        return commands + self._lose()
+        return commands + self._lose_commands()
 
     def _give_up_withheld(self, listened_s: float) -> None:
         """Give up attempts that can no longer be sent to their agent, once any lease on them has expired."""
@@ -372,19 +372,19 @@ class HeartbeatTracker:
             for node in self.cache.nodes.values()
             if (node.level < LEVEL or self.cache.has_blocked)
             and node.agent
-            and (heard := self._heard.get(node.agent.id))
-            for key in self._own(node) - heard.held
+            and (last := self._last_heartbeats.get(node.agent.id))
+            for key in self._own(node) - last.held
             if not self._can_send(node, key.task)
         }
         for key, since_s in self._withheld.items():
-            if (listened_s - since_s) * 1000 >= self._patience_ms(key.task, self.cache.places[key.task]):
+            if (listened_s - since_s) * 1000 >= self._lost_after_ms(key.task, self.cache.places[key.task]):
                 self._given_up.add(key)
 
     def _listen(self, now_s: float) -> float:
-        """The time for which this leader has listened; what it missed while it stood still was no silence."""
-        self._listened_s += min(now_s - self._last_s, DEAF_S)
+        """Advance and return the clock that measures agent silence, skipping the leader's own stalls."""
+        self._clock_s += min(now_s - self._last_s, MAX_TICK_GAP_S)
         self._last_s = now_s
-        return self._listened_s
+        return self._clock_s
 
     def _is_open(self, key: Key) -> bool:
         place = self.cache.places.get(key.task)
@@ -393,20 +393,24 @@ class HeartbeatTracker:
     def _give_up(self, node: Node, silent_ms: float) -> None:
         for task in node.tasks:
             place = self.cache.places[task]
-            if silent_ms >= self._patience_ms(task, place):
+            if silent_ms >= self._lost_after_ms(task, place):
                 self._given_up.add(Key(task, place.attempt))
 
-    def _lose(self) -> list[Command]:
-        """Have agreed on what is given up, until it is: its agent may be back, and was told to stop it."""
+    def _lose_commands(self) -> list[Command]:
+        """Build `tasks.Lose` commands for the attempts declared lost; repeated each tick until they
+        commit.
+        """
         lost: defaultdict[str, list[Key]] = defaultdict(list)
         for key in sorted(self._given_up):
             lost[self.cache.places[key.task].node].append(key)
         return [
-            tasks.Lose(self._term, name, tuple(part)) for name, keys in lost.items() for part in _parts(keys)
+            tasks.Lose(self._term, name, tuple(part))
+            for name, keys in lost.items()
+            for part in _batches(keys)
         ]
 
-    def _patience_ms(self, task: int, place: TaskLocation) -> int:
-        """How long its agent may be silent; only what was started may have a longer lease of its own."""
+    def _lost_after_ms(self, task: int, place: TaskLocation) -> int:
+        """The silence after which an attempt is lost. A task's longer timeout applies only once started."""
         own_ms = self.cache.queues[task >> NUMBER_BITS].demand.lost_after_ms
         if own_ms is None or place.state == ASSIGNED:
             return self._down_after_ms
@@ -422,7 +426,7 @@ def _attempt(key: Key) -> Attempt:
 
 
 def _ending(node: str, ended: Ended) -> Ending:
-    """An end as it is agreed on; a result that is none is left out, and the reason says so."""
+    """Convert a reported end for the log. An invalid result is dropped, and the reason says so."""
     reason, result = ended.reason[:MAX_REASON_CHARACTERS], ended.result.encode()
     if len(result) > MAX_RESULT_BYTES:
         result, reason = b"", f"{RESULT_DROPPED}: it is larger than {MAX_RESULT_BYTES} bytes"
@@ -439,7 +443,7 @@ def _ending(node: str, ended: Ended) -> Ending:
 
 
 def _is_flat(value: Any, depth: int) -> bool:
-    """Whether a value is nested at most so many times: more upsets whoever reads it later."""
+    """Whether a value is nested at most `depth` levels; deeper nesting could break its readers."""
     if not isinstance(value, dict | list):
         return True
     inner = value.values() if isinstance(value, dict) else value
@@ -453,8 +457,8 @@ def _size_of(work: Work) -> int:
     )
 
 
-def _parts(items: Iterable[Item], size_of: Callable[[Item], int] = lambda _: 0) -> Iterable[list[Item]]:
-    """The items in parts that fit into one command each."""
+def _batches(items: Iterable[Item], size_of: Callable[[Item], int] = lambda _: 0) -> Iterable[list[Item]]:
+    """Split items into batches that each fit in one command."""
     part: list[Item] = []
     size_bytes = 0
     for item in items:

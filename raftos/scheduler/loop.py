@@ -1,15 +1,15 @@
 """The scheduling loop, which runs on the leader.
 
-| step   | does                                                                                             |
-|--------|--------------------------------------------------------------------------------------------------|
-| claim  | has `agents.lead` agreed on for this term, so that nobody who led before can interfere           |
-| build  | makes the board from one read of the tables; events since then are kept aside and follow         |
-| round  | whenever something has changed, or time has passed: plans, submits, waits for the answer         |
-| answer | notes what agents say, has it agreed on, confirms that this member leads, answers                |
-| tell   | brings news to agents that wait at a member                                                      |
+| step    | action                                                                                  |
+|---------|-----------------------------------------------------------------------------------------|
+| claim   | commit `agents.lead` for this term, which fences off earlier leaders                    |
+| load    | load the cache from one read of the tables, then apply the events buffered meanwhile    |
+| round   | on each change or tick: plan, submit the commands and wait for their results            |
+| respond | record heartbeats, commit their commands, confirm leadership, and respond               |
+| notify  | push updates to the agents that are long-polling at a member                            |
 
-All of it ends with the leadership, and nothing of it is needed by the next leader. `scheduler/heartbeats.py`
-has the rules.
+All of this state ends with the term; the next leader needs none of it. `scheduler/heartbeats.py` explains why
+leases are safe.
 """
 
 from __future__ import annotations
@@ -65,39 +65,39 @@ TICK_S = 0.2
 LIVENESS_S = 0.05
 """Checking liveness visits every node, so rounds in quick succession skip it."""
 EXPLAIN_S = 1.0
-MOST_PLACING = 3
+MAX_ROUNDS_IN_FLIGHT = 3
 RETRY_S = 0.1
-NEWS_TIMEOUT_S = 1.0
+NOTIFY_TIMEOUT_S = 1.0
 
 _encode = msgspec.msgpack.Encoder().encode
 _log = structlog.get_logger(__name__)
 
 
 class SchedulerTerm:
-    """One term of this member as the leader: it plans until it is cancelled."""
+    """The scheduler for one term in which this member is the leader."""
 
     def __init__(self, member: Member, term: int, wake_upkeep: Callable[[], None]) -> None:
         self._member = member
         self._term = term
         self._wake_upkeep = wake_upkeep
         self._leading_s = time.monotonic()
-        self._early: list[events.EventBatch] | None = []
-        """Events that came before the board was built."""
+        self._buffered: list[events.EventBatch] | None = []
+        """Events buffered while the cache is loading; None once it is loaded."""
         self._cache = SchedulerCache()
         self._agents: HeartbeatTracker | None = None
         self._secrets = SecretGate(member)
         self._triggers: TriggerController | None = None
         self._services: ServiceController | None = None
-        self._stirred = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
         self._placing: dict[asyncio.Task[bool], list[tasks.Assignment]] = {}
-        """Rounds of placement that are being agreed on."""
+        """The placement rounds whose `tasks.Assign` command is in flight."""
         self._explained_s = self._ticked_s = 0.0
         self._planned = -1
-        """The `changes` of the board that the last whole round has seen."""
+        """The cache's `changes` counter as of the last completed round."""
 
     async def run(self) -> None:
-        """Claim the term, build the board, then plan round after round. Ends by being cancelled."""
+        """Claim the term, load the cache, then run planning rounds until cancelled."""
         step = self._begin
         try:
             while True:
@@ -107,8 +107,8 @@ class SchedulerTerm:
                 step = self._round
                 with suppress(TimeoutError):
                     async with asyncio.timeout(TICK_S):
-                        await self._stirred.wait()
-                self._stirred.clear()
+                        await self._wakeup.wait()
+                self._wakeup.clear()
         finally:
             if self._services is not None:
                 self._services.close()
@@ -118,13 +118,13 @@ class SchedulerTerm:
                 task.cancel()
 
     async def _try(self, step: Callable[[], Awaitable[object]]) -> bool:
-        """Whether a step got to its end; whatever a step meets, the next one starts afresh."""
+        """Run a step, log any error, and return whether it succeeded."""
         try:
             await step()
         except RaftosError as error:
-            _log.warning("tasks: the next round tries again", code=error.code, reason=error.message)
+            _log.warning("tasks: a scheduling round failed; retrying", code=error.code, reason=error.message)
             return False
-        except Exception:  # noqa: BLE001 - a bug must not end the planning of this leader for good
+        except Exception:  # noqa: BLE001 - a bug must not stop scheduling for the rest of the term
             _log.error("tasks: a round failed unexpectedly", traceback=format_exc())
             return False
         return True
@@ -134,12 +134,12 @@ class SchedulerTerm:
         if member.machine.level < tasks.Submit.since:
             raise NotReady("tasks need feature level 2; upgrade all members")
         await member.submit_own(agents.Lead(self._term), self._deadline())
-        # After the claim is applied: what earlier leaders had agreed on is in the tables.
-        self._early = []
+        # The claim is applied, so the tables include everything that earlier leaders committed.
+        self._buffered = []
         revision, opened = await member.read_at_once(_read_all)
-        cache, early = SchedulerCache(), self._early
+        cache, early = SchedulerCache(), self._buffered
         cache.load(*opened, member.consensus.cluster_time_ms())
-        self._cache, self._early = cache, None
+        self._cache, self._buffered = cache, None
         self._agents = HeartbeatTracker(
             cache,
             self._term,
@@ -147,19 +147,19 @@ class SchedulerTerm:
             down_after_ms=member.config.down_after_ms,
             work_of=self._work_of,
         )
-        for told in early:
-            if told.last_revision > revision:
-                self._follow_one(told)
+        for batch in early:
+            if batch.last_revision > revision:
+                self._follow_one(batch)
         self._triggers = TriggerController(member, self._term, self._submit)
         self._services = ServiceController(member, self._agents, self._term, self._submit)
         _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.places))
 
-    def follow(self, told: Sequence[events.EventBatch]) -> None:
-        """Move the board on; called with the events of each turn."""
-        if self._early is not None:
-            self._early += told
+    def follow(self, batches: Sequence[events.EventBatch]) -> None:
+        """Update the cache with the events of one apply batch."""
+        if self._buffered is not None:
+            self._buffered += batches
             return
-        for each in told:
+        for each in batches:
             self._follow_one(each)
         if self._cache.has_ended:
             self._cache.has_ended = False
@@ -167,11 +167,11 @@ class SchedulerTerm:
         if self._cache.has_news:
             self._notify_soon()
 
-    def _follow_one(self, told: events.EventBatch) -> None:
-        if self._services is not None and b"services.changed" in told.body:
+    def _follow_one(self, batch: events.EventBatch) -> None:
+        if self._services is not None and b"services.changed" in batch.body:
             self._services.wake()
         changes = self._cache.changes
-        names = self._cache.follow(told)
+        names = self._cache.follow(batch)
         for name in dict.fromkeys(names):
             agent = self._member.read_now(lambda db, name=name: found(db, name))  # type: ignore[misc]
             self._cache.forget(name) if agent is None else self._cache.know(agent)
@@ -180,7 +180,7 @@ class SchedulerTerm:
             if self._member.read_now(lambda db, number=number: is_ending(db, number)):  # type: ignore[misc]
                 self._cache.hold(number)
         if self._cache.changes != changes:
-            self._stirred.set()
+            self._wakeup.set()
 
     def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
         works = self._member.read_now(lambda db: work_of(db, numbers))
@@ -198,44 +198,44 @@ class SchedulerTerm:
         if now_s - self._ticked_s >= LIVENESS_S:
             self._ticked_s, commands = now_s, self._agents.tick(now_s)
         changes = self._cache.changes
-        is_time = now_s - self._explained_s >= EXPLAIN_S
+        is_periodic_round = now_s - self._explained_s >= EXPLAIN_S
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
         if self._cache.lines and not is_paused:
             self._place(now_ms)
-        # While others wait there is seldom anything to take back, so that is looked for now and then.
-        if is_time or (changes != self._planned and not self._cache.lines):
+        # While tasks are pending there is seldom anything to steal, so check only periodically.
+        if is_periodic_round or (changes != self._planned and not self._cache.lines):
             stolen = stealing.plan(self._cache, now_ms)
             commands += [tasks.Recall(self._term, tuple(stolen))] if stolen else []
         explained: list[tuple[int, str]] = []
-        if is_time:
+        if is_periodic_round:
             self._explained_s = now_s
             explained = placement.explain(self._cache, now_ms, AWAITING_RESTORE if is_paused else None)
             if explained:
                 commands.append(tasks.Explain(self._term, tuple(explained)))
-            commands += self._forgotten()
+            commands += self._forget_commands()
         if commands:
             await self._submit(commands)
             self._cache.note_explained(explained)
         self._planned = changes
 
     def _place(self, now_ms: int) -> None:
-        """Assign what can be assigned, without waiting for the rounds before to be agreed on."""
-        if len(self._placing) < MOST_PLACING:
-            under_way = chain.from_iterable(self._placing.values())
-            assignments = placement.plan(self._cache, now_ms, under_way=under_way)
+        """Submit new assignments without waiting for earlier rounds to commit."""
+        if len(self._placing) < MAX_ROUNDS_IN_FLIGHT:
+            in_flight = chain.from_iterable(self._placing.values())
+            assignments = placement.plan(self._cache, now_ms, under_way=in_flight)
             if assignments:
                 assign = tasks.Assign(self._term, tuple(assignments))
                 task = asyncio.create_task(self._try(lambda: self._submit([assign])), name="assign")
                 self._placing[task] = assignments
-                task.add_done_callback(self._has_placed)
+                task.add_done_callback(self._on_placed)
 
-    def _has_placed(self, task: asyncio.Task[bool]) -> None:
+    def _on_placed(self, task: asyncio.Task[bool]) -> None:
         del self._placing[task]
-        if not task.cancelled() and self._cache.lines:  # After a failure the next try waits a moment.
-            asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._stirred.set)
+        if not task.cancelled() and self._cache.lines:  # Back off briefly after a failure.
+            asyncio.get_running_loop().call_later(0 if task.result() else RETRY_S, self._wakeup.set)
 
-    def _forgotten(self) -> list[Command]:
-        """Forget machines that were members and are none any more, once they are silent and have no tasks."""
+    def _forget_commands(self) -> list[Command]:
+        """The commands that delete the agents of removed members, once they are down and have no tasks."""
         members = self._member.roster.records()
         return [
             agents.Forget(name)
@@ -245,7 +245,7 @@ class SchedulerTerm:
         ]  # fmt: skip
 
     async def _submit(self, commands: Sequence[Command]) -> list[RaftosError | None]:
-        """Agree on commands; the refusal of each, or None."""
+        """Commit commands; return each one's error or None. Raises Unavailable."""
         outcomes = await self._member.submit(
             MEMBER, [(None, command) for command in commands], self._deadline()
         )
@@ -260,35 +260,37 @@ class SchedulerTerm:
     # Agents
 
     async def answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
-        """The answers to what agents say. Raises Unavailable where this member does not lead, or not yet."""
-        known = self._agents
-        if known is None:
+        """Process heartbeats and return their responses. Raises Unavailable unless the leader is ready."""
+        tracker = self._agents
+        if tracker is None:
             raise NotReady("this member has just become the leader")
         level = self._member.machine.level
         # One field above the level would get a command rejected that also carries other agents' reports.
         too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
-        commands = known.receive([sync for sync in syncs if sync.agent not in too_new], via, time.monotonic())
+        commands = tracker.receive(
+            [sync for sync in syncs if sync.agent not in too_new], via, time.monotonic()
+        )
         if commands:
-            refusals, _ = await asyncio.gather(self._submit(commands), self._confirm())
+            errors, _ = await asyncio.gather(self._submit(commands), self._confirm_leadership())
         else:
-            refusals = []
-            await self._confirm()
-        for command, refusal in zip(commands, refusals, strict=True):
-            if isinstance(command, agents.Register) and refusal:
-                known.refuse(command.id, refusal.message)
-        answers = (Told(introduce=True) if sync.agent in too_new else known.answer(sync) for sync in syncs)
-        return [msgspec.structs.replace(told, level=level) for told in answers]
+            errors = []
+            await self._confirm_leadership()
+        for command, error in zip(commands, errors, strict=True):
+            if isinstance(command, agents.Register) and error:
+                tracker.refuse(command.id, error.message)
+        answers = (Told(introduce=True) if sync.agent in too_new else tracker.answer(sync) for sync in syncs)
+        return [msgspec.structs.replace(response, level=level) for response in answers]
 
     def machines(self) -> Machines:
-        """What is shown of the machines beside what is agreed."""
-        known = self._agents
-        if known is None:
+        """The node status that only the leader has: loads, start failures, alarms and forecasts."""
+        tracker = self._agents
+        if tracker is None:
             return Machines()
         failing = self._cache.failing(self._member.consensus.cluster_time_ms())
         alive = (node for node in self._cache.nodes.values() if node.alive)
         forecasts = {node.name: node.forecaster.forecast for node in alive if node.forecaster.forecast}
         alarms = tuple(alarm for each in (self._services, self._triggers) if each for alarm in each.alarms())
-        return Machines(known.loads(), failing, alarms, forecasts)
+        return Machines(tracker.loads(), failing, alarms, forecasts)
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
         if self._agents is None:  # The cache is not built yet, and zeros would mislead an autoscaler.
@@ -301,19 +303,19 @@ class SchedulerTerm:
         yield from metrics.node_metrics(self._cache)
         yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
 
-    async def pass_on(self, agent_id: str, errand: Errand) -> None:
-        """Send an errand to an agent. Raises Unavailable if nobody has heard of it."""
+    async def pass_on(self, agent_id: str, call: Errand) -> None:
+        """Send a call to an agent. Raises Unavailable if it has sent this leader no heartbeat."""
         via = self._agents.via(agent_id) if self._agents else None
         if via is None:
             raise Unavailable("the node has not contacted the current leader yet")
-        told = [(agent_id, Told(errands=(errand,)))]
+        updates = [(agent_id, Told(errands=(call,)))]
         if via == self._member.config.member_id:
-            self._member.agent_relay.notify(told)
+            self._member.agent_relay.notify(updates)
         else:
-            await self._send(via, told)
+            await self._send(via, updates)
 
-    async def _confirm(self) -> None:
-        """Return once a majority has confirmed, after this call, that this member leads in this term."""
+    async def _confirm_leadership(self) -> None:
+        """Wait until a quorum confirms that this member still leads in this term. Raises Conflict."""
         consensus = self._member.consensus
         await consensus.read_barrier(self._deadline())
         status = consensus.status()
@@ -335,18 +337,22 @@ class SchedulerTerm:
         if self._agents is None:
             return
         own_id = self._member.config.member_id
-        news = self._agents.news()
-        self._member.agent_relay.notify(news.pop(own_id, []))
-        sent = [self._send(member_id, items) for member_id, items in news.items()]
+        updates = self._agents.news()
+        self._member.agent_relay.notify(updates.pop(own_id, []))
+        sent = [self._send(member_id, items) for member_id, items in updates.items()]
         await asyncio.gather(*sent)
 
-    async def _send(self, member_id: str, news: list[tuple[str, Told]]) -> None:
-        body = b"%b %b" % (agent_relay.NEWS, _encode(news))
+    async def _send(self, member_id: str, updates: list[tuple[str, Told]]) -> None:
+        body = b"%b %b" % (agent_relay.NEWS, _encode(updates))
         try:
-            await self._member.consensus.ask(member_id, body, NEWS_TIMEOUT_S)
+            await self._member.consensus.ask(member_id, body, NOTIFY_TIMEOUT_S)
         except RaftosError as error:
-            # The agents hear it with their next sync, wherever they go.
-            _log.info("tasks: no news for the agents at a member", member=member_id, reason=error.message)
+            # The agents get the updates with their next heartbeat, through any member.
+            _log.info(
+                "tasks: could not send updates to the agents at a member",
+                member=member_id,
+                reason=error.message,
+            )
 
 
 def _read_all(
@@ -356,7 +362,7 @@ def _read_all(
 
 
 class Scheduler:
-    """Follows the role of this member, and plans while it leads. Built before consensus starts."""
+    """Runs a `SchedulerTerm` whenever this member is the leader. Create it before consensus starts."""
 
     def __init__(self, member: Member, wake_upkeep: Callable[[], None]) -> None:
         self._member = member
@@ -397,9 +403,9 @@ class Scheduler:
             self._task.cancel()
         self._current = self._task = None
 
-    def _follow(self, told: Sequence[events.EventBatch]) -> None:
+    def _follow(self, batches: Sequence[events.EventBatch]) -> None:
         if self._current is not None:
-            self._current.follow(told)
+            self._current.follow(batches)
 
     async def _answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
         if self._current is None:
@@ -419,7 +425,7 @@ class Scheduler:
     def _machines(self) -> Machines:
         return Machines() if self._current is None else self._current.machines()
 
-    async def _pass_on(self, agent_id: str, errand: Errand) -> None:
+    async def _pass_on(self, agent_id: str, call: Errand) -> None:
         if self._current is None:
             raise NotReady("this member is not the leader")
-        await self._current.pass_on(agent_id, errand)
+        await self._current.pass_on(agent_id, call)

@@ -1,24 +1,23 @@
 """Task placement: a pure function from the scheduler cache to assignments.
 
-**Order.** The highest priority first, and a step more for each minute that it waits, so that nothing waits
-for ever. Submissions that want the same stand in one line, the oldest first.
+**Order.** The highest priority goes first. Priority rises by one per minute of waiting, which prevents
+starvation. Submissions with the same demand share a queue, oldest first.
 
-**Room.** A node has so much of each resource, and a task takes what it asked for until it ends. Of all nodes
-with room the one is taken whose scarcest resource is the least in use, then the one that is the least busy. A
-task that did not get on with one node goes to another if that has room.
+**Node choice.** A task reserves its resources until it ends. Among the nodes where it fits, it goes to the
+one whose scarcest resource is least used, then to the least loaded. A requeued task avoids its previous node
+if it fits on another.
 
-**Ahead.** Once nothing has room any more, nodes are given tasks ahead, at most as much again as they have.
-These do not start: a node asks for one as soon as another ends, without waiting for a round of planning. What
-is ahead on one node while another has room is taken back (`scheduler/stealing.py`). Of a submission whose
-tasks are short, a node is given what it gets done in a moment, and may start each when there is room: to ask
-first would take longer than the task. Should one of them take long after all, the node gives back what is
-behind.
+**Queueing ahead.** When all nodes are full, each is assigned up to its capacity again in advance. The node
+requests the start of such a task as soon as another ends, without waiting for a planning round. These tasks
+are recalled if another node has free capacity (`scheduler/stealing.py`). For short tasks, the request would
+take longer than the task, so a node gets about 300 ms of work that it may start on its own. If one of them
+turns out to be long, the node returns those queued behind it.
 
-**Large tasks.** If no node has room for a task, smaller ones after it would take whatever becomes free, and
-it would wait for ever. So after a few seconds one node is kept free for it: the one that lacks least.
+**Large tasks.** Smaller tasks would starve a large one by taking all capacity as it becomes free. So after a
+few seconds, the node that is closest to fitting the large task is reserved for it.
 
-**Together.** Tasks that are to be placed together are placed all at once or not at all. As many nodes are
-kept free for them as they need, unless there are not so many.
+**Groups.** The tasks of a group (`together`) are placed atomically. As many nodes as the group needs are
+reserved for it, provided that enough exist.
 """
 
 from __future__ import annotations
@@ -32,38 +31,38 @@ from raftos.scheduler.cache import LineKey, Node, Queue, Ranked, SchedulerCache
 from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand, amount_of
 
 MOST_PLACED = 1_000
-"""Tasks in one round: more would make the others of that log entry wait."""
+"""Maximum tasks placed per round; more would delay the other commands in the same log entry."""
 AGEING_MS = 60_000
 RESERVE_AFTER_MS = 5_000
-MOST_RESERVED = 2
-"""Submissions for which nodes are kept free."""
+MAX_RESERVED = 2
+"""Maximum submissions for which nodes are reserved in one round."""
 AHEAD_MS = 300
-"""A node is given short tasks ahead for so long."""
+"""How much work, in milliseconds of short tasks, is queued on a node in advance."""
 MOST_AHEAD = 64
-"""Times as much as it has, however short they are."""
+"""The limit on tasks queued in advance, as a multiple of the node's capacity."""
 MOST_HELD = 4_000
-"""Tasks on one node, however little they need: it names all of them with every sync (`MAX_HELD`)."""
+"""Maximum tasks per node, however small, because every heartbeat lists them all (`MAX_HELD`)."""
 WAITS = ""
-"""In the place of a node: there is one, but the task had better wait for another."""
+"""Returned instead of a node name when the task fits only on a node that it should avoid."""
 EXPLAIN_AFTER_MS = 1_000
-MOST_EXPLAINED = 100
+MAX_EXPLAINED = 100
 MOST_NAMED = 5
 
 
 def plan(
     cache: SchedulerCache, now_ms: int, most: int = MOST_PLACED, under_way: Iterable[Assignment] = ()
 ) -> list[Assignment]:
-    """The tasks to assign now, at most `most`. The board changes only by the events that come of it.
+    """Return up to `limit` assignments, without modifying the cache.
 
-    Those `under_way` were assigned in rounds before, and it is not known yet whether that is agreed on.
+    `under_way` lists the assignments of earlier rounds that are not known to be committed yet.
     """
     if not cache.lines:
         return []
     round_ = _Round(cache, now_ms, under_way)
     short: list[tuple[Queue, int]] = []
     while most > 0 and (queue := round_.next_queue()) is not None:
-        wanted = round_.wanted(queue, most)
-        placed, is_short = round_.place(queue, wanted)
+        count = round_.wanted(queue, most)
+        placed, is_short = round_.place(queue, count)
         most -= placed
         if not is_short:
             round_.line_up(queue.line)
@@ -78,7 +77,7 @@ def plan(
 
 
 def _times_ahead(queue: Queue) -> int:
-    """How many times as much as it has a node is given ahead; above 1 these may start."""
+    """The multiple of a node's capacity to queue in advance. Above 1, the tasks are granted in advance."""
     if queue.usual_ms is None or queue.demand.ports:
         return 1
     return max(1, min(MOST_AHEAD, int(AHEAD_MS / max(queue.usual_ms, 1))))
@@ -97,18 +96,18 @@ def fits(amounts: dict[str, int], demand: Demand) -> bool:
 
 
 def can_take(node: Node, demand: Demand) -> bool:
-    """Whether a node could run such a task, if not now."""
+    """Whether the node could run a task with this demand if it were idle."""
     return matches(node, demand) and fits(node.capacity, demand)
 
 
 def room_of(node: Node, demand: Demand) -> int:
-    """How many of such tasks a node could run if nothing else ran there."""
+    """How many tasks with this demand the node could run if it were idle."""
     shares = (node.capacity.get(name, 0) // amount for name, amount in demand.needs.items() if amount)
     return min((*shares, MOST_HELD))
 
 
 class _Round:
-    """One round of planning: what it has given away so far, beside the board that does not know of it yet."""
+    """One planning round: its tentative assignments, as an overlay on the unmodified cache."""
 
     def __init__(self, cache: SchedulerCache, now_ms: int, under_way: Iterable[Assignment]) -> None:
         self._cache = cache
@@ -117,31 +116,31 @@ class _Round:
         self._ranks: dict[str, int] = {}
         self._free: dict[str, dict[str, int]] = {}
         self._given: defaultdict[str, int] = defaultdict(int)
-        """Tasks for each node that the board does not know of yet."""
+        """The number of tasks assigned to each node that are not in the cache yet."""
         self._reserved: set[str] = set()
         self._reservations = 0
         self._placed: defaultdict[tuple[str, bool], list[int]] = defaultdict(list)
-        self._orders = {key: line.oldest_first() for key, line in cache.lines.items()}
+        self._orders = {key: demand_queue.oldest_first() for key, demand_queue in cache.lines.items()}
         self._heads: list[tuple[int, int]] = []
         takers = sum(node.alive and not node.draining for node in cache.nodes.values()) or 1
-        numbers = chain.from_iterable(line.members for line in cache.lines.values())
+        numbers = chain.from_iterable(demand_queue.members for demand_queue in cache.lines.values())
         waiting = sum(len(cache.queues[number].waiting) for number in islice(numbers, MOST_PLACED))
-        self._level = (waiting + len(cache.places)) // takers
-        """The number of tasks that each node would have if all had the same."""
-        self._gone: defaultdict[int, set[int]] = defaultdict(set)
-        """The tasks of each submission that wait on the board only, as they are under way."""
+        self._even_share = (waiting + len(cache.places)) // takers
+        """The number of tasks per node if all were spread evenly."""
+        self._in_flight: defaultdict[int, set[int]] = defaultdict(set)
+        """For each submission, the tasks that are pending in the cache but have an assignment in flight."""
         for given in under_way:
             for task in given.tasks:
                 if task not in cache.places and (queue := cache.queues.get(task >> NUMBER_BITS)) is not None:
-                    self._gone[queue.number].add(task)
+                    self._in_flight[queue.number].add(task)
                     self._use(given.node, queue.demand, 1)
         for key in self._orders:
             self.line_up(key)
 
-    # Who is next
+    # Choosing the next submission
 
     def line_up(self, key: LineKey) -> None:
-        """Let the next one of a line take part; a line whose head found no room has no next one."""
+        """Make a demand queue's next submission a candidate. Not called if the previous one did not fit."""
         if (number := next(self._orders[key], None)) is not None:
             queue = self._cache.queues[number]
             urgency = queue.demand.priority + (self._now_ms - queue.since_ms) // AGEING_MS
@@ -154,18 +153,18 @@ class _Round:
         return self._cache.queues[number]
 
     def most(self, queue: Queue) -> int:
-        """How many of a submission may be placed in this round."""
-        return max(0, queue.most() - len(self._gone.get(queue.number, ())))
+        """How many tasks of a submission may be placed in this round."""
+        return max(0, queue.most() - len(self._in_flight.get(queue.number, ())))
 
-    def wanted(self, queue: Queue, most: int) -> int:
-        """The same, at most so many; of what belongs together only whole groups."""
-        count = min(self.most(queue), most)
+    def wanted(self, queue: Queue, limit: int) -> int:
+        """How many tasks of a submission to place: at most `limit`, and only whole groups."""
+        count = min(self.most(queue), limit)
         return sum(map(len, self._groups(queue, count))) if (queue.demand.together or 1) > 1 else count
 
     def _groups(self, queue: Queue, count: int) -> Iterable[list[int]]:
-        """The groups that wait, as many as have `count` tasks together. One lost alone comes back alone."""
+        """Yield pending groups of up to `count` tasks in total. A task requeued alone is its own group."""
         together = queue.demand.together or 1
-        # Numbers begin with 1.
+        # Task numbers start at 1.
         for _, group in groupby(
             sorted(self._waiting(queue)), lambda task: ((task & 0xFFFFF) - 1) // together
         ):
@@ -176,13 +175,13 @@ class _Round:
             yield tasks
 
     def _waiting(self, queue: Queue) -> Iterable[int]:
-        gone = self._gone.get(queue.number)
+        gone = self._in_flight.get(queue.number)
         return (task for task in queue.waiting if task not in gone) if gone else queue.waiting
 
-    # Where to
+    # Choosing nodes
 
     def place(self, queue: Queue, count: int) -> tuple[int, bool]:
-        """Place up to `count` tasks of a submission; how many found room, and whether others found none."""
+        """Place up to `count` tasks of a submission; return how many fit, and whether capacity ran out."""
         aside: list[Ranked] = []
         if (queue.demand.together or 1) == 1:
             placed, is_short = self._place_shares(queue, count, aside)
@@ -198,17 +197,17 @@ class _Round:
         return placed, is_short
 
     def _place_shares(self, queue: Queue, count: int, aside: list[Ranked]) -> tuple[int, bool]:
-        """Place up to `count` tasks, on each node its share at once: it takes one message to tell it."""
+        """Place up to `count` tasks, giving each node its even share in one step to save messages."""
         demand, avoid, placed = queue.demand, self._cache.avoid, 0
         tasks = list(islice(self._waiting(queue), count))
         while placed < count:
             name = self._node_for(tasks[placed], demand, aside)
             if not name:
                 return placed, name is None
-            share = self._level - len(self._cache.nodes[name].tasks)
+            share = self._even_share - len(self._cache.nodes[name].tasks)
             share = max(1, min(share, self._fitting(name, demand)))
             given = tasks[placed : placed + share]
-            if not avoid.keys().isdisjoint(given):  # Each of these has its own place to go to.
+            if not avoid.keys().isdisjoint(given):  # Tasks that avoid a node are placed one by one.
                 given = given[:1]
             self._use(name, demand, len(given))
             self._placed[name, not demand.ports] += given
@@ -216,7 +215,7 @@ class _Round:
         return placed, False
 
     def _fitting(self, name: str, demand: Demand) -> int:
-        """How many tasks that want this a node has room for."""
+        """How many more tasks with this demand fit on a node."""
         free = self._free.get(name) or self._cache.nodes[name].free
         shares = (free.get(what, 0) // amount for what, amount in demand.needs.items() if amount)
         return min((*shares, self._places_left(name)))
@@ -225,7 +224,7 @@ class _Round:
         return MOST_HELD - len(self._cache.nodes[name].tasks) - self._given[name]
 
     def place_ahead(self, queue: Queue, placed: int, count: int) -> int:
-        """Give nodes more of a submission than they have room for, after `placed` of it; how many."""
+        """Queue up to `count` tasks on full nodes, skipping the first `placed`; return how many."""
         demand, given, times = queue.demand, 0, _times_ahead(queue)
         candidates = self._with_room_ahead(demand, times)
         for task in islice(self._waiting(queue), placed, placed + count):
@@ -279,12 +278,12 @@ class _Round:
         return True
 
     def _node_for(self, task: int, demand: Demand, aside: list[Ranked]) -> str | None:
-        """The best node with room, or `WAITS`, or None.
+        """Return the best node on which the task fits, `WAITS`, or None if it fits nowhere.
 
-        Those without room go `aside`: no task of the same submission fits there.
+        Unsuitable nodes are moved to `aside`, since no other task of the submission fits there either.
         """
         avoided = self._cache.avoid.get(task)
-        spared: Ranked | None = None
+        avoided_entry: Ranked | None = None
         found = None
         while self._ranking and found is None:
             entry = heapq.heappop(self._ranking)
@@ -300,20 +299,20 @@ class _Round:
             ):
                 aside.append(entry)
             elif name == avoided:
-                spared = entry
+                avoided_entry = entry
             else:
                 found = name
-        if spared is not None:
-            # It is not worth waiting for another one, unless this one could not even start it.
-            can_start = not self._cache.nodes[spared.name].failed_starts
-            if found is None and (can_start or not self._is_elsewhere(spared.name, demand)):
-                return spared.name
-            heapq.heappush(self._ranking, spared)
+        if avoided_entry is not None:
+            # Reuse the avoided node instead of waiting, unless starts fail there and another node could do.
+            can_start = not self._cache.nodes[avoided_entry.name].failed_starts
+            if found is None and (can_start or not self._fits_elsewhere(avoided_entry.name, demand)):
+                return avoided_entry.name
+            heapq.heappush(self._ranking, avoided_entry)
             return found or WAITS
         return found
 
-    def _is_elsewhere(self, name: str, demand: Demand) -> bool:
-        """Whether another node could take it, if not now."""
+    def _fits_elsewhere(self, name: str, demand: Demand) -> bool:
+        """Whether a node other than `name` could run a task with this demand if it were idle."""
         return any(
             node.alive and not node.draining and node.name != name and can_take(node, demand)
             for node in self._cache.nodes.values()
@@ -328,16 +327,16 @@ class _Round:
             if resource in free:
                 free[resource] -= amount * times
         self._given[name] += times
-        # A number of its own, so that the entry of before is skipped wherever it is.
+        # Bump the node's version, so that its previous heap entry is skipped.
         rank = self._ranks[name] = self._ranks.get(name, node.rank) + 1
         heapq.heappush(self._ranking, Ranked(node.used(free), node.load, name, rank))
 
     def reserve(self, demand: Demand) -> None:
-        """Keep nodes free that lack least for this demand, as many as it needs, for the rest of the round."""
-        if self._reservations >= MOST_RESERVED or not self._heads:
+        """Reserve enough nodes for this demand for the rest of the round, those closest to fitting first."""
+        if self._reservations >= MAX_RESERVED or not self._heads:
             return
         lacks = sorted(
-            (self._lack(node, demand), node.name)
+            (self._shortfall(node, demand), node.name)
             for node in self._cache.nodes.values()
             if node.alive and not node.draining and node.name not in self._reserved
             and can_take(node, demand)
@@ -351,7 +350,7 @@ class _Round:
             self._reserved |= chosen
             self._reservations += 1
 
-    def _lack(self, node: Node, demand: Demand) -> float:
+    def _shortfall(self, node: Node, demand: Demand) -> float:
         free = self._free.get(node.name, node.free)
         return max(
             ((amount - free.get(name, 0)) / amount for name, amount in demand.needs.items() if amount),
@@ -363,28 +362,27 @@ class _Round:
 
 
 def explain(cache: SchedulerCache, now_ms: int, common: str | None = None) -> list[tuple[int, str]]:
-    """Why submissions wait that no node could take, however long they wait; empty once one could.
+    """The changed pending reasons of submissions that no node could ever run; empty once one could.
 
-    Only what is not noted yet: a cluster that is merely busy has nothing to note. `common` is a reason
-    that applies to all submissions.
+    A cluster that is merely busy yields no reasons. `common` is a reason that applies to all submissions.
     """
     changed = (cache.queues[number] for number in cache.unexplained)
     found = [(queue.number, queue.blocked) for queue in changed if not queue.waits]
-    for line in islice(cache.lines.values(), MOST_EXPLAINED):
-        sentence = common
-        for number in islice(line.members, MOST_EXPLAINED):
+    for demand_queue in islice(cache.lines.values(), MAX_EXPLAINED):
+        reason = common
+        for number in islice(demand_queue.members, MAX_EXPLAINED):
             queue = cache.queues[number]
             if now_ms - queue.since_ms < EXPLAIN_AFTER_MS:
                 continue
-            if sentence is None:
-                sentence = obstacle(cache, queue.demand)
-            if queue.explained != sentence:
-                found.append((number, sentence))
-    return found[:MOST_EXPLAINED]
+            if reason is None:
+                reason = obstacle(cache, queue.demand)
+            if queue.explained != reason:
+                found.append((number, reason))
+    return found[:MAX_EXPLAINED]
 
 
 def obstacle(cache: SchedulerCache, demand: Demand) -> str:
-    """The need that no node meets, and which comes nearest; empty if one meets all."""
+    """Describe the requirement that no node meets, with the closest node; empty if a node meets all."""
     alive = [node for node in cache.nodes.values() if node.alive and not node.draining]
     if not alive:
         return "a node that accepts tasks; none is available"
@@ -410,10 +408,10 @@ def obstacle(cache: SchedulerCache, demand: Demand) -> str:
         )
     nearest = min(matching, key=lambda node: (_excess(node, demand)[0], node.name))
     _, name = _excess(nearest, demand)
-    wanted, most = demand.needs[name], nearest.capacity.get(name, 0)
-    return f"{amount_of(name, wanted)}; {nearest.name} is closest with {amount_of(name, most)}"
+    needed, available = demand.needs[name], nearest.capacity.get(name, 0)
+    return f"{amount_of(name, needed)}; {nearest.name} is closest with {amount_of(name, available)}"
 
 
 def _excess(node: Node, demand: Demand) -> tuple[float, str]:
-    """How far the machine is from enough of what it lacks most, and the name of that."""
+    """The highest ratio of a demanded resource to the node's capacity, and that resource's name."""
     return max((amount / (node.capacity.get(name, 0) or 0.5), name) for name, amount in demand.needs.items())

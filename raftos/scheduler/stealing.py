@@ -1,14 +1,14 @@
 """Work stealing: recalls queued tasks that would start sooner on another node.
 
-| a node                      | of what was assigned to it and has not started |
-|-----------------------------|------------------------------------------------|
-| takes no more (`drain`)     | everything                                     |
-| has more than it can run    | as much as other nodes have room for           |
-| has less than it had        | what it can never start                        |
+| node                          | unstarted tasks that are recalled           |
+|-------------------------------|---------------------------------------------|
+| is draining or in backoff     | all                                         |
+| has more tasks than fit       | as many as other nodes have capacity for    |
+| has less capacity than before | those that it can never start               |
 
-Room that somebody who waits could use is left to them.
-Taken back is not moved: the next round places it, by the same rules as all others. If the node asks to start
-it at the same moment, whichever comes first in the log counts.
+Free capacity that a pending task could use is left for that task. A recalled task is not moved directly: the
+next round places it by the usual rules. If its node requests the start concurrently, the first command in the
+log wins.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS
 
 Attempt = tuple[int, int]
 
-MOST_STOLEN = 100
+MAX_STOLEN = 100
 
 
 def plan(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
-    """The attempts to take back."""
+    """The attempts to recall."""
     if not cache.ahead:
         return []
-    taken = [
+    recalled = [
         attempt
         for node in cache.nodes.values()
         if node.draining or node.rests_until_ms > now_ms
         for attempt in _not_started(cache, node)
     ]
-    taken += [
+    recalled += [
         attempt
         for node in cache.nodes.values()
         if node.too_large
         for attempt in _not_started(cache, node)
         if attempt[0] in node.too_large
     ]
-    return (taken + _ahead(cache, now_ms))[:MOST_STOLEN]
+    return (recalled + _steal_queued(cache, now_ms))[:MAX_STOLEN]
 
 
-def _ahead(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
-    """Those who stand behind others, as far as there is room that nobody who waits could use."""
+def _steal_queued(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
+    """The attempts queued on overcommitted nodes that fit on idle nodes which no pending task could use."""
     full = [node for node in cache.nodes.values() if node.alive and min(node.free.values(), default=0) < 0]
     if not full:
         return []
@@ -56,10 +56,10 @@ def _ahead(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
         and min(node.free.values(), default=0) >= 0 and node.used(node.free) < 1
         and len(node.tasks) < MOST_HELD
     ]  # fmt: skip
-    waiting = [cache.queues[next(iter(line.members))].demand for line in cache.lines.values()]
+    waiting = [cache.queues[next(iter(demand_queue.members))].demand for demand_queue in cache.lines.values()]
     idle = [node for node in idle if not any(can_take(node, demand) for demand in waiting)]
-    room = {node.name: node.free.copy() for node in idle}
-    taken: list[Attempt] = []
+    free = {node.name: node.free.copy() for node in idle}
+    recalled: list[Attempt] = []
     for node in full:
         over = node.free.copy()
         for task, attempt in _not_started(cache, node):
@@ -67,22 +67,21 @@ def _ahead(cache: SchedulerCache, now_ms: int) -> list[Attempt]:
             if demand.together:
                 continue
             target = next(
-                (each for each in idle if matches(each, demand) and fits(room[each.name], demand)), None
+                (each for each in idle if matches(each, demand) and fits(free[each.name], demand)), None
             )
             if target is None or min(over.values(), default=0) >= 0:
                 break
             for name, amount in demand.needs.items():
                 if name in over:
                     over[name] += amount
-                room[target.name][name] = room[target.name].get(name, 0) - amount
-            taken.append((task, attempt))
-    return taken
+                free[target.name][name] = free[target.name].get(name, 0) - amount
+            recalled.append((task, attempt))
+    return recalled
 
 
 def _not_started(cache: SchedulerCache, node: Node) -> list[Attempt]:
-    """The latest first: the others are likelier to start in a moment."""
+    """A node's unstarted attempts, newest first, because the older ones are likelier to start soon."""
     waiting = [(task, cache.places[task]) for task in node.tasks if cache.places[task].state == ASSIGNED]
     return [
-        (task, place.attempt)
-        for task, place in heapq.nlargest(MOST_STOLEN, waiting, key=lambda each: each[0])
+        (task, place.attempt) for task, place in heapq.nlargest(MAX_STOLEN, waiting, key=lambda each: each[0])
     ]

@@ -1,19 +1,19 @@
 """`python -m raftos.agent.supervisor FOLDER KIND`: starts the supervisor and its watchdogs.
 
-    last guard (a shell) --> guard --> keeper --> commands
+    last guard (a shell) --> guard --> supervisor --> commands
 
-The guard does nothing but watch, so nothing can hold it up. If the keeper dies, or has not killed in time
-what it had to (it was stopped, its disk hangs), the guard ends it and all that descends from it: orphans
-come to the nearest ancestor that asked for them (prctl(2), SUBREAPER), which is the guard then. The shell
-does the same when neither of them is left, as after `pkill -9 python`. So a command outlives its lease only
-if all three are killed with the daemon, and then until an agent with this folder starts again.
+The guard only watches, so nothing can block it. If the supervisor dies, or misses a lease deadline because it
+is stopped or its disk hangs, the guard kills it and all its descendants. The guard is a subreaper (prctl(2)),
+so it inherits their orphans. The shell does the same if both die, as after `pkill -9 python`. So a command
+outlives its lease only if all three and the daemon are killed, and then only until an agent starts again with
+this directory.
 
     FOLDER/
-        keeper.socket   where the agent finds the keeper
-        record          what it started (`agent/supervisor/record.py`)
-        lock            held by both, with the guard's pid; the next keeper waits until both have ended
+        keeper.socket   the socket on which the supervisor listens
+        record          the commands that it started (`agent/supervisor/record.py`)
+        lock            has the guard's pid; the next supervisor waits until all three have exited
 
-Only the standard library is used, and little of it: both stay small, and start in a moment.
+These processes import only a little of the standard library, so they stay small and start quickly.
 """
 
 from __future__ import annotations
@@ -55,12 +55,12 @@ for _ in 1 2 3 4 5 6 7 8 9 10; do
     sleep 0.05
 done
 """
-"""Waits for the end of the pipe that guard and keeper hold open; then ends what they left."""
+"""A shell script that waits until the guard and supervisor close their pipe, then kills their orphans."""
 
 
 def main(folder: str, kind: str) -> int:
-    """Return once the agent can connect; the others go on. Raises OSError for a wrong folder."""
-    os.chdir(folder)  # The path of a socket may have 108 bytes, so it is a relative one.
+    """Fork the supervisor and its guards; return once it listens. Raises OSError for a bad directory."""
+    os.chdir(folder)  # A socket path is limited to 108 bytes, so use a relative one.
     lock = take_lock()
     if lock is None:
         return 1
@@ -75,38 +75,38 @@ def main(folder: str, kind: str) -> int:
     listener.listen()
     if os.fork():
         return 0
-    stand_behind(lock)
+    start_last_guard(lock)
     Path("lock").write_text(str(os.getpid()), encoding="ascii")
     shared = mmap.mmap(-1, mmap.PAGESIZE)
-    become_heir()
-    if keeper := os.fork():
+    become_subreaper()
+    if supervisor_pid := os.fork():
         listener.close()
-        guard(keeper, shared)
+        guard(supervisor_pid, shared)
         containment.clean_up()
     else:
-        become_heir()
+        become_subreaper()
         Supervisor(listener, record, containment, lambda due_s: _DUE.pack_into(shared, 0, due_s)).run()
     return 0
 
 
-def stand_behind(lock: int) -> None:
-    """Become the last guard, and go on in a child. The next keeper waits until it has done its work."""
-    become_heir()
+def start_last_guard(lock: int) -> None:
+    """Exec the last guard, which keeps the lock until it exits; return only in a forked child."""
+    become_subreaper()
     ended, _alive = os.pipe()
     if os.fork():
         os.set_inheritable(lock, True)
         os.dup2(ended, 0)
-        os.execv("/bin/sh", ["sh", "-c", LAST_GUARD])  # noqa: S606 - it is the shell
+        os.execv("/bin/sh", ["sh", "-c", LAST_GUARD])  # noqa: S606 - the last guard is a shell script
     os.close(ended)
 
 
-def become_heir() -> None:
-    """Have orphans among the descendants come to this process."""
+def become_subreaper() -> None:
+    """Make this process inherit its orphaned descendants."""
     ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)
 
 
 def take_lock() -> int | None:
-    """Wait for an earlier keeper and its guard to end: the lock is theirs until both have."""
+    """Take the lock once the previous supervisor and its guards have exited; None on timeout."""
     lock = os.open("lock", os.O_CREAT | os.O_RDWR, 0o600)
     deadline = time.monotonic() + LOCK_WITHIN_S
     while time.monotonic() < deadline:
@@ -117,18 +117,18 @@ def take_lock() -> int | None:
     return None
 
 
-def guard(keeper: int, shared: mmap.mmap) -> None:
-    """Wait for the keeper's end; bring it about if it is late. Nothing that descends from it is left."""
-    signal.signal(signal.SIGTERM, lambda *_: os.kill(keeper, signal.SIGTERM))
+def guard(supervisor_pid: int, shared: mmap.mmap) -> None:
+    """Wait until the supervisor exits or misses a lease deadline, then kill all descendants."""
+    signal.signal(signal.SIGTERM, lambda *_: os.kill(supervisor_pid, signal.SIGTERM))
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
-    while os.waitpid(keeper, os.WNOHANG)[0] == 0:
+    while os.waitpid(supervisor_pid, os.WNOHANG)[0] == 0:
         [due_s] = _DUE.unpack_from(shared)
         if due_s and boot_s() > due_s:
             break
         signal.sigtimedwait({signal.SIGCHLD}, WATCH_S if due_s else IDLE_S)
     with suppress(ChildProcessError):
         while True:
-            # Parents first: the keeper would report what happens now, a shell go on with its next command.
+            # Kill parents first: the supervisor would report the exits, and a shell run its next command.
             for pid in procfs.with_descendants(procfs.children(os.getpid())):
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
@@ -136,20 +136,20 @@ def guard(keeper: int, shared: mmap.mmap) -> None:
 
 
 def clean_up(record: Record) -> None:
-    """End what an earlier keeper left running, and note that it was lost."""
-    left = [known for known in record.known.values() if "end" not in known]
+    """Kill the commands that a previous supervisor left running, and record them as lost."""
+    unfinished = [known for known in record.known.values() if "end" not in known]
     boot = procfs.boot_id()
-    ungrouped = [known for known in left if known["boot"] == boot and known["kind"] == Tree.kind]
+    ungrouped = [known for known in unfinished if known["boot"] == boot and known["kind"] == Tree.kind]
     for process in procfs.everybody() if ungrouped else ():
         if any(is_of(process, known) for known in ungrouped):
             procfs.end_exactly(process.pid, process.started_ticks)
     now_ms = time.time_ns() // 1_000_000
-    for known in left:
+    for known in unfinished:
         record.remember({"run": known["run"], "end": lost(now_ms)})
 
 
 def is_of(process: procfs.Seen, known: dict[str, Any]) -> bool:
-    """Whether it is the first process of a command on record, or has that one's mark."""
+    """Whether a process is the main process of a recorded command, or carries that command's mark."""
     return (process.pid, process.started_ticks) == (known.get("pid"), known.get("ticks")) or (
         procfs.belongs_to(process.pid, known["uid"])
         and procfs.has_in_environment(process.pid, f"{MARK}={known['mark']}".encode())

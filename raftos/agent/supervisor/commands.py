@@ -1,6 +1,6 @@
 """The supervisor's running commands: launch, monitoring and termination.
 
-Nothing here waits: descriptors are registered with the loop, and `check` does what is due by time.
+Nothing here blocks: descriptors are registered with the event loop, and `check` handles the timers.
 """
 
 from __future__ import annotations
@@ -26,32 +26,32 @@ from raftos.agent.supervisor.spawn import CannotRun, DescriptorReserve, User, en
 
 MEASURE_S = 1.0
 EMPTY_S = 0.02
-"""How soon it is tried again to remove the group of a command that has just ended."""
+"""The retry interval for removing the cgroup of a command that has just ended."""
 READ_BYTES = 256 * 1024
 DESCRIPTORS_PER_RUN = 3
 """Two pipes and an output file."""
 OWN_DESCRIPTORS = 64
-"""Left to the keeper itself, which opens files to measure and kill commands."""
+"""Descriptors reserved for the supervisor, which opens files to measure and kill commands."""
 
 
 class Commands:
-    """`tell` is called with a run's name whenever there is something new in the record of it."""
+    """The running commands. `notify` is called with a run's name whenever its record changes."""
 
     def __init__(
         self,
         selector: selectors.BaseSelector,
         record: Record,
         containment: Containment,
-        tell: Callable[[str], None],
+        notify: Callable[[str], None],
     ) -> None:
         self.containment = containment
         self.runs: dict[str, Run] = {}
-        """Those that have not ended."""
+        """The commands that have not ended, by run name."""
         self._selector = selector
         self._record = record
-        self._tell = tell
-        self._nothing = os.open(os.devnull, os.O_RDWR)
-        self._reserve = DescriptorReserve(self._nothing)
+        self._notify = notify
+        self._devnull = os.open(os.devnull, os.O_RDWR)
+        self._reserve = DescriptorReserve(self._devnull)
         self._by_pid: dict[int, Run] = {}
         self._emptying: list[Group] = []
         self._measured_s = 0.0
@@ -60,48 +60,50 @@ class Commands:
     def at_rest(self) -> bool:
         return not self.runs and not self._emptying
 
-    # The start.
+    # Starting commands.
 
     def start(self, order: Order, streams: list[int]) -> None:
-        """Start a command, or note why it cannot; `streams` are its own three, if it has no `output`."""
+        """Start a command, or record why it cannot start. Without `output`, `streams` is its stdio."""
         if order.until_s is not None and boot_s() >= order.until_s:
-            # It may run elsewhere by now. Without a reason nobody is to blame, and it counts as no try.
-            self._refuse(order, None, "", is_broken=True)
+            # The lease has expired, so the task may run elsewhere. An empty reason costs it no attempt.
+            self._record_not_started(order, None, "", is_broken=True)
             return
         try:
             self._launch(order, streams)
         except CannotRun as error:
-            # A folder that was asked for may be missing here and be there on another machine.
+            # A requested working directory may be missing here but exist on another node.
             is_broken = error.exit_code is None and order.folder is None
-            self._refuse(order, error.exit_code, str(error), is_broken=is_broken)
+            self._record_not_started(order, error.exit_code, str(error), is_broken=is_broken)
         except OSError as error:
-            self._refuse(order, None, f"it could not be started: {error.strerror}", is_broken=True)
+            self._record_not_started(
+                order, None, f"it could not be started: {error.strerror}", is_broken=True
+            )
 
-    def _refuse(self, order: Order, exit_code: int | None, why: str, *, is_broken: bool) -> None:
-        """Note that it did not begin; `is_broken`: nothing would begin here."""
+    def _record_not_started(self, order: Order, exit_code: int | None, why: str, *, is_broken: bool) -> None:
+        """Record that a command did not start. `is_broken` means that the node is at fault."""
         now_ms = time.time_ns() // 1_000_000
         end = {
             "reason": "not_started", "exit_code": exit_code, "message": why, "is_broken": is_broken,
             "began_ms": now_ms, "ended_ms": now_ms,
         }  # fmt: skip
         self._record.remember({"run": order.run, "note": order.note, "end": end})
-        self._tell(order.run)
+        self._notify(order.run)
 
     def _launch(self, order: Order, streams: list[int]) -> None:
-        """Raises CannotRun, OSError; then nothing runs."""
+        """Spawn a command. Raises CannotRun or OSError, in which case nothing was started."""
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if OWN_DESCRIPTORS + DESCRIPTORS_PER_RUN * len(self.runs) >= limit:
             raise OSError(errno.EMFILE, f"the limit of {limit} open files is reached; raise `ulimit -n`")
-        of, mark = account_of(order), secrets.token_hex(8)
+        account, mark = account_of(order), secrets.token_hex(8)
         own = {**order.environment, MARK: mark}
         if order.uid is not None:
             own.setdefault("SHELL", "/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh")
         if order.scratch is not None:
-            make_scratch(order.scratch, of)
+            make_scratch(order.scratch, account)
             own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
         group = self.containment.group(order.run, mark, order.limits)
         reads: list[int] = []
-        given = streams or [self._nothing]
+        stdio = streams or [self._devnull]
         with ExitStack() as on_failure, ExitStack() as always:
             on_failure.callback(group.remove)
             argv = order.argv
@@ -110,30 +112,30 @@ class Commands:
                 variables = always.enter_context(os.fdopen(os.memfd_create("environment"), "wb"))
                 variables.write(order.container_env.encode())
                 variables.seek(0)
-                given = [variables.fileno()]
+                stdio = [variables.fileno()]
             for _ in () if streams else (STDOUT, STDERR):
                 read, write = os.pipe()
                 on_failure.callback(os.close, read)
                 always.callback(os.close, write)
                 reads.append(read)
-                given.append(write)
-            # First on record, then begun: so the next keeper finds it, whenever this one may end.
-            self._record.note(starting(order, of, mark, self.containment.kind))
+                stdio.append(write)
+            # Record before starting, so that the next supervisor finds the command if this one crashes.
+            self._record.note(starting(order, account, mark, self.containment.kind))
             is_ours = order.folder is None
             began_s = boot_s()  # A short command may end before `launch` returns.
             with self._reserve.released():
                 pid = launch(
                     argv,
-                    environment(of, own),
+                    environment(account, own),
                     order.place,
                     group,
-                    given,
-                    of,
+                    stdio,
+                    account,
                     is_ours=is_ours,
                     open_files=order.open_files,
                 )
             on_failure.pop_all()
-        self._follow(Run(order, of, group, pid, began_s), reads)
+        self._follow(Run(order, account, group, pid, began_s), reads)
 
     def _follow(self, run: Run, reads: list[int]) -> None:
         name = run.order.run
@@ -147,7 +149,7 @@ class Commands:
         process = procfs.seen(run.pid)
         ticks = None if process is None else process.started_ticks
         self._record.remember({"run": name, "pid": run.pid, "ticks": ticks})
-        self._tell(name)
+        self._notify(name)
 
     def _watch(self, descriptor: int, act: Callable[[], None]) -> None:
         self._selector.register(descriptor, selectors.EVENT_READ, act)
@@ -156,7 +158,7 @@ class Commands:
         self._selector.unregister(descriptor)
         os.close(descriptor)
 
-    # Its output and its end.
+    # Output and exit.
 
     def _copy(self, run: Run, stream: int, read: int) -> None:
         with suppress(BlockingIOError):
@@ -168,7 +170,7 @@ class Commands:
             self._finish_if_drained(run)
 
     def reap(self) -> None:
-        """Wait for everybody who has ended; orphans of commands that the keeper inherited are among them."""
+        """Reap all exited children, including the orphans that the supervisor inherited from commands."""
         with suppress(ChildProcessError):
             while True:
                 pid, status, used = os.wait4(-1, os.WNOHANG)
@@ -187,18 +189,18 @@ class Commands:
             self._close(read)
         end = run.end()
         if run.order.scratch is not None:
-            with suppress(OSError):  # The agent clears what it left there.
+            with suppress(OSError):  # If it is not empty, the agent removes it.
                 os.rmdir(run.order.scratch)
         if not run.group.remove():
             self._emptying.append(run.group)
         del self.runs[run.order.run]
         self._record.remember({"run": run.order.run, "end": end})
-        self._tell(run.order.run)
+        self._notify(run.order.run)
 
-    # What is due.
+    # Timers.
 
     def check(self, now_s: float) -> float:
-        """Do what is due, and return when to look again."""
+        """Enforce leases, time limits and memory limits; return the time of the next check."""
         next_s = now_s + MEASURE_S
         for run in list(self.runs.values()):
             next_s = min(next_s, run.check(now_s))
@@ -212,7 +214,7 @@ class Commands:
         return now_s + EMPTY_S if self._emptying else next_s
 
     def first_lease_end_s(self) -> float | None:
-        """The time until when something has to have been killed."""
+        """The earliest lease expiry among the commands not yet killed; None if there is none."""
         ends_s = (run.until_s for run in self.runs.values() if not run.was_killed and run.until_s is not None)
         return min(ends_s, default=None)
 
@@ -255,39 +257,39 @@ def _lock_other_homes(home: str, uid: int) -> None:
             os.chmod(path, 0o700)
 
 
-def make_scratch(folder: str, of: User) -> None:
-    """A new folder for this user, in one of the keeper's own. Raises OSError.
+def make_scratch(folder: str, account: User) -> None:
+    """Create a directory for a user, inside one owned by the supervisor. Raises OSError.
 
-    That one may lie where everybody writes: had somebody else made it, they could put a link in the place of
-    the new folder, and be given what it leads to.
+    The parent may be in a world-writable directory. Another user who owned it could replace the new directory
+    with a symlink, and be given ownership of its target.
     """
-    around = os.path.dirname(folder)
-    if not os.access(around, os.F_OK):
+    parent = os.path.dirname(folder)
+    if not os.access(parent, os.F_OK):
         with suppress(FileExistsError):
-            os.mkdir(around, 0o711)
-    if not is_own_folder(around):
-        raise PermissionError(errno.EPERM, f"{around} belongs to another user; remove it")
+            os.mkdir(parent, 0o711)
+    if not is_own_folder(parent):
+        raise PermissionError(errno.EPERM, f"{parent} belongs to another user; remove it")
     os.mkdir(folder, 0o700)
-    if of.uid != os.geteuid():
-        os.chown(folder, of.uid, of.gid)
+    if account.uid != os.geteuid():
+        os.chown(folder, account.uid, account.gid)
 
 
 def is_own_folder(path: str) -> bool:
-    """Whether it is a folder of this process's user, and no link to one. Raises OSError."""
+    """Whether the path is a directory, not a symlink, owned by this process's user. Raises OSError."""
     status = os.lstat(path)
     return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
 
 
-def starting(order: Order, of: User, mark: str, kind: str) -> dict[str, Any]:
-    """A command that is about to begin, as its agent or another keeper has to know it."""
+def starting(order: Order, account: User, mark: str, kind: str) -> dict[str, Any]:
+    """The record line for a command about to start: what a later agent or supervisor needs to find it."""
     return {
         "run": order.run, "note": order.note,
-        "boot": procfs.boot_id(), "uid": of.uid, "mark": mark, "kind": kind,
+        "boot": procfs.boot_id(), "uid": account.uid, "mark": mark, "kind": kind,
     }  # fmt: skip
 
 
 def lost(now_ms: int) -> dict[str, Any]:
-    """The end of a command whose keeper ended before it."""
+    """The `end` record of a command whose supervisor exited before it."""
     return {
         "reason": "lost", "exit_code": None, "ended_ms": now_ms,
         "message": "it was killed because its supervisor exited",

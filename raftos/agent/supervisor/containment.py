@@ -1,17 +1,17 @@
 """Tracks and kills all processes of a command, by cgroup or by process tree.
 
-| kind   | a command's processes are                                      | its memory limit is             |
-|--------|----------------------------------------------------------------|---------------------------------|
-| cgroup | the members of a group of its own (cgroup v2)                  | the kernel's, if the controller |
-|        |                                                                | is delegated, else measured     |
-| tree   | the descendants of its first process, and orphans that have    | measured                        |
-|        | its mark in their environment: they come to the keeper         |                                 |
+| kind   | a command's processes are                            | its memory limit is                      |
+|--------|------------------------------------------------------|------------------------------------------|
+| cgroup | the members of its own cgroup (v2)                   | enforced by the kernel if the controller |
+|        |                                                      | is delegated, otherwise by sampling      |
+| tree   | the descendants of its main process, and the orphans | enforced by sampling                     |
+|        | with its mark, which the supervisor inherits         |                                          |
 
-The second is for whoever may not write the first. Groups lie beneath the keeper's own, as the rules of
-delegation want it (CGROUP_DELEGATION of systemd), in one folder for each agent. That one's name is made of
-the agent's folder, so whoever comes next finds what was left.
+`tree` is the fallback when cgroups are not writable. Cgroups are created beneath the supervisor's own, as
+systemd's CGROUP_DELEGATION requires, under one parent per agent. The parent's name is derived from the
+agent's directory, so the next supervisor finds any leftovers.
 
-Controllers are disabled while the daemon is away. systemd starts the next daemon in the unit's own cgroup,
+Controllers are disabled while the daemon is down. systemd starts the next daemon in the unit's own cgroup,
 and the kernel admits no process to a cgroup that has controllers enabled for its children.
 """
 
@@ -30,9 +30,9 @@ from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.procfs import read, write
 
 MARK = "RAFTOS_TASK_MARK"
-"""The variable by which processes are known that left their session; random for each command."""
+"""The environment variable, random per command, that identifies its processes after they are orphaned."""
 LEAF = "daemon"
-"""The group for the processes of a delegated one: with controllers for its children that holds none."""
+"""The leaf cgroup for the daemon's processes: a cgroup that enables controllers may hold none itself."""
 CONTROLLERS = ("cpu", "memory", "pids")
 CPU_PERIOD_US = 100_000
 EMPTY_WITHIN_S = 0.5
@@ -56,14 +56,14 @@ class Limits(NamedTuple):
 
 
 class Group(Protocol):
-    """The processes of one command; `first` is the pid of the command itself, until it was waited for."""
+    """The processes of one command. `first` is the pid of its main process, until that is reaped."""
 
     first: int | None
     limits_memory: bool
     """Whether the kernel enforces the limit on all of its memory. If not, the supervisor samples it."""
 
     def entered(self) -> AbstractContextManager[None]:
-        """Make the keeper a member meanwhile: whatever it starts is one for good. Raises OSError."""
+        """Move the supervisor into the group temporarily, so that children start in it. Raises OSError."""
 
     def limit(self, limits: Limits) -> frozenset[str]:
         """Set limits once the supervisor has left; return the controllers in effect. Raises OSError."""
@@ -76,23 +76,23 @@ class Group(Protocol):
     def kill(self) -> None: ...
 
     def cpu_s(self) -> float | None:
-        """Processor time of all, ended ones too; None if only wait(2) knows."""
+        """CPU seconds of all the group's processes, including exited ones; None if not tracked."""
 
     def hit_memory_limit(self) -> bool: ...
 
     def remove(self) -> bool:
-        """Clean up; False if processes that are just ending are in the way, to be tried again."""
+        """Remove the group. Return False if exiting processes are still in it; the caller retries."""
 
 
 class Containment(Protocol):
     kind: str
     limits_memory: bool
-    """Whether the kernel holds the limit; otherwise whoever has the group measures it."""
+    """Whether the kernel enforces memory limits. If not, the supervisor samples memory usage."""
     spared: set[int]
-    """Children of the keeper that are no command's."""
+    """Children of the supervisor that belong to no command, such as the lease renewer."""
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
-        """A group for a command that is about to start. Raises OSError."""
+        """Create the group of a command that is about to start. Raises OSError."""
 
     def suspend_limits(self) -> None:
         """Disable the controllers, so that systemd can start a daemon. Groups lose their limits."""
@@ -101,14 +101,14 @@ class Containment(Protocol):
         """Enable the controllers again. The caller then sets the limits of existing groups."""
 
     def clean_up(self) -> None:
-        """End every process of every group, and remove them."""
+        """Kill the processes of every group, and remove the groups."""
 
 
-# Groups of the kernel.
+# Containment by cgroup.
 
 
 class Cgroup:
-    """A group; `home` is the keeper's own one."""
+    """The cgroup of one command. `home` is the supervisor's own cgroup."""
 
     def __init__(self, path: str, home: Path, controllers: frozenset[str]) -> None:
         self._path = self._entry = path
@@ -227,12 +227,12 @@ def remove_group(path: str) -> bool:
 
 
 def kill_group(path: str) -> None:
-    """End a group and those beneath it at one stroke; before Linux 5.14 one process after another."""
+    """Kill a cgroup and its descendants: atomically, or one process at a time before Linux 5.14."""
     try:
         write(f"{path}/cgroup.kill", "1")
     except OSError:
         groups = subtree(path)
-        for _ in range(100):  # Those that are killed may have had children since the list was read.
+        for _ in range(100):  # Processes may have forked since the list was read.
             pids = [int(pid) for group in groups for pid in read(f"{group}/cgroup.procs").split()]
             if not pids:
                 return
@@ -262,9 +262,9 @@ def base_name(folder: Path) -> str:
 
 
 def open_cgroups(folder: Path) -> Cgroups | None:
-    """The groups of the agent with this folder, without anybody an earlier keeper left there.
+    """Create the parent cgroup of the agent with this directory, killing any leftover processes in it.
 
-    None if cgroup v2 is missing or not ours to write.
+    Return None if cgroup v2 is missing or not writable.
     """
     mount, own = _mount(), writable_cgroup()
     if mount is None or own is None:
@@ -283,13 +283,13 @@ def open_cgroups(folder: Path) -> Cgroups | None:
 
 
 def _own_group(mount: Path) -> Path:
-    """The group of this process; the line of version 2 begins with `0::` (cgroups(7))."""
+    """The cgroup v2 of this process, from the line that starts with `0::` (cgroups(7))."""
     lines = read("/proc/self/cgroup").splitlines()
     return mount / next((line[3:] for line in lines if line.startswith("0::")), "").lstrip("/")
 
 
 def _mount() -> Path | None:
-    """The folder of cgroup v2: field 5 of its line in proc_pid_mountinfo(5); the type stands after a dash."""
+    """The cgroup v2 mount point: field 5 of its line in proc_pid_mountinfo(5). The type follows a dash."""
     for line in read("/proc/self/mountinfo").splitlines():
         before, _, after = line.partition(" - ")
         if after.startswith("cgroup2 "):
@@ -298,7 +298,7 @@ def _mount() -> Path | None:
 
 
 def _may_enter(group: Path) -> bool:
-    """Whether a process of ours can be moved there, found out by one that does it."""
+    """Whether a process can be moved into the cgroup, tested with a forked child."""
     child = os.fork()
     if child == 0:
         try:
@@ -310,10 +310,10 @@ def _may_enter(group: Path) -> bool:
 
 
 def _enable(own: Path, base: Path) -> frozenset[str]:
-    """The controllers that limit our groups: those of our own group, if it was delegated."""
-    if not (there := delegated_controllers(own)):
+    """Enable the controllers delegated to `own` for the cgroups under `base`, and return them."""
+    if not (delegated := delegated_controllers(own)):
         return frozenset()
-    wanted = " ".join(f"+{name}" for name in there)
+    enable_line = " ".join(f"+{name}" for name in delegated)
     leaf = own / LEAF
     try:
         leaf.mkdir(exist_ok=True)
@@ -321,15 +321,15 @@ def _enable(own: Path, base: Path) -> frozenset[str]:
         for pid in read(f"{own}/cgroup.procs").split():
             with suppress(ProcessLookupError):
                 write(f"{leaf}/cgroup.procs", pid)
-        write(f"{own}/cgroup.subtree_control", wanted)
-        write(f"{base}/cgroup.subtree_control", wanted)
+        write(f"{own}/cgroup.subtree_control", enable_line)
+        write(f"{base}/cgroup.subtree_control", enable_line)
     except OSError:
         return frozenset()
-    return frozenset(there)
+    return frozenset(delegated)
 
 
 def _is_delegated(group: Path) -> bool:
-    """Whether it has the mark of what systemd leaves to others (`Delegate=yes`)."""
+    """Whether systemd has marked the cgroup as delegated (`Delegate=yes`)."""
     for mark in ("user.delegate", "trusted.delegate"):
         with suppress(OSError):
             if os.getxattr(group, mark) == b"1":
@@ -337,11 +337,11 @@ def _is_delegated(group: Path) -> bool:
     return False
 
 
-# The tree of processes.
+# Containment by process tree.
 
 
 class Branch:
-    """A command's processes without a group of the kernel: found by descent and by their mark."""
+    """A command's processes when there is no cgroup, found by ancestry and by their mark."""
 
     def __init__(self, tree: Tree, mark: str) -> None:
         self._tree = tree
@@ -363,7 +363,7 @@ class Branch:
         return procfs.with_descendants([*first, *self._tree.strays(self.mark)])
 
     def kill(self) -> None:
-        # Parents go first. Those born meanwhile are orphans by then, and found in the next round.
+        # Parents are killed first. Children forked meanwhile become orphans, found in the next round.
         for _ in range(100):
             pids = [pid for pid in self.pids() if (found := procfs.seen(pid)) and found.state != "Z"]
             if not pids:
@@ -391,14 +391,14 @@ class Tree:
         self.spared: set[int] = set()
         self._branches: dict[str, Branch] = {}
         self._marks: dict[int, str | None] = {}
-        """Of the orphans seen so far."""
+        """The mark of each orphan seen so far, by pid."""
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
         branch = self._branches[mark] = Branch(self, mark)
         return branch
 
     def strays(self, mark: str) -> list[int]:
-        """Orphans of one command; those without a mark of any are the last one's."""
+        """The orphans of one command. Unmarked orphans count too if it is the only command."""
         firsts = {branch.first for branch in self._branches.values()} | self.spared
         orphans = [pid for pid in procfs.children(os.getpid()) if pid not in firsts]
         self._marks = {pid: self._marks.get(pid) or self._mark_of(pid) for pid in orphans}
@@ -421,9 +421,9 @@ class Tree:
         """Do nothing: there are no kernel limits."""
 
     def clean_up(self) -> None:
-        """Do nothing: only the record knows which processes were of an earlier keeper."""
+        """Do nothing: only the record identifies the processes of a previous supervisor."""
 
 
 def counters(file: str) -> dict[str, int]:
-    """A file of lines like `usage_usec 1234`."""
+    """Parse a file of lines such as `usage_usec 1234`."""
     return {name: int(value) for name, value in (line.split() for line in read(file).splitlines())}

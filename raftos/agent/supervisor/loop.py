@@ -1,27 +1,27 @@
 """The supervisor's event loop: starts commands, copies output and enforces leases.
 
-The agent speaks to it through a socket in its folder, one JSON object a line:
+The agent connects to a Unix socket in the supervisor's directory. Each line is one JSON object:
 
-    {"do": "cover", "runs": {ID: S}}                their leases last until S seconds of CLOCK_BOOTTIME
+    {"do": "cover", "runs": {ID: S}}                extend leases until S seconds of CLOCK_BOOTTIME
     {"do": "start", "order": {...}}                 see `Order`
-    {"do": "stop", "run": ID, "grace_s": 10.0}      SIGTERM, and SIGKILL after the grace
-    {"do": "forget", "run": ID}                     its end was reported
-    {"do": "count"}                                 say which processes belong to which command
-    {"do": "lead", "argv": [...], "say": "..."}     this is the daemon; so a stand-in is started for it
-    {"do": "stand_in"}                              this is the stand-in (`agent/lease_renewer.py`)
+    {"do": "stop", "run": ID, "grace_s": 10.0}      SIGTERM, then SIGKILL after the grace period
+    {"do": "forget", "run": ID}                     the cluster has acknowledged the run's end
+    {"do": "count"}                                 list the pids of each command
+    {"do": "lead", "argv": [...], "say": "..."}     sent by the daemon: how to start its lease renewer
+    {"do": "stand_in"}                              sent by the lease renewer (`agent/lease_renewer.py`)
 
     {"is": "here", "pid": ..., "level": ..., "containment": ..., "limits_memory": ..., "runs": N}   then N of:
     {"is": "running", "run": ID, "pid": ..., "note": ...}
-    {"is": "ended", "run": ID, "note": ..., "end": {...}}                  until it is forgotten
+    {"is": "ended", "run": ID, "note": ..., "end": {...}}       repeated on reconnect, until forgotten
     {"is": "counted", "pids": {PID: ID}}
-    {"is": "away", "away": true}                                           the daemon; said to its stand-in
+    {"is": "away", "away": true}                                to the lease renewer: the daemon is down
 
-An agent that comes back connects again and learns everything anew. A command that was given streams, three
-descriptors sent along with its order, belongs to its connection instead of a lease, and ends with it.
+An agent that reconnects receives the state of every run. A command whose order came with three descriptors
+for its stdio is bound to that connection instead of a lease, and is stopped when the connection closes.
 
-One thread does everything and waits for none of its descriptors. Its disk may still hold it up, or somebody
-may stop it: so it says, in memory it shares with its guard, until when it has to have killed something, and
-the guard (`agent/supervisor/__main__.py`) does that if it is late.
+A single thread does everything, without blocking on descriptors. A hung disk or SIGSTOP can still stall it,
+so it publishes the next lease deadline in shared memory. If it misses the deadline, the guard
+(`agent/supervisor/__main__.py`) kills it and all commands.
 """
 
 from __future__ import annotations
@@ -45,37 +45,37 @@ from raftos.levels import LEVEL
 
 TICK_S = 0.2
 READ_BYTES = 256 * 1024
-MOST_STREAMS = 30
+MAX_STREAMS = 30
 MAX_UNREAD_BYTES = 16 * 1024 * 1024
-"""An agent that leaves so much unread is hung up on; it learns everything anew when it connects again."""
+"""A client with more unread bytes than this is disconnected; it receives the full state on reconnecting."""
 LAST_GRACE_S = 2.0
-"""The grace of all that runs when the keeper itself is told to end."""
+"""The grace period of all commands when the supervisor itself receives SIGTERM."""
 PATIENCE_S = 10.0
-"""How long the agent that had it started may take to connect."""
-STAND_IN_S = 1.0
-"""How long a command has to run before a stand-in is started for the daemon."""
+"""How long a new supervisor waits for its agent to connect before exiting."""
+RENEWER_DELAY_S = 1.0
+"""How long a command must run before the supervisor starts a lease renewer."""
 RUNNING_DELAY_S = 0.02
 """How long the event `running` waits for `ended`, so that a short task wakes its agent only once."""
 LATE_S = 0.15
-"""How long after the end of a lease the guard acts, if the keeper has not."""
+"""How long after a lease expires the guard intervenes, if the supervisor has not killed the command."""
 
 
 class Peer:
-    """One connection."""
+    """A connection from the agent, the lease renewer or an `exec` command."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.socket = connection
         self.streams: list[int] = []
         self.unsent = bytearray()
         self.flush_s = 0.0
-        """Until when `unsent` may wait; 0 if it may not."""
+        """When `unsent` must be flushed; 0 means immediately."""
         self._received = b""
 
     def receive(self) -> list[dict[str, Any]] | None:
-        """The messages that came; None at the end of the connection."""
+        """Read the available messages; None once the connection is closed."""
         try:
             received, streams, _, _ = socket.recv_fds(
-                self.socket, READ_BYTES, MOST_STREAMS, socket.MSG_CMSG_CLOEXEC
+                self.socket, READ_BYTES, MAX_STREAMS, socket.MSG_CMSG_CLOEXEC
             )
         except BlockingIOError:
             return []
@@ -111,7 +111,7 @@ class Peer:
 
 
 class Supervisor:
-    """`due` is told until when something has to have been killed, 0 for nothing."""
+    """The event loop. `due` publishes to the guard the deadline of the next kill, or 0 if there is none."""
 
     def __init__(
         self, listener: socket.socket, record: Record, containment: Containment, due: Callable[[float], None]
@@ -120,22 +120,22 @@ class Supervisor:
         self._record = record
         self._due = due
         self._selector = selectors.DefaultSelector()
-        self._commands = Commands(self._selector, record, containment, self._tell)
+        self._commands = Commands(self._selector, record, containment, self._notify)
         self._peers: set[Peer] = set()
         self._owners: dict[str, Peer] = {}
         self._daemon: Peer | None = None
-        self._stand_in: Peer | None = None
-        self._how: dict[str, Any] | None = None
-        """The daemon's words on how to start its stand-in."""
-        self._started: subprocess.Popen[bytes] | None = None
+        self._renewer: Peer | None = None
+        self._renewer_launch: dict[str, Any] | None = None
+        """The daemon's `lead` message, which says how to start the lease renewer."""
+        self._renewer_process: subprocess.Popen[bytes] | None = None
         self._waiting: deque[tuple[Peer, dict[str, Any]]] = deque()
-        """Orders to be obeyed, one a turn: starts take a while, and leases cannot wait."""
+        """Queued messages. One is handled per iteration, so that slow starts do not delay lease checks."""
         self._next_s = 0.0
         self._ending = False
         self._expects_until_s = boot_s() + PATIENCE_S
 
     def run(self) -> None:
-        """Keep, until there is nothing to keep and nobody to keep it for, or SIGTERM."""
+        """Run until no commands and no clients remain. SIGTERM stops the commands, then ends the loop."""
         woken, wakes = socket.socketpair()
         for end in (woken, wakes, self._listener):
             end.setblocking(False)
@@ -145,17 +145,17 @@ class Supervisor:
         self._selector.register(woken, selectors.EVENT_READ, lambda: self._wake(woken))
         self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
         while self._is_needed():
-            # No longer than a tick, as the clock of `select` stands still while the machine sleeps.
-            rest_s = min(max(0.0, self._next_s - boot_s()), TICK_S)
-            for key, _ in self._selector.select(0 if self._waiting else rest_s):
+            # Wait at most one tick, because the clock of `select` stops while the host is suspended.
+            timeout_s = min(max(0.0, self._next_s - boot_s()), TICK_S)
+            for key, _ in self._selector.select(0 if self._waiting else timeout_s):
                 key.data()
             if self._waiting:
-                self._obey(*self._waiting.popleft())
+                self._handle(*self._waiting.popleft())
                 self._next_s = 0.0
             if (now_s := boot_s()) >= self._next_s:
                 self._next_s = self._commands.check(now_s)
-                self._have_stand_in(now_s)
-                self._note_due()
+                self._ensure_renewer(now_s)
+                self._update_deadline()
                 for peer in list(self._peers):
                     if peer.flush_s > now_s:
                         self._next_s = min(self._next_s, peer.flush_s)
@@ -165,14 +165,16 @@ class Supervisor:
     def _is_needed(self) -> bool:
         if self._peers:
             self._expects_until_s = 0.0
-        wanted = not self._ending and (bool(self._peers) or boot_s() < self._expects_until_s)
-        return wanted or not self._commands.at_rest
+        has_clients = not self._ending and (bool(self._peers) or boot_s() < self._expects_until_s)
+        return has_clients or not self._commands.at_rest
 
     def _wake(self, woken: socket.socket) -> None:
         woken.recv(READ_BYTES)
-        if self._started is not None and (code := self._started.poll()) is not None:
-            self._started = None
-            self._how = None if code else self._how  # One that fails is not tried again and again.
+        if self._renewer_process is not None and (code := self._renewer_process.poll()) is not None:
+            self._renewer_process = None
+            self._renewer_launch = (
+                None if code else self._renewer_launch
+            )  # Do not restart a renewer that failed.
             self._commands.containment.spared.clear()
         self._commands.reap()
         self._next_s = 0.0
@@ -181,17 +183,17 @@ class Supervisor:
         self._ending = True
         self._commands.stop_all(LAST_GRACE_S)
 
-    def _cover(self, leases: dict[str, float]) -> None:
+    def _extend_leases(self, leases: dict[str, float]) -> None:
         for name, until_s in leases.items():
             if (run := self._commands.runs.get(name)) is not None:
                 run.cover(until_s)
-        self._note_due()
+        self._update_deadline()
 
-    def _note_due(self) -> None:
+    def _update_deadline(self) -> None:
         end_s = self._commands.first_lease_end_s()
         self._due(0.0 if end_s is None else end_s + LATE_S)
 
-    # The agent.
+    # Client connections.
 
     def _accept(self) -> None:
         with suppress(BlockingIOError, ConnectionError):
@@ -212,20 +214,20 @@ class Supervisor:
     def _receive(self, peer: Peer) -> None:
         messages = peer.receive()
         if messages is None:
-            self._hang_up(peer)
+            self._disconnect(peer)
             return
         for message in messages:
             if message["do"] == "cover":
-                self._cover(message["runs"])
+                self._extend_leases(message["runs"])
             elif message["do"] == "forget" and not self._waiting:
                 self._forget(message["run"])
             else:
                 self._waiting.append((peer, message))
 
-    def _obey(self, peer: Peer, message: dict[str, Any]) -> None:
+    def _handle(self, peer: Peer, message: dict[str, Any]) -> None:
         match message["do"]:
             case "start":
-                # A daemon of another version may say more than this one understands.
+                # Ignore fields that a daemon of another version may have added.
                 known = {name: value for name, value in message["order"].items() if name in Order._fields}
                 self._start(peer, Order(**known))
             case "stop":
@@ -239,41 +241,43 @@ class Supervisor:
             case "forget":
                 self._forget(message["run"])
             case "lead":
-                self._daemon, self._how = peer, message
+                self._daemon, self._renewer_launch = peer, message
                 self._commands.resume_limits()
-                self._say_away()
+                self._notify_renewer()
             case "stand_in":
-                self._stand_in = peer
-                self._say_away()
+                self._renewer = peer
+                self._notify_renewer()
 
-    def _say_away(self) -> None:
-        if self._stand_in is not None:
-            self._stand_in.send({"is": "away", "away": self._daemon is None})
+    def _notify_renewer(self) -> None:
+        if self._renewer is not None:
+            self._renewer.send({"is": "away", "away": self._daemon is None})
 
-    def _have_stand_in(self, now_s: float) -> None:
-        """Start a stand-in, if a command depends on a lease and has run for a while, or is alone."""
-        if self._how is None or self._started is not None or self._ending:
+    def _ensure_renewer(self, now_s: float) -> None:
+        """Start a lease renewer once a leased command has run for a second, or if the daemon is down."""
+        if self._renewer_launch is None or self._renewer_process is not None or self._ending:
             return
         began_s = min((run.began_s for run in self._commands.runs.values() if run.until_s), default=now_s)
-        if now_s - began_s < STAND_IN_S and (self._daemon is not None or began_s == now_s):
+        if now_s - began_s < RENEWER_DELAY_S and (self._daemon is not None or began_s == now_s):
             return
-        with suppress(OSError):  # Without it the commands end with their leases.
-            self._started = subprocess.Popen(self._how["argv"], stdin=subprocess.PIPE, start_new_session=True)
-            self._commands.containment.spared.add(self._started.pid)
-            assert self._started.stdin is not None
-            with self._started.stdin as said:  # A pipe takes 64 KiB without a reader.
-                said.write(self._how["say"].encode())
+        with suppress(OSError):  # Without a renewer, commands end when their leases expire.
+            self._renewer_process = subprocess.Popen(
+                self._renewer_launch["argv"], stdin=subprocess.PIPE, start_new_session=True
+            )
+            self._commands.containment.spared.add(self._renewer_process.pid)
+            assert self._renewer_process.stdin is not None
+            with self._renewer_process.stdin as stdin:  # Does not block: a pipe buffers 64 KiB.
+                stdin.write(self._renewer_launch["say"].encode())
 
     def _start(self, peer: Peer, order: Order) -> None:
-        """Start a command once, however often it is ordered."""
+        """Start a command. A repeated order only resends the run's state."""
         streams = [] if order.output else peer.take_streams()
         if order.run in self._record.known:
-            self._tell(order.run)
+            self._notify(order.run)
         elif not self._ending:
             if streams:
                 self._owners[order.run] = peer
             self._commands.start(order, streams)
-            self._note_due()
+            self._update_deadline()
         for stream in streams:
             os.close(stream)
 
@@ -282,8 +286,8 @@ class Supervisor:
             self._owners.pop(run, None)
             self._record.remember({"run": run, "forgotten": True})
 
-    def _tell(self, run: str) -> None:
-        """Tell everybody; of a command that belongs to a connection, only that one."""
+    def _notify(self, run: str) -> None:
+        """Send a run's state to all clients, or only to its owner if it is bound to a connection."""
         owner = self._owners.get(run)
         for peer in self._peers if owner is None else self._peers & {owner}:
             may_wait = peer is self._daemon and run in self._commands.runs
@@ -301,19 +305,19 @@ class Supervisor:
     def _flush(self, peer: Peer) -> None:
         peer.flush()
         if len(peer.unsent) > MAX_UNREAD_BYTES:
-            self._hang_up(peer)
+            self._disconnect(peer)
 
-    def _hang_up(self, peer: Peer) -> None:
+    def _disconnect(self, peer: Peer) -> None:
         self._selector.unregister(peer.socket)
         peer.close()
         self._peers.discard(peer)
         self._waiting = deque(each for each in self._waiting if each[0] is not peer)
-        if peer is self._stand_in:
-            self._stand_in = None
+        if peer is self._renewer:
+            self._renewer = None
         if peer is self._daemon:
             self._daemon, self._next_s = None, 0.0
             self._commands.suspend_limits()
-            self._say_away()
+            self._notify_renewer()
         for run in [run for run, owner in self._owners.items() if owner is peer]:
             if run in self._commands.runs:
                 self._commands.runs[run].stop("stopped", boot_s())

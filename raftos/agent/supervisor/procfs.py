@@ -1,7 +1,7 @@
 """Reads process information from /proc. An exited process yields no result.
 
-A pid alone names nobody, as the system gives it away again. A pid with its start time, in ticks since this
-boot, names one process for ever: `end_exactly` signals that one or none.
+The kernel reuses pids, so a process is identified by its pid and its start time in ticks since boot.
+`kill_exact` checks both before it sends a signal.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class Seen(NamedTuple):
-    """One process at one moment."""
+    """A snapshot of one process from /proc/PID/stat."""
 
     pid: int
     state: str
@@ -29,12 +29,12 @@ class Seen(NamedTuple):
 
 @cache
 def boot_id() -> str:
-    """A name of this boot of the system; start times count from it."""
+    """The id of the current boot. Process start times are comparable only within one boot."""
     return read("/proc/sys/kernel/random/boot_id").strip()
 
 
 def seen(pid: int) -> Seen | None:
-    """Fields 3 and 22 of proc_pid_stat(5), counted from the end of the name, which may hold anything."""
+    """Read fields 3 and 22 of proc_pid_stat(5), counting from after the name, which may contain anything."""
     fields = read(f"/proc/{pid}/stat").rpartition(")")[2].split()
     return Seen(pid, fields[0], int(fields[19])) if fields else None
 
@@ -46,7 +46,7 @@ def everybody() -> Iterator[Seen]:
 
 
 def children(pid: int) -> list[int]:
-    """Those that ended and were not waited for are among them."""
+    """The pids of a process's children, including zombies."""
     found: list[int] = []
     with suppress(OSError):
         for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -63,13 +63,13 @@ def with_descendants(pids: Iterable[int]) -> list[int]:
 
 
 def private_bytes(pid: int) -> int:
-    """Memory that is this process's own: what it shares, such as libraries, would count many times."""
+    """The resident memory of a process, without shared pages, which would be counted many times."""
     fields = read(f"/proc/{pid}/statm").split()
     return (int(fields[1]) - int(fields[2])) * PAGE_BYTES if fields else 0
 
 
 def has_in_environment(pid: int, entry: bytes) -> bool:
-    """Whether it was started with this `NAME=value`; False if that is not ours to see."""
+    """Whether the process was started with this `NAME=value`; False if its environment is unreadable."""
     try:
         return entry in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
     except OSError:
@@ -84,11 +84,11 @@ def belongs_to(pid: int, user: int) -> bool:
 
 
 def end_exactly(pid: int, started_ticks: int) -> None:
-    """Kill a process by pid and start time; whoever else has the pid by now is left alone."""
+    """Kill the process with this pid and start time, unless the pid has been reused."""
     with suppress(OSError):
         handle = os.pidfd_open(pid)
         try:
-            # The handle holds on to whoever has the pid now, so it cannot change hands after this look.
+            # The pidfd refers to one process, so the pid cannot be reused between check and signal.
             if (found := seen(pid)) is not None and found.started_ticks == started_ticks:
                 signal.pidfd_send_signal(handle, signal.SIGKILL)
         finally:
@@ -96,7 +96,7 @@ def end_exactly(pid: int, started_ticks: int) -> None:
 
 
 def read(path: str) -> str:
-    """A small file of the kernel; empty if there is none. For each command there are several of them."""
+    """Read a small kernel file; empty on error. Uses raw descriptors, as each command needs several reads."""
     try:
         descriptor = os.open(path, os.O_RDONLY)
     except OSError:
@@ -113,7 +113,7 @@ def read(path: str) -> str:
 
 
 def write(path: str, text: str) -> None:
-    """In one piece, as the files of the kernel want it. Raises OSError."""
+    """Write a kernel file in one system call, as the kernel requires. Raises OSError."""
     descriptor = os.open(path, os.O_WRONLY)
     try:
         os.write(descriptor, text.encode())

@@ -1,14 +1,15 @@
 """The life cycle of one supervised command.
 
-| state    | means                                              | until                               |
-|----------|----------------------------------------------------|-------------------------------------|
-| running  |                                                    | its first process ends              |
-| closing  | what else it started is killed, its output read on | that ends, 1 s later at the latest  |
-| ended    | on record with its end                             | the agent forgets it                |
+| state   | meaning                                             | until                           |
+|---------|-----------------------------------------------------|---------------------------------|
+| running |                                                     | its main process exits          |
+| closing | remaining processes are killed, and output drained  | end of output, or at most 1 s   |
+| ended   | the outcome is in the record                        | the agent forgets it            |
 
-A command that has to end is sent SIGTERM, and what is left of it SIGKILL when its grace is over. The first
-reason counts. All times are seconds of CLOCK_BOOTTIME: they go on while the machine sleeps, and no clock that
-is set back moves them.
+A command is stopped with SIGTERM, then SIGKILL after a grace period; the first reason to stop it is reported.
+If its lease is not renewed, it gets SIGTERM shortly before the expiry and SIGKILL at the expiry.
+
+Times are seconds of CLOCK_BOOTTIME, which runs during suspend and ignores changes to the wall clock.
 """
 
 from __future__ import annotations
@@ -30,16 +31,16 @@ from raftos.agent.supervisor.spawn import NOT_FOUND, User, environment, explain_
 from raftos.levels import PRINCIPALS_SINCE, SESSIONS_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 
 GRACE_S = 10.0
-"""From SIGTERM to SIGKILL."""
+"""The default time from SIGTERM to SIGKILL."""
 LEASE_GRACE_S = 1.0
-"""The same, before the end of a lease; of a short one a quarter."""
+"""How long before its lease expires a command gets SIGTERM; at most a quarter of the lease."""
 NEVER_S = math.inf
 RETRY_S = 0.1
-"""A process that is killed may still be in the middle of something; it is killed again."""
+"""The interval at which SIGKILL is repeated until the command has exited."""
 DRAIN_S = 1.0
-"""Something that outlived its command may hold the output open: it is read for this long."""
+"""How long output is read after a command exits, as a surviving process may hold the pipe open."""
 MAX_RESULT_BYTES = 64 * 1024
-LAST_WORDS_BYTES = 4_096
+STDERR_TAIL_BYTES = 4_096
 MAX_RESULT_LEVELS = 100
 RESULT = ".raftos-result"
 
@@ -49,19 +50,19 @@ Reason = Literal[
 
 
 class Order(NamedTuple):
-    """An order of the agent. `note` is the agent's own, and comes back with every event."""
+    """A request to start a command. `note` is opaque agent data, returned with every event."""
 
     run: str
     argv: list[str]
     environment: dict[str, str]
     user: str | None = None
     folder: str | None = None
-    """The folder it works in, by default one of its own, `scratch`."""
+    """The working directory; `scratch` by default."""
     scratch: str | None = None
     output: str | None = None
-    """The folder for its output; None if it was given streams instead."""
+    """The directory for the command's output; None if the order comes with stdio descriptors."""
     until_s: float | None = None
-    """The end of its lease, as long as it is not covered for longer; None: it has none."""
+    """When the lease expires unless it is extended; None if the command has no lease."""
     time_limit_s: float | None = None
     memory_bytes: int | None = None
     cpu_weight: int | None = None
@@ -71,9 +72,9 @@ class Order(NamedTuple):
     """Run with this uid and gid, which need no entry in /etc/passwd, and create `home` for it."""
     home: str | None = None
     open_files: int | None = None
-    """The soft limit, if not the usual one."""
+    """The soft limit on open files; None for the default."""
     cpu_limit: int | None = None
-    """A hard limit, in thousandths of a core."""
+    """A hard CPU limit, in millicores."""
     max_processes: int | None = None
     enforced: bool = False
     """Kill the command unless the kernel enforces all its limits."""
@@ -86,7 +87,7 @@ class Order(NamedTuple):
 
     @property
     def level(self) -> int:
-        """The lowest level of a keeper that honours every field; an older one ignores unknown fields."""
+        """The lowest supervisor level that honours every field; an older one ignores unknown fields."""
         if self.enforced or self.container_env is not None:
             return SESSIONS_SINCE
         if self.uid is not None:
@@ -103,7 +104,7 @@ def boot_s() -> float:
 
 
 class Usage:
-    """Usage of a command: processor seconds, and memory x time, measured now and then."""
+    """A command's CPU seconds and sampled memory usage."""
 
     def __init__(self) -> None:
         self.cpu_s = 0.0
@@ -117,9 +118,9 @@ class Usage:
         self._measured_s = now_s
 
     def end(self, waited: resource.struct_rusage, counted_cpu_s: float | None, ran_s: float) -> None:
-        """`waited` is what wait(2) says: right for a single process, and all there is without a group."""
+        """Finalize the usage. `waited`, from wait4(2), is the fallback when there is no cgroup or sample."""
         self.cpu_s = waited.ru_utime + waited.ru_stime if counted_cpu_s is None else counted_cpu_s
-        # It began as a copy of the keeper, whose size says nothing of it.
+        # The child inherits the supervisor's peak RSS, so only a higher figure is its own.
         if self._measured_s is None and waited.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss:
             self.peak_bytes = waited.ru_maxrss * 1024
             self.byte_seconds = self.peak_bytes * ran_s
@@ -141,35 +142,35 @@ class Run:
         self._reason: Reason | None = None
         self.until_s: float | None = None
         self.was_killed = False
-        """SIGKILL was sent: nobody can do more, however long it takes to end, or its output to be read."""
+        """Whether SIGKILL was sent. The lease then counts as enforced, however long the exit takes."""
         self._warn_s = self._kill_s = NEVER_S
         self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
         self._status = 0
         if order.until_s is not None:
             self.until_s = 0.0
             self.cover(order.until_s)
-        self._last_words = b""
+        self._stderr_tail = b""
 
-    # Ending it.
+    # Stopping.
 
     def stop(self, reason: Reason, now_s: float, grace_s: float = GRACE_S) -> None:
-        """Ask it to end, and see to it that it has within the grace."""
+        """Send SIGTERM, and schedule SIGKILL for the end of the grace period."""
         if self.state == "running":
             self._reason = self._reason or reason
             if self._kill_s == NEVER_S:
-                for number in (signal.SIGTERM, signal.SIGCONT):  # A stopped one acts on it only once it runs.
+                for number in (signal.SIGTERM, signal.SIGCONT):  # A stopped process needs SIGCONT to react.
                     with suppress(ProcessLookupError):
                         os.killpg(self.pid, number)
             self._kill_s = min(self._kill_s, now_s + grace_s)
 
     def cover(self, until_s: float) -> None:
-        """Let it go on until then, if its lease does not last longer already."""
+        """Extend the lease to `until_s`. A lease is never shortened."""
         if self.until_s is not None and until_s > self.until_s:
             self.until_s = until_s
             self._warn_s = until_s - min(LEASE_GRACE_S, (until_s - boot_s()) / 4)
 
     def check(self, now_s: float) -> float:
-        """Do what is due: the end of its lease, of its time, of its grace. Returns when to look again."""
+        """Enforce the lease, the time limit and the grace period; return the time of the next check."""
         if self.state != "running":
             return self.closing_s + DRAIN_S
         if self.until_s is not None and now_s >= self._warn_s:
@@ -183,7 +184,7 @@ class Run:
         return min(due_s for due_s in (self._warn_s, self._limit_s, self._kill_s) if due_s > now_s)
 
     def apply_limits(self) -> bool:
-        """Returns whether the kernel enforces all of them."""
+        """Set the command's limits, and return whether the kernel enforces all of them."""
         try:
             return self.order.limits.controllers <= self.group.limit(self.order.limits)
         except OSError:
@@ -191,7 +192,7 @@ class Run:
             return False
 
     def measure(self, now_s: float) -> None:
-        """Note its memory, and kill it above its limit."""
+        """Sample the command's memory usage, and kill it if that exceeds its limit."""
         held = sum(map(procfs.private_bytes, self.group.pids()))
         self.usage.measure(held, now_s, self.began_s)
         limit = self.order.memory_bytes
@@ -203,8 +204,8 @@ class Run:
             self.group.kill()
 
     def first_ended(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
-        """Its first process has ended, and with it the command: what is left of it goes too."""
-        self.group.first = None  # Its pid may be somebody else's from now on.
+        """Handle the exit of the main process: kill the remaining processes and record the usage."""
+        self.group.first = None  # The pid may be reused from now on.
         self.group.kill()
         self.was_killed = True
         self._status = status
@@ -215,20 +216,20 @@ class Run:
         self.state = "closing"
         self.closing_s = now_s
 
-    # Its output.
+    # Output.
 
     def take(self, stream: int, data: bytes) -> None:
         if self.output is not None:
             self.output.write(stream, data, time.time_ns() // 1_000_000)
         if stream == STDERR:
-            self._last_words = (self._last_words + data)[-LAST_WORDS_BYTES:]
+            self._stderr_tail = (self._stderr_tail + data)[-STDERR_TAIL_BYTES:]
 
-    # What is said of it.
+    # The outcome.
 
     def end(self) -> dict[str, Any]:
-        """How it ended, as the agent is told it."""
+        """Mark the run as ended, and return the `end` record for the agent."""
         self.state = "ended"
-        exit_code, message, result = self._exit_code(), _last_line(self._last_words), None
+        exit_code, message, result = self._exit_code(), _last_line(self._stderr_tail), None
         if exit_code == NOT_FOUND:
             path = environment(self.user, self.order.environment)["PATH"]
             message = explain_not_found(self.order.argv[0], self.order.place, path, self.user) or message
@@ -256,7 +257,7 @@ class Run:
         }
 
     def _exit_code(self) -> int:
-        """As a shell has it: 128 + N after signal N."""
+        """The exit code as a shell reports it: 128 + N after signal N."""
         code = os.waitstatus_to_exitcode(self._status)
         return code if code >= 0 else 128 - code
 
@@ -288,9 +289,9 @@ class Run:
 
 
 def check_result(value: Any, levels: int = MAX_RESULT_LEVELS) -> None:
-    """Raises ValueError for what Python takes for JSON and the agent does not.
+    """Raise ValueError for values that Python's JSON parser accepts and the agent's does not.
 
-    That is NaN, what is infinite, and half of a surrogate pair.
+    These are NaN, infinity, lone surrogates and nesting deeper than `levels`.
     """
     if isinstance(value, str):
         value.encode()
@@ -303,6 +304,6 @@ def check_result(value: Any, levels: int = MAX_RESULT_LEVELS) -> None:
             check_result(each, levels - 1)
 
 
-def _last_line(words: bytes) -> str:
-    lines = words.decode(errors="replace").strip().splitlines()
+def _last_line(output: bytes) -> str:
+    lines = output.decode(errors="replace").strip().splitlines()
     return lines[-1].strip() if lines else ""

@@ -1,8 +1,8 @@
 """Spawns a command with its user, limits, directory and environment.
 
-The keeper is a member of the command's group while it starts it, so the command is born there: whatever it
-starts in its first moment is in the group too. Nothing of Python runs between fork and exec, which makes a
-start several times cheaper, and lets `subprocess` use vfork(2) unless the user changes.
+The supervisor joins the command's cgroup while spawning, so the command and even its earliest children start
+inside it. No Python code runs between fork and exec, which makes a start several times cheaper, and lets
+`subprocess` use vfork(2) unless the user changes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ NOT_FOUND = 127
 NOT_EXECUTABLE = 126
 UMASK = 0o022
 FILES = 1_024
-"""The usual limit of open files; the daemon raises its own, and some programs go through all there may be."""
+"""The default open-file limit of commands. The daemon's is higher, but some programs scan every
+descriptor.
+"""
 RESERVED_DESCRIPTORS = 8
 NODE_FAULTS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EAGAIN})
 """Errors that mean the node ran out of a resource, whatever the command is."""
@@ -36,10 +38,10 @@ SHELL_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class CannotRun(Exception):
-    """The command did not begin, because of what it is; `exit_code` is what a shell would say."""
+    """The command could not start through its own fault. `exit_code` is what a shell would return."""
 
-    def __init__(self, exit_code: int | None, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, exit_code: int | None, message: str) -> None:
+        super().__init__(message)
         self.exit_code = exit_code
 
 
@@ -77,7 +79,7 @@ class User(NamedTuple):
 
 @lru_cache(maxsize=64)
 def user(name: str | None) -> User:
-    """A user of this system, by default the keeper's own. Raises OSError."""
+    """Look up a system user, by default the supervisor's own. Raises OSError."""
     if name is not None:
         try:
             found = pwd.getpwnam(name)
@@ -88,31 +90,31 @@ def user(name: str | None) -> User:
     uid, gid = os.geteuid(), os.getegid()
     try:
         own = pwd.getpwuid(uid)
-    except KeyError:  # Containers run as users that nobody has named.
+    except KeyError:  # A container may run with a uid that has no passwd entry.
         return User(str(uid), uid, gid, os.getgroups(), "/")
     return User(own.pw_name, uid, gid, os.getgroups(), own.pw_dir)
 
 
-def environment(of: User, own: dict[str, str]) -> dict[str, str]:
-    """The environment of a command: `own`, and of the daemon's only where programs are and the language."""
-    kept = {name: os.environ[name] for name in ("PATH", "LANG", "LC_ALL", "TZ") if name in os.environ}
+def environment(account: User, own: dict[str, str]) -> dict[str, str]:
+    """A command's environment: `own`, plus the user's identity and the daemon's PATH, locale and TZ."""
+    inherited = {name: os.environ[name] for name in ("PATH", "LANG", "LC_ALL", "TZ") if name in os.environ}
     return {
-        "PATH": SHELL_PATH, "LANG": "C.UTF-8", **kept,
-        "HOME": of.home, "USER": of.name, "LOGNAME": of.name, **own,
+        "PATH": SHELL_PATH, "LANG": "C.UTF-8", **inherited,
+        "HOME": account.home, "USER": account.name, "LOGNAME": account.name, **own,
     }  # fmt: skip
 
 
 @contextmanager
-def acting_as(of: User) -> Iterator[None]:
+def acting_as(account: User) -> Iterator[None]:
     """Access files with a user's permissions. Raises OSError."""
-    if of.uid == os.geteuid():
+    if account.uid == os.geteuid():
         yield
         return
     groups = os.getgroups()
     try:
-        os.setgroups(of.groups)
-        os.setegid(of.gid)
-        os.seteuid(of.uid)
+        os.setgroups(account.groups)
+        os.setegid(account.gid)
+        os.seteuid(account.uid)
         yield
     finally:
         os.seteuid(os.getuid())
@@ -121,15 +123,15 @@ def acting_as(of: User) -> Iterator[None]:
 
 
 @contextmanager
-def entered(folder: str, of: User) -> Iterator[None]:
-    """Work in a folder meanwhile, if this user may get there. Raises OSError.
+def entered(folder: str, account: User) -> Iterator[None]:
+    """Change into a directory temporarily, with the user's permissions. Raises OSError.
 
-    A command would go to its folder before it changes its user: as root, past folders that are closed to that
-    user, to what is open to everybody because it lies beneath them.
+    `subprocess` changes directory before it changes user. As root, it would reach world-readable directories
+    beneath ones that the user may not traverse.
     """
     home = os.open(".", os.O_PATH | os.O_DIRECTORY)
     try:
-        with acting_as(of):
+        with acting_as(account):
             os.chdir(folder)
         yield
     finally:
@@ -143,47 +145,47 @@ def launch(
     folder: str,
     group: Group,
     streams: Sequence[int],
-    of: User,
+    account: User,
     *,
     is_ours: bool = False,
     open_files: int | None = None,
 ) -> int:
     """Start a command in a session of its own, and return its pid. Raises CannotRun, OSError.
 
-    `is_ours`: its folder was made for it, and not named by whoever ordered it.
+    `is_ours` means that the supervisor created the directory, so the user's access to it needs no check.
     """
-    files, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    files, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     stdin, stdout, stderr = streams
-    changes = of.uid != os.geteuid()
-    place = entered(folder, of) if changes and not is_ours else None
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(open_files or FILES, most), most))
+    changes_user = account.uid != os.geteuid()
+    place = entered(folder, account) if changes_user and not is_ours else None
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(open_files or FILES, hard_limit), hard_limit))
     try:
         with place or nullcontext(), group.entered():
             spawn = partial(
                 subprocess.Popen, argv, env=environment, cwd=None if place else folder,
                 stdin=stdin, stdout=stdout, stderr=stderr,
                 start_new_session=True, umask=UMASK,
-                close_fds=False,  # All others of the keeper's close by themselves.
-                user=of.uid if changes else None,
-                group=of.gid if changes else None,
-                extra_groups=of.groups if changes else None,
+                close_fds=False,  # The supervisor's other descriptors are close-on-exec.
+                user=account.uid if changes_user else None,
+                group=account.gid if changes_user else None,
+                extra_groups=account.groups if changes_user else None,
             )  # fmt: skip
             try:
                 process = spawn(executable=_first_in_path(argv[0], environment["PATH"]))
             except OSError:  # The full search skips files that the user cannot run.
                 process = spawn()
     except (OSError, ValueError) as error:
-        raise _verdict(error, argv[0], folder, environment["PATH"], of) from error
+        raise _classify_error(error, argv[0], folder, environment["PATH"], account) from error
     finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files, most))
-    process.returncode = 0  # The keeper waits for all its children itself.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard_limit))
+    process.returncode = 0  # The supervisor reaps all its children itself.
     with suppress(OSError):
         write(f"/proc/{process.pid}/oom_score_adj", str(_oom_score()))
     return process.pid
 
 
 def _first_in_path(command: str, search_path: str) -> str | None:
-    """The first file that a search would try, which `subprocess` takes several times as long to find."""
+    """The first match for a command in PATH, found several times faster than by `subprocess`."""
     for folder in () if "/" in command else search_path.split(":"):
         if not folder.startswith("/"):  # It depends on the command's working directory.
             break
@@ -193,31 +195,35 @@ def _first_in_path(command: str, search_path: str) -> str | None:
 
 
 def _oom_score() -> int:
-    """A command's adjustment. The supervisor inherits the daemon's, which the kubelet may set to 1000."""
+    """A command's `oom_score_adj`. The supervisor inherits the daemon's, which the kubelet may set to
+    1000.
+    """
     own = int(read("/proc/self/oom_score_adj") or 0)
     return min(max(own, 0) + OOM_MARGIN, MAX_OOM_SCORE)
 
 
-def _verdict(error: OSError | ValueError, command: str, folder: str, search_path: str, of: User) -> Exception:
-    """The error as a sentence, if the fault lies in the order and not in this machine."""
+def _classify_error(
+    error: OSError | ValueError, command: str, folder: str, search_path: str, account: User
+) -> Exception:
+    """Convert a spawn error to CannotRun if the command is at fault; return a node fault unchanged."""
     if isinstance(error, ValueError):
         return CannotRun(NOT_EXECUTABLE, "a command cannot contain a NUL byte")
     if error.errno is None or error.errno in NODE_FAULTS:
         return error
     if error.filename == folder:
-        return CannotRun(None, f"cannot work in {folder} as {of.name}: {os.strerror(error.errno)}")
+        return CannotRun(None, f"cannot work in {folder} as {account.name}: {os.strerror(error.errno)}")
     if error.filename != command:  # For example a cgroup file.
         return error
     if error.errno == errno.E2BIG:
         return CannotRun(NOT_EXECUTABLE, "its arguments and environment exceed the system's size limit")
-    with acting_as(of):
+    with acting_as(account):
         message = diagnosis.explain(command, diagnosis.locate(command, folder, search_path), error.errno)
     return CannotRun(NOT_FOUND if error.errno == errno.ENOENT else NOT_EXECUTABLE, message)
 
 
-def explain_not_found(command: str, folder: str, search_path: str, of: User) -> str | None:
+def explain_not_found(command: str, folder: str, search_path: str, account: User) -> str | None:
     """The cause of exit code 127 if it is a CRLF after `#!/usr/bin/env NAME`, which execve(2) accepts."""
-    with suppress(OSError), acting_as(of):
+    with suppress(OSError), acting_as(account):
         file = diagnosis.locate(command, folder, search_path)
         if file is not None and diagnosis.has_crlf_shebang(file):
             return diagnosis.explain(command, file, errno.ENOENT)

@@ -1,16 +1,16 @@
 """Decides from the seeds' responses whether to create a cluster, join one or wait.
 
-| answers                                                      | step                                       |
-|--------------------------------------------------------------|--------------------------------------------|
-| some belong to a cluster that began with this member         | `Follow`: begin with the same list         |
-| some belong to a cluster                                     | `Join` it                                  |
-| they belong to several clusters                              | `Wait`: a person says which one is to stay |
-| all seeds are here and empty, and so is everybody else found | the first one: `Begin`; the others: `Wait` |
-| nobody here shares the secret, and somebody has another one  | `End`                                      |
-| anything else                                                | `Wait`, and say for whom                   |
+| responses                                                  | step                                         |
+|------------------------------------------------------------|----------------------------------------------|
+| some are in a cluster that lists this member as a founder  | `Follow`: start with the same founders       |
+| some are in a cluster                                      | `Join` it                                    |
+| they are in several clusters                               | `Wait` for an operator to stop all but one   |
+| all seeds respond, and all hosts found are empty           | the first seed: `Begin`; the others: `Wait`  |
+| some have another secret, and none has this one            | `End`                                        |
+| anything else                                              | `Wait`, with the reason                      |
 
-All seeds have to answer, and not a majority: those that are missing may hold the data of the cluster there
-was. An emptied first member that began a cluster of its own would be the end of it.
+Bootstrap needs all seeds, not just a majority, because the missing ones may hold an existing cluster's data.
+Otherwise a first seed with an emptied disk could replace that cluster with a new one.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from raftos.rpc.cluster import Founder, Seed
 
 @dataclass(frozen=True)
 class Begin:
-    """Begin a cluster in which all of these vote."""
+    """Bootstrap a cluster with these founders as its voters."""
 
     founders: tuple[Founder, ...]
 
 
 @dataclass(frozen=True)
 class Follow:
-    """Take part in the cluster that the first seed began, from its first entry on."""
+    """Start as a founder of the cluster that the first seed has bootstrapped."""
 
     member: Seed
 
@@ -50,18 +50,18 @@ class Wait:
 
 @dataclass(frozen=True)
 class End:
-    """Waiting would not help."""
+    """Fail the startup, because waiting would not help."""
 
     reason: str
 
 
 Step = Begin | Follow | Join | Wait | End
 Answers = Mapping[str, Seed | RaftosError]
-"""By host: what it said, or why it said nothing. The own seat of a seed has this member itself."""
+"""Each host's bootstrap state, or the error of querying it. Includes this member if it is a seed."""
 
 
 def decide(own: Seed, answers: Answers) -> Step:
-    """The next step of `own`, which is empty."""
+    """The next bootstrap step of `own`, a member with an empty directory."""
     found = {host: each for host, each in answers.items() if isinstance(each, Seed) and each.id != own.id}
     members = {host: each for host, each in found.items() if each.state == "member"}
     if len({each.cluster_id for each in members.values()}) > 1:
@@ -74,23 +74,23 @@ def decide(own: Seed, answers: Answers) -> Step:
         return Join(tuple(members))
     if reason := other_secret(answers, own.id):
         return End(reason)
-    return _together(own, answers)
+    return _decide_bootstrap(own, answers)
 
 
 def other_secret(answers: Answers, own_id: str) -> str | None:
-    """Why this member cannot speak to anybody; None if somebody shares its secret, or nobody is there."""
+    """An error message if some hosts reject this member's secret and none accepts it; otherwise None."""
     others = [each for each in answers.values() if not isinstance(each, Seed) or each.id != own_id]
-    strangers = [each for each in others if isinstance(each, Denied)]
-    if not strangers or any(isinstance(each, Seed) for each in others):
+    denials = [each for each in others if isinstance(each, Denied)]
+    if not denials or any(isinstance(each, Seed) for each in others):
         return None
-    return f"{strangers[0].message}; give all members the same secret file"
+    return f"{denials[0].message}; give all members the same secret file"
 
 
-def _together(own: Seed, answers: Answers) -> Step:
-    """Nobody belongs to a cluster, as far as anybody answers."""
+def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
+    """The next step when no responding host belongs to a cluster."""
     missing = {host: each for host, each in answers.items() if not isinstance(each, Seed)}
     if missing:
-        # Behind the service the same machines are found again, by addresses that tell people nothing.
+        # Prefer the seeds' names to the service's IP addresses, which are the same hosts.
         named = [host for host in own.seeds if host in missing] or list(missing)
         why = missing[named[0]]
         assert isinstance(why, RaftosError)
@@ -98,8 +98,8 @@ def _together(own: Seed, answers: Answers) -> Step:
             f"bootstrap requires all seeds to be reachable and empty; missing: {', '.join(named)} "
             f"({why.message})"
         )
-    here = [each for each in answers.values() if isinstance(each, Seed)]
-    for each in here:
+    responding = [each for each in answers.values() if isinstance(each, Seed)]
+    for each in responding:
         if each.state == "removed":
             return Wait(f"{each.name} was removed from a cluster, which may still exist; empty its directory")
         if each.restores != own.restores:

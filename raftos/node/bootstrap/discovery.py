@@ -1,15 +1,17 @@
 """The bootstrap loop: from start options to the configuration of a cluster member.
 
-    holds a member --> today's addresses ------------------------------------------------> its daemon
-    removed, same incarnation: waits until it is stopped
-    removed, a new incarnation: forgets what it was --.
-    empty --------------------------------------------+-> asks the seeds, again and again -> its daemon
+| the directory                                   | action                                        |
+|-------------------------------------------------|-----------------------------------------------|
+| holds a member                                  | update its addresses, and start the daemon    |
+| is empty                                        | poll the seeds until it belongs to a cluster  |
+| holds a removed member, in the same incarnation | wait until stopped                            |
+| holds a removed member, in a new incarnation    | delete the membership, and continue as empty  |
 
-While it waits, `api/bootstrap.py` answers in place of the API. Nothing gives up: names may be unknown for
-half a minute after a machine has started, and a majority may be away for days.
+Meanwhile `api/bootstrap.py` serves in place of the API. There is no timeout: DNS names may not resolve for
+half a minute after a host starts, and a quorum may be offline for days.
 
-A member whose name the cluster knows under another id has lost its data. The old one is removed once the
-cluster has agreed that it is down; while it answers, there are two machines of one name, and this one waits.
+If the cluster knows this member's name under another id, the member has lost its data. The old id is removed
+once it is marked down. While it still responds, two hosts share the name, and this one waits.
 """
 
 from __future__ import annotations
@@ -54,17 +56,20 @@ from raftos.security.keys import administrator, pin_of
 
 ROUND_S = 0.2
 CALL_S = 10.0
-"""How long the cluster may take to let this member in; another change may be under way."""
+"""The timeout of a join request, which may wait for another membership change."""
 SILENT_S = 5.0
-"""A member that never ran is not marked as down; it is taken for gone after this long without an answer."""
-STRANGERS_S = 3.0
-"""For how long nobody shares the secret before this start ends: somebody may just be changing it."""
+"""A member that never ran is never marked down, so it counts as gone after this long without a response."""
+SECRET_MISMATCH_S = 3.0
+"""How long all seeds may reject this member's secret before startup fails; it may be in mid-rotation."""
 
 _log = structlog.get_logger(__name__)
 
 
 async def find_cluster(start: Start, folder: Folder, port: Port) -> Config | None:
-    """The configuration of the member to run; None if it was told to stop. Raises StartupError."""
+    """Find or create the cluster; return the member's configuration, or None on a stop signal.
+
+    Raises StartupError.
+    """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
@@ -92,7 +97,7 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
         stop_supervisor(folder.data / "agent")
         folder.set_aside()
     if (config := folder.config()) is not None:
-        await _refuse_other_secret(start, access, config)
+        await _check_secret(start, access, config)
         config = folder.addressed(config)
     else:
         config = await _bootstrap(start, secrets, folder, port, certificates, access)
@@ -111,52 +116,54 @@ async def _bootstrap(
     certificates: Certificates,
     access: Target,
 ) -> Config:
-    seeker = Bootstrapper(start, folder, access)
-    room = BootstrapApp(seeker.seed, lambda: seeker.reason, secrets, certificates.authorities_pem)
+    bootstrapper = Bootstrapper(start, folder, access)
+    app = BootstrapApp(bootstrapper.seed, lambda: bootstrapper.reason, secrets, certificates.authorities_pem)
     with port.open() as listener:
-        server = Server(room, listener, certificates.api)
+        server = Server(app, listener, certificates.api)
         server.start()
         try:
             if folder.is_removed:
-                await seeker.sit_out()
+                await bootstrapper.sit_out()
             folder.discard_interrupted_restore()
-            config = await seeker.seek()
+            config = await bootstrapper.seek()
             await server.drain()
             return config
         finally:
             await server.close()
-            await seeker.close()
+            await bootstrapper.close()
 
 
-async def _refuse_other_secret(start: Start, access: Target, config: Config) -> None:
-    """A member with another secret than all others would never be heard, and nobody would see why."""
-    asking = SeedClient(start, access)
+async def _check_secret(start: Start, access: Target, config: Config) -> None:
+    """Raise StartupError if the seeds reject this member's secret; it would otherwise be silently
+    isolated.
+    """
+    seeds = SeedClient(start, access)
     began_s = time.monotonic()
     try:
-        while reason := decision.other_secret(await asking.ask_seeds(), config.member_id):
-            if time.monotonic() - began_s > STRANGERS_S:
+        while reason := decision.other_secret(await seeds.ask_seeds(), config.member_id):
+            if time.monotonic() - began_s > SECRET_MISMATCH_S:
                 raise StartupError(reason)
             await asyncio.sleep(ROUND_S)
     finally:
-        await asking.close()
+        await seeds.close()
 
 
 class Bootstrapper:
-    """Looks for the cluster of an empty folder; `reason` says what it waits for."""
+    """Discovers the cluster for an empty directory. `reason` says what it is waiting for."""
 
     def __init__(self, start: Start, folder: Folder, access: Target) -> None:
         self.reason = "it is discovering its cluster"
         self._start = start
         self._folder = folder
         self._access = access
-        self._asking = SeedClient(start, access)
+        self._seeds = SeedClient(start, access)
         self._own_id = ""
         self._silent_since: dict[str, float] = {}
-        """By id, when one of the same name was first found silent."""
-        self._strangers_since: float | None = None
+        """When each member with this member's name was first found unresponsive, by id."""
+        self._mismatch_since: float | None = None
 
     def seed(self) -> Seed:
-        """This member as it answers others that look for a cluster."""
+        """This member's bootstrap state, as reported to the other seeds."""
         start = self._start
         return Seed(
             state="waiting" if self._own_id else "removed",
@@ -169,10 +176,10 @@ class Bootstrapper:
         )
 
     async def close(self) -> None:
-        await self._asking.close()
+        await self._seeds.close()
 
     async def sit_out(self) -> None:
-        """Return once this is another machine than the one that was removed from the cluster."""
+        """Reset a removed member if this is a new incarnation of its host; otherwise wait forever."""
         if self._start.incarnation and not self._folder.belonged_in_this_incarnation():
             self._folder.forget()
             return
@@ -183,28 +190,28 @@ class Bootstrapper:
         await asyncio.Event().wait()
 
     async def seek(self) -> Config:
-        """Ask until this member belongs to a cluster. Raises StartupError."""
+        """Poll the seeds until this member belongs to a cluster. Raises StartupError."""
         self._own_id = self._folder.own_id()
         while True:
             own = self.seed()
-            answers = await self._asking.ask_all(own)
-            if (config := await self._take(decision.decide(own, answers))) is not None:
+            responses = await self._seeds.ask_all(own)
+            if (config := await self._execute(decision.decide(own, responses))) is not None:
                 return config
             await asyncio.sleep(ROUND_S)
 
-    async def _take(self, step: decision.Step) -> Config | None:
-        """Do one step. None: there is more to wait for."""
+    async def _execute(self, step: decision.Step) -> Config | None:
+        """Execute a bootstrap step; return the configuration, or None to keep polling."""
         if not isinstance(step, decision.End):
-            self._strangers_since = None
+            self._mismatch_since = None
         match step:
             case decision.Wait(reason):
                 self._wait(reason)
             case decision.End(reason):
-                self._end(reason)
+                self._fail_if_persistent(reason)
             case decision.Begin(founders):
                 voters = tuple(Voter(**msgspec.structs.asdict(each)) for each in founders)
-                _log.info("begins a cluster", members=[each.name for each in voters])
-                return await self._begin(voters)
+                _log.info("bootstrapping a cluster", members=[each.name for each in voters])
+                return await self._create_cluster(voters)
             case decision.Follow(member):
                 voters = tuple(Voter(**msgspec.structs.asdict(each)) for each in member.founders)
                 return self._folder.settle(member.cluster, member.cluster_id, voters, joined=False)
@@ -212,7 +219,7 @@ class Bootstrapper:
                 return await self._join(hosts)
         return None
 
-    async def _begin(self, voters: tuple[Voter, ...]) -> Config:
+    async def _create_cluster(self, voters: tuple[Voter, ...]) -> Config:
         cluster, cluster_id = self._start.cluster, str(uuid.uuid4())
         if (restore := self._start.restore) is not None:
             from raftos.node.bootstrap.restore import restore_state
@@ -227,14 +234,14 @@ class Bootstrapper:
             _log.info("waiting", reason=reason)
         self.reason = reason
 
-    def _end(self, reason: str) -> None:
+    def _fail_if_persistent(self, reason: str) -> None:
         self._wait(reason)
         now_s = time.monotonic()
-        self._strangers_since = self._strangers_since or now_s
-        if now_s - self._strangers_since > STRANGERS_S:
+        self._mismatch_since = self._mismatch_since or now_s
+        if now_s - self._mismatch_since > SECRET_MISMATCH_S:
             raise StartupError(reason)
 
-    # Joining a cluster that there is.
+    # Joining an existing cluster.
 
     async def _join(self, hosts: Sequence[str]) -> Config | None:
         endpoints = tuple(f"https://{host}" for host in hosts)
@@ -248,9 +255,9 @@ class Bootstrapper:
                 if other.name == self._start.name and other.id != self._own_id:
                     if not await self._is_gone(core, other):
                         return None
-                    _log.info("takes the place of the member it was", id=other.id)
+                    _log.info("replacing this member's previous id", id=other.id)
                     await core.ask(REMOVE, Remove(other.id, force=True))
-            joined = await self._ask_in(core)
+            joined = await self._request_join(core)
         except StartupError:
             raise
         except RaftosError as error:
@@ -266,7 +273,7 @@ class Bootstrapper:
         return self._folder.settle(joined.cluster, joined.cluster_id, others, joined=True)
 
     async def _is_gone(self, core: Core, other: Known) -> bool:
-        """Whether a member of the same name, and in the same place, will not come back."""
+        """Whether the member with this member's name has the same address and is gone, so may be replaced."""
         name = self._start.name
         if other.peer_address not in {"", self._start.peer_address}:
             self._wait(
@@ -288,7 +295,7 @@ class Bootstrapper:
         )
         return False
 
-    async def _ask_in(self, core: Core) -> Joined:
+    async def _request_join(self, core: Core) -> Joined:
         start = self._start
         try:
             return await core.ask(JOIN, Join(self._own_id, start.name, start.peer_address, start.endpoint))
@@ -296,6 +303,6 @@ class Bootstrapper:
             if not isinstance(error, Busy | NotEnabled):
                 known = (await core.ask(MEMBERS, ShowMembers())).items
                 if not any(each.id == self._own_id and each.role != "none" for each in known):
-                    # Removed before it ever ran: an id is never used again, and this one has no data.
+                    # This id was removed before it ever ran. Ids are never reused, and it has no data.
                     self._own_id = self._folder.mint()
             raise

@@ -1,19 +1,18 @@
 """A member's directory through the stages of bootstrap.
 
     FOLDER/
-        seat.json     the id it will have, written before anybody is asked
-        member.json   the configuration of its daemon, there once it belongs to a cluster
-        incarnation   that of the machine when it last belonged to its cluster
+        seat.json     the member's future id, written before any seed is contacted
+        member.json   the daemon's configuration, written once it belongs to a cluster
+        incarnation   the host's incarnation when the member last belonged to its cluster
         restore.json  the backup that it bootstraps from, until the restore is finished
         rejoin        asks the next start to rejoin under a new id
         data/         journal, snapshots, state; `removed.json` once it was removed
 
-    empty -> seat.json -> (found, or let in) -> incarnation -> member.json: a member
-    removed, in a new incarnation -> all that made it a member is deleted -> seat.json with a new id -> empty
+    empty -> seat.json -> (bootstrap or join) -> incarnation -> member.json: a member
+    removed, in a new incarnation -> membership deleted -> seat.json with a new id -> empty
 
-Each file is written durably before the next step, so a stop between any two goes on from there. An id is used
-by one life alone: from an empty journal on. Whatever else lies in `data/`, such as the contents of files,
-stays.
+Each file is written durably before the next step, so bootstrap resumes after a crash. An id is never reused
+with a new journal. Other data in `data/`, such as file contents, survives a change of id.
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ from raftos.errors import StartupError
 from raftos.node.directory import REMOVED
 
 MEMBERSHIP = ("journal", "snapshots", "state", "agent", "restoring", "identity.json", "corrupt.json")
-"""The parts of `data/` that belong to one id. `identity.json` goes after the data that it tells of."""
+"""The parts of `data/` that belong to one member id, in deletion order: `identity.json` after its data."""
 NO_INCARNATION = "-"
 
 
 class Folder:
-    """Made for the options of one start. Whatever writes may raise StartupError, for a full disk say."""
+    """The directory of one `raftos start`. Methods that write raise StartupError, as on a full disk."""
 
     def __init__(self, start: Start) -> None:
         self._start = start
@@ -54,7 +53,7 @@ class Folder:
 
     @contextmanager
     def exclusively(self) -> Iterator[None]:
-        """Keep other starts from this folder, which is made if need be."""
+        """Create the directory if necessary, and lock it against other starts during the block."""
         with self._writing():
             if not self._path.is_dir():
                 make_folder(self._path)
@@ -68,10 +67,10 @@ class Folder:
         finally:
             os.close(lock)
 
-    # The member that this is.
+    # The existing member.
 
     def config(self) -> Config | None:
-        """The configuration of the member that is here, as of the last start; None without one."""
+        """The saved configuration of this directory's member; None if it has no usable membership."""
         if self.is_removed or self.must_rejoin:
             return None
         if self.config_file.exists():
@@ -86,7 +85,7 @@ class Folder:
 
     @property
     def is_removed(self) -> bool:
-        """Whether the cluster removed the member that is here."""
+        """Whether the cluster removed this directory's member."""
         return (self.data / REMOVED).exists()
 
     @property
@@ -94,13 +93,13 @@ class Folder:
         return (self._path / rejoin.REQUEST_FILE).exists()
 
     def belongs(self) -> None:
-        """Note that the member belongs to its cluster in this incarnation of the machine."""
+        """Record that the member belongs to its cluster in the host's current incarnation."""
         if not self.belonged_in_this_incarnation():
             with self._writing():
                 write_file(self._path / "incarnation", self._incarnation)
 
     def belonged_in_this_incarnation(self) -> bool:
-        """Whether it did: then who removed it meant this very machine, and it stays out."""
+        """Whether the member was in the cluster in this incarnation. If so, a removal stays in force."""
         try:
             return (self._path / "incarnation").read_bytes() == self._incarnation
         except OSError:
@@ -110,10 +109,10 @@ class Folder:
     def _incarnation(self) -> bytes:
         return (self._start.incarnation or NO_INCARNATION).encode()
 
-    # From nothing to a member.
+    # Becoming a member.
 
     def own_id(self) -> str:
-        """The id that this member will have; minted the first time."""
+        """The id that this member will have, generated on first use."""
         file = self._path / "seat.json"
         try:
             return str(msgspec.json.decode(file.read_bytes(), type=dict[str, str])["id"])
@@ -123,14 +122,14 @@ class Folder:
             raise StartupError(f"cannot read {file}: {error}; remove it to generate a new id") from error
 
     def mint(self) -> str:
-        """Another id, for a folder without data."""
+        """Generate and save a new member id. The directory must have no journal."""
         minted = secrets.token_hex(8)
         with self._writing():
             write_json(self._path / "seat.json", {"id": minted})
         return minted
 
     def settle(self, cluster: str, cluster_id: str, voters: tuple[Voter, ...], *, joined: bool) -> Config:
-        """Make this the folder of a member, durably."""
+        """Durably save the configuration that makes this directory a member's, and return it."""
         config = self.new_config(cluster, cluster_id, self.own_id(), voters, joined=joined)
         self.belongs()
         return self.addressed(config)
@@ -167,12 +166,12 @@ class Folder:
         return rejoin.with_storage_settings(config, self._path)
 
     def addressed(self, config: Config) -> Config:
-        """The configuration with the addresses and paths of this start, written down if they are others."""
-        today = self._with_options(config)
-        if today != config or not self.config_file.exists():
+        """Apply this start's addresses and paths to the configuration, and save it if it changed."""
+        updated = self._with_options(config)
+        if updated != config or not self.config_file.exists():
             with self._writing():
-                save(self.config_file, today)
-        return today
+                save(self.config_file, updated)
+        return updated
 
     def _with_options(self, config: Config) -> Config:
         start = self._start
@@ -213,16 +212,16 @@ class Folder:
             sync_folder(self._path)
 
     def discard_interrupted_restore(self) -> None:
-        """Call it without a configuration: the restored state has never run, and the backup still has it."""
+        """Delete a half-restored state, which has never run. Call it only if there is no configuration."""
         if self._restore_file.exists():
             with self._writing():
                 self._delete_membership()
             self.end_restore()
 
-    # And back.
+    # Leaving a cluster.
 
     def forget(self) -> None:
-        """Delete all that made this a member, the note that it was removed last."""
+        """Delete the membership and generate a new id. `removed.json` is deleted last, for crash safety."""
         with self._writing():
             self._drop_config()
             self._delete_membership()

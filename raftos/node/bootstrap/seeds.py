@@ -16,13 +16,13 @@ from raftos.node.bootstrap.decision import Answers
 from raftos.rpc.cluster import SEED, Seed
 
 ANSWER_S = 1.0
-"""How long one of them may take; the next round asks again."""
+"""The timeout of one seed query or DNS lookup; the next round retries."""
 
 _decode = msgspec.json.Decoder(Seed).decode
 
 
 class SeedClient:
-    """Keeps a connection to each that answers. `access` has the credential that follows from the secret."""
+    """Queries seeds over persistent connections. `access` has the token derived from the cluster secret."""
 
     def __init__(self, start: Start, access: Target) -> None:
         self._start = start
@@ -31,7 +31,7 @@ class SeedClient:
         self._pools: dict[str, Pool] = {}
 
     async def ask_seeds(self, own: Seed | None = None) -> Answers:
-        """Ask all seeds at once. On the seat of this member itself is `own`, or nobody."""
+        """Query the other seeds concurrently. `own`, if given, is the result for this member's address."""
         others = [host for host in self._start.seeds if host != self._start.advertise]
         found = dict(zip(others, await asyncio.gather(*map(self._ask, others)), strict=True))
         if own is not None:
@@ -39,7 +39,7 @@ class SeedClient:
         return {host: found[host] for host in self._start.seeds if host in found}
 
     async def ask_all(self, own: Seed) -> Answers:
-        """Ask the seeds, and each address behind the service."""
+        """Query the seeds, and every address that the service name resolves to."""
         seeds, others = await asyncio.gather(self.ask_seeds(own), self._ask_service())
         return {**others, **seeds}
 
@@ -62,8 +62,8 @@ class SeedClient:
         if pool is None:
             pool = self._pools[host] = Pool((f"https://{host}",), self._access.token, self._trust)
         try:
-            answer = await pool.send(pool.pick(), Request("GET", SEED.route), ANSWER_S)
-            return _decode(answer.body)
+            response = await pool.send(pool.pick(), Request("GET", SEED.route), ANSWER_S)
+            return _decode(response.body)
         except RaftosError as error:
             return error
         except msgspec.MsgspecError:
