@@ -1,4 +1,4 @@
-"""`raftos audit`: who ran the cluster, from where, and how it ended."""
+"""`raftos audit`: the log of logins and administrative actions, with caller, address and result."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def audit(run: Invocation, since: int | None, follow: bool) -> None:
     Rejected unauthenticated requests are summarized once a minute.
     """
     since_ms = int((time.time() - 24 * 3600) * 1000) if since is None else since
-    found: list[Entry] = []
+    entries: list[Entry] = []
     after = 0
     with run.client() as client:
         while True:
@@ -49,12 +49,12 @@ def audit(run: Invocation, since: int | None, follow: bool) -> None:
             if follow:
                 for entry in page:
                     run.output.line(_value(entry), lambda entry=entry: _line(entry))  # type: ignore[misc]
-            found += page
+            entries += page
             if len(page) < PAGE:
                 if not follow:
                     break
                 time.sleep(LOOK_S)
-    run.output.data([_value(entry) for entry in found], lambda: "\n".join(map(_line, found)) or None)
+    run.output.data([_value(entry) for entry in entries], lambda: "\n".join(map(_line, entries)) or None)
 
 
 def _value(entry: Entry) -> dict[str, Any]:

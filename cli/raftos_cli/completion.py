@@ -1,4 +1,4 @@
-"""`raftos completion`: the script that makes a shell complete what is typed after `raftos`."""
+"""`raftos completion`: prints the tab-completion script for a shell."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`raftos context`: the clusters this user knows, and which of them commands talk to."""
+"""`raftos context`: manages the user's saved cluster connections and selects the current one."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.base import Group, Invocation, Text, context_names, pass_invocation
 from raftos_cli.common.output import Column, print_table
 
-TRY_S = 2.0
-"""How long a new context's cluster has to answer."""
+VERIFY_TIMEOUT_S = 2.0
+"""Timeout in seconds for verifying a new context against its cluster."""
 
 context = Group(
     "context",
@@ -89,7 +89,7 @@ def add(run: Invocation, name: str, token_file: BinaryIO) -> None:
         raise Conflict(f"context {name!r} already exists; remove it first with `raftos context rm {name}`")
     cluster = name
     try:
-        with Client(run.endpoints, token=token, timeout_s=run.chosen_timeout_s or TRY_S) as client:
+        with Client(run.endpoints, token=token, timeout_s=run.chosen_timeout_s or VERIFY_TIMEOUT_S) as client:
             cluster = client.status().cluster
     except Unavailable:
         run.output.say("The cluster is unreachable, so the token was not verified.")
@@ -181,7 +181,7 @@ def show(run: Invocation, name: str | None) -> None:
 
 
 def _find(name: str) -> Any:
-    """The context of a name. Raises NotFound."""
+    """Return the context with this name. Raises NotFound."""
     from raftos.client import contexts
     from raftos.errors import NotFound
 

@@ -1,9 +1,8 @@
-"""`raftos dashboard`: the page of a living member, signed in.
+"""`raftos dashboard`: opens the dashboard of a live member, logged in.
 
-Browsers do not know the cluster's certificate. So with TLS this command serves the page itself, on loopback,
-and passes each request on to a member that answers. It adds no credential to them: whoever else reaches this
-port has to sign in. A page of somebody else may make its own name lead here; the Host is that name then, and
-its requests go no further.
+Browsers do not trust the cluster's CA, so with TLS this command runs a proxy on loopback that forwards each
+request to a reachable member. The proxy adds no credentials, so other users of its port must log in. It
+rejects requests for any other Host, which prevents DNS rebinding.
 """
 
 from __future__ import annotations
@@ -59,13 +58,13 @@ def dashboard(run: Invocation, only_print: bool) -> None:
     """
     with run.client() as client:
         alive = [node.endpoint for node in client.status().nodes if node.state == "alive" and node.endpoint]
-        place = f"/#enter={client.access.code()}"
+        fragment = f"/#enter={client.access.code()}"
     if not alive:
         raise Unreachable("no member advertises an endpoint; see `raftos status`")
     if all(endpoint.startswith("https://") for endpoint in alive):
-        asyncio.run(_pass_on(run, alive, place, only_print=only_print))
+        asyncio.run(_run_proxy(run, alive, fragment, only_print=only_print))
     else:
-        _show(run, alive[0] + place, only_print=only_print)
+        _show(run, alive[0] + fragment, only_print=only_print)
 
 
 def _show(run: Invocation, address: str, *, only_print: bool) -> None:
@@ -77,61 +76,61 @@ def _show(run: Invocation, address: str, *, only_print: bool) -> None:
         run.output.say(f"Opened {address.partition('#')[0]} in the browser.")
 
 
-# The way through this command
+# The local proxy.
 
 
-async def _pass_on(run: Invocation, endpoints: list[str], place: str, *, only_print: bool) -> None:
+async def _run_proxy(run: Invocation, endpoints: list[str], fragment: str, *, only_print: bool) -> None:
     from raftos.client.contexts import resolve
     from raftos.client.http.trust import Trust
     from raftos.security import keys
 
     target = resolve(run.endpoints, run.context)
-    shown = keys.read(target.token)
-    # Members may call themselves what only their own network knows, as in Kubernetes.
+    credential = keys.read(target.token)
+    # Members may advertise addresses that only their own network resolves, as in Kubernetes.
     reached = list(dict.fromkeys([*target.endpoints, *endpoints]))
-    relay = Relay(reached, Trust(target.authority, shown.pin if shown else ""))
+    relay = Relay(reached, Trust(target.authority, credential.pin if credential else ""))
     server = await asyncio.start_server(relay.serve, LOOPBACK, 0, limit=MAX_HEAD_BYTES)
     port = server.sockets[0].getsockname()[1]
-    _show(run, f"http://{LOOPBACK}:{port}{place}", only_print=only_print)
+    _show(run, f"http://{LOOPBACK}:{port}{fragment}", only_print=only_print)
     run.output.remark("The dashboard is available while this command runs; Ctrl-C stops it.")
     await server.serve_forever()
 
 
 class Relay:
-    """Passes requests on, each over a connection of its own; the member that answered last is asked first."""
+    """A proxy that opens one member connection per request, trying the last reachable member first."""
 
     def __init__(self, endpoints: list[str], trust: Trust) -> None:
         self._endpoints = endpoints
         self._trust = trust
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One request of the browser, and its answer, until either side leaves."""
-        up: asyncio.StreamWriter | None = None
+        """Forward one browser request and its response, until either side disconnects."""
+        upstream: asyncio.StreamWriter | None = None
         try:
             head = await reader.readuntil(b"\r\n\r\n")
             port = writer.get_extra_info("sockname")[1]
-            if [each.lower() for each in _HOST.findall(head)] not in _names(port):
+            if [each.lower() for each in _HOST.findall(head)] not in _allowed_hosts(port):
                 writer.write(_FORBIDDEN)
                 return
-            answers, up = await self._connect()
-            # The member judges where a page is from; it knows itself by https alone.
+            responses, upstream = await self._connect()
+            # The member checks that Origin is its own, and its own scheme is https.
             head = _ORIGIN.sub(b"Origin: https:", _CONNECTION.sub(b"", head))
-            up.write(head[:-2] + b"Connection: close\r\n\r\n")
-            sending = asyncio.create_task(_copy(reader, up))
+            upstream.write(head[:-2] + b"Connection: close\r\n\r\n")
+            sending = asyncio.create_task(_copy(reader, upstream))
             try:
-                answered = await answers.readuntil(b"\r\n\r\n")
-                writer.write(_SECURE.sub(rb"\1", answered))
-                await _copy(answers, writer)
+                response_head = await responses.readuntil(b"\r\n\r\n")
+                writer.write(_SECURE.sub(rb"\1", response_head))
+                await _copy(responses, writer)
             finally:
                 sending.cancel()
         except Unreachable:
             writer.write(_BAD_GATEWAY)
         except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            pass  # One of both has gone.
+            pass  # The browser or the member disconnected.
         except asyncio.CancelledError:
-            pass  # Ctrl-C; asyncio would print a traceback for each connection that is open.
+            pass  # Ctrl-C; asyncio would print a traceback for every open connection.
         finally:
-            for each in (writer, up):
+            for each in (writer, upstream):
                 if each is not None:
                     with suppress(OSError):
                         each.close()
@@ -149,8 +148,8 @@ class Relay:
         raise Unreachable("no member is reachable")
 
 
-def _names(port: int) -> list[list[bytes]]:
-    """Each Host that a request may have: one, and of this port."""
+def _allowed_hosts(port: int) -> list[list[bytes]]:
+    """Return the accepted lists of Host headers: exactly one, naming loopback and this port."""
     return [[f"{name}:{port}".encode()] for name in (LOOPBACK, "localhost")]
 
 

@@ -1,7 +1,7 @@
-"""The program `raftos`: nothing is imported before Ctrl-C is caught.
+"""The entry point of `raftos`. It catches Ctrl-C before importing the rest of the CLI.
 
-Loading the rest takes a tenth of a second or two, in which an impatient person is to see no traceback either.
-`fast_get.py` answers what needs none of it.
+The imports take 0.1 to 0.2 s, and an interrupt during them must not print a traceback. `fast_get.py` handles
+simple reads without them.
 """
 
 from __future__ import annotations
@@ -16,22 +16,23 @@ if TYPE_CHECKING:
 
 
 class Whole(io.FileIO):
-    """A file that takes all it is given, however slowly it is read."""
+    """A raw file whose `write` retries partial writes until all data is written."""
 
     def write(self, data: ReadableBuffer, /) -> int:
         left = memoryview(data).cast("B")
         while left:
             written = super().write(left)
-            if written is None:  # Somebody who shares it has made it a file that waits for nobody.
+            if written is None:  # Another process made the shared descriptor non-blocking.
                 select.select([], [self], [])
             left = left[written or 0 :]
         return memoryview(data).nbytes
 
 
 def main() -> None:
-    """Run a command line.
+    """Run the CLI.
 
-    With PYTHONUNBUFFERED, as containers have it, Python drops what a pipe does not take at once.
+    Stdout is wrapped because, with PYTHONUNBUFFERED as in containers, Python drops the rest of a partial
+    write.
     """
     if sys.platform == "win32":  # Pipes would use the ANSI code page, which cannot encode every name.
         for stream in (sys.stdout, sys.stderr):

@@ -1,4 +1,4 @@
-"""`raftos events`: what happened in the cluster, and what happens."""
+"""`raftos events`: prints past cluster events and follows new ones."""
 
 from __future__ import annotations
 
@@ -60,8 +60,8 @@ def events(run: Invocation, since: int, follow: bool, topics: tuple[str, ...], p
         run.client() as client,
         client.events(topics, prefix=prefix, since=since, give_up_s=give_up_s) as stream,
     ):
-        for news in told(run, stream):
-            for item in news:
+        for updates in told(run, stream):
+            for item in updates:
                 if not isinstance(item, Bookmark):
                     _print(run, item)
                 elif not follow:
@@ -74,7 +74,7 @@ def _print(run: Invocation, event: Event) -> None:
 
 
 def _line(event: Event) -> str:
-    """The subject, which is the first field of each event, stands for itself; the others have their names."""
+    """Format an event. Its first field is the subject, shown bare; the others are shown as `name=value`."""
     subject, *others = event.fields.items()
     rest = [f"{name}={_shown(value)}" for name, value in others]
     words = [f"{event.revision:>7}", timestamp(event.time_ms), f"{event.type:<18}", _shown(subject[1]), *rest]

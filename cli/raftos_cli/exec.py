@@ -1,7 +1,7 @@
-"""`raftos exec NODE -- CMD...`: a command on one machine, as if it ran here.
+"""`raftos exec NODE -- CMD...`: runs a command on one node, forwarding its streams and exit code.
 
-Input, output and the exit code are passed through. It is no task: it is not placed, not run again, and ends
-when this command does. 125 says that it could not be run or was lost, 126 and 127 as a shell does.
+The command is not a task: it is not scheduled or retried, and it stops when the CLI exits. Exit code 125
+means that it could not be run or was lost; 126 and 127 have their shell meanings.
 """
 
 from __future__ import annotations
@@ -79,10 +79,10 @@ async def _execute(
 
 
 async def _input(run: Invocation) -> AsyncIterator[bytes]:
-    """This command's input as it comes; none from a terminal, at which nobody would end it."""
+    """Yield stdin as it arrives. A terminal is not read, because the user would not send EOF."""
     if sys.stdin is None or sys.stdin.isatty():
         return
-    if not _can_be_waited_for():
+    if not _is_stdin_pollable():
         is_script = run.shell is not None
         while data := await asyncio.to_thread(sys.stdin.buffer.read, READ_BYTES):
             if is_script:
@@ -109,10 +109,10 @@ async def _input(run: Invocation) -> AsyncIterator[bytes]:
         transport.close()
 
 
-def _can_be_waited_for() -> bool:
-    """Whether the input is a pipe; an ordinary file can always be read, and an event loop refuses it."""
+def _is_stdin_pollable() -> bool:
+    """Whether stdin is a pipe or a socket. The event loop cannot poll a regular file."""
     try:
         kind = os.fstat(sys.stdin.fileno()).st_mode
-    except UnsupportedOperation:  # Under a test.
+    except UnsupportedOperation:  # Stdin has no file descriptor, as in tests.
         return False
     return stat.S_ISFIFO(kind) or stat.S_ISSOCK(kind)

@@ -1,8 +1,8 @@
 """A fast path for `raftos kv get KEY` that avoids slow imports.
 
-Loading the command line and the client takes ten times as long as the read. Who reads may ask twice, so this
-need not understand much: whatever is not as plain as it looks here - an option, a cluster named by the
-environment, TLS, a member that does not answer, an error - is left to the whole command line.
+Importing the CLI and the client takes ten times as long as the read. Reads are safe to repeat, so every other
+case falls back to the full CLI: options, a cluster set in the environment, TLS, an unresponsive member or any
+error.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ OTHERWISE_KNOWN = (
 
 
 def answered(arguments: Sequence[str]) -> bool:
-    """Whether the value was printed; otherwise nothing happened that matters."""
+    """Try the fast path and return whether it printed the value. If not, the full CLI must run."""
     match arguments:
         case ["kv", "get", key] if not key.startswith("-") and not any(map(os.environ.get, OTHERWISE_KNOWN)):
             try:
@@ -54,8 +54,8 @@ def _value_of(key: str) -> bytes:
     )
     with socket.create_connection((host.strip("[]"), int(port)), TIMEOUT_S) as member:
         member.sendall(request.encode("ascii"))
-        with member.makefile("rb") as answer:
-            head, _, body = answer.read().partition(b"\r\n\r\n")
+        with member.makefile("rb") as response:
+            head, _, body = response.read().partition(b"\r\n\r\n")
     if not head.startswith(b"HTTP/1.1 200 "):
         raise ValueError(head)
     item = json.loads(body)

@@ -1,4 +1,4 @@
-"""`raftos leader`: who leads, and handing leadership over."""
+"""`raftos leader`: shows the leader and transfers leadership."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""`raftos lock`: locks that expire, for scripts.
+"""`raftos lock`: locks with leases, for scripts.
 
-A lock is either held by a command (`acquire NAME -- CMD...`), for as long as that runs, or taken for a
-time and looked after by the script itself: `acquire` prints a token, by which `renew` and `release` know
-the tenure again. The token also fences writes: `raftos kv txn --if-revision lock/NAME=TOKEN ...`.
+`acquire NAME -- CMD...` holds a lock while a command runs. Without a command, `acquire` prints a fencing
+token, which the script passes to `renew` and `release`. The token also fences writes: `raftos kv txn
+--if-revision lock/NAME=TOKEN ...`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 TTL_S = 15.0
 HELD_SHARE = 5 / 6
-"""How much of a period one run keeps the others from running: clocks and crontabs are not that exact."""
+"""The fraction of a --once-per period for which the lock is held. The rest allows for clock skew."""
 
 lock = Group(
     "lock",
@@ -120,8 +120,8 @@ def acquire(
 
         return hold(run, words, name, ttl_s=ttl, wait_s=wait, owner=owner)
     with run.client() as client:
-        holding = _taken(run, client, name, ttl, wait, owner)
-    run.output.data(holding, lambda: _told(holding))
+        holding = _acquire(run, client, name, ttl, wait, owner)
+    run.output.data(holding, lambda: _format_lease(holding))
     return 0
 
 
@@ -145,7 +145,7 @@ def renew(run: Invocation, name: str, token: int | None, ttl: float | None) -> N
         raise _without_token(name)
     with run.client() as client:
         renewed = client.lock.renew(name, token, ttl_s=ttl or TTL_S)
-    run.output.data(renewed, lambda: _told(renewed))
+    run.output.data(renewed, lambda: _format_lease(renewed))
 
 
 @lock.command(
@@ -206,20 +206,20 @@ def _without_token(name: str) -> click.UsageError:
     )
 
 
-def _taken(
+def _acquire(
     run: Invocation, client: Client, name: str, ttl_s: float, wait_s: float | None, owner: str | None
 ) -> Holding:
-    """The lock; whom it has to wait for is said first."""
+    """Acquire the lock, printing its current holder first if there is a wait."""
     try:
         return client.lock.acquire(name, ttl_s=ttl_s, wait_s=0, owner=owner)
-    except Conflict as taken:
+    except Conflict as conflict:
         if wait_s == 0:
             raise
-        run.output.say(f"waiting: {taken.message.partition(';')[0]}")
+        run.output.say(f"waiting: {conflict.message.partition(';')[0]}")
     return client.lock.acquire(name, ttl_s=ttl_s, wait_s=wait_s, owner=owner)
 
 
-def _told(lease: Holding | Renewed) -> str:
+def _format_lease(lease: Holding | Renewed) -> str:
     return f"{lease.name}: token {lease.token}, expires in {lease.expires_in_s:.1f} s"
 
 

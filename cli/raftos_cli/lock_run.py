@@ -1,23 +1,23 @@
 """Running a command while a lock is held: `raftos lock acquire NAME -- CMD...`.
 
-The command runs in the foreground like any other: same terminal, same streams, same process group. What
-it exits with is what this exits with, in the manner of `env` and `timeout`:
+The command runs in the foreground, with the CLI's terminal, streams and process group. Exit codes follow
+`env` and `timeout`:
 
-| code    | because                                                                                   |
-|---------|-------------------------------------------------------------------------------------------|
-| CMD's   | it ended by itself; 128 + N if signal N ended it                                          |
-| 125     | the lock could not be had, or was lost: then CMD is sent SIGTERM, and SIGKILL after 5 s   |
-| 126     | CMD was found and cannot be executed                                                      |
-| 127     | CMD was not found                                                                         |
+| code  | meaning                                                                          |
+|-------|----------------------------------------------------------------------------------|
+| CMD's | CMD exited; 128 + N if signal N killed it                                        |
+| 125   | the lock was not acquired, or was lost: CMD gets SIGTERM, then SIGKILL after 5 s |
+| 126   | CMD was found but cannot be executed                                             |
+| 127   | CMD was not found                                                                |
 
-Signals that are meant to end something are passed on, and the lock is kept until the command has ended.
-What the terminal sends (Ctrl-C) goes to every process of the foreground, so that is not said twice.
+Termination signals are forwarded, and the lock is held until the command exits. Signals from the terminal
+(Ctrl-C) already reach the whole foreground group, so they are not forwarded again.
 
-With --once-per the lock is no protection but a mark: it says that somebody ran the command, and stays. So
-nothing has to be kept or watched, and the command takes the place of this process.
+With --once-per, the lock only records that the command ran, and is left to expire. It needs no renewal, so
+the command replaces this process.
 
-Killed by SIGKILL, this cannot end the command, which then runs on while the lock runs out. What it must
-not do then has to be fenced by the token.
+If the CLI is killed with SIGKILL, the command keeps running while the lock expires. Its writes must therefore
+be fenced with the token.
 """
 
 from __future__ import annotations
@@ -54,17 +54,17 @@ def hold(
     wait_s: float | None,
     owner: str | None,
 ) -> int:
-    """Run the command line `words` while holding the lock; the exit code."""
+    """Run the command `words` while holding the lock, and return the exit code."""
 
     async def holding() -> int:
         endpoints = list(run.endpoints) or None
         async with AsyncClient(endpoints, run.context, timeout_s=run.timeout_s) as client:
-            lock = await _taken(run, client, name, ttl_s, wait_s, owner)
+            lock = await _acquire(run, client, name, ttl_s, wait_s, owner)
             run.is_served = True
             try:
                 return await _run(lock, words, run)
             finally:
-                with suppress(RaftosError):  # It runs out by itself.
+                with suppress(RaftosError):  # The lease expires anyway.
                     await lock.release()
 
     try:
@@ -75,27 +75,27 @@ def hold(
         return FAILED
 
 
-async def _taken(
+async def _acquire(
     run: Invocation, client: AsyncClient, name: str, ttl_s: float, wait_s: float | None, owner: str | None
 ) -> AsyncLock:
-    """The lock, held; whom it has to wait for is said first. Raises RaftosError."""
+    """Acquire the lock, printing its current holder first if there is a wait. Raises RaftosError."""
     try:
         return await client.lock(name, ttl_s=ttl_s, wait_s=0, owner=owner).acquire()
-    except Conflict as taken:
+    except Conflict as conflict:
         if wait_s == 0:
             raise
-        run.output.say(f"waiting: {taken.message.partition(';')[0]}")
+        run.output.say(f"waiting: {conflict.message.partition(';')[0]}")
     run.is_served = True
     return await client.lock(name, ttl_s=ttl_s, wait_s=wait_s, owner=owner).acquire()
 
 
 def run_once(run: Invocation, words: Sequence[str], name: str, *, ttl_s: float, owner: str | None) -> int:
-    """Run the command line `words` unless somebody has within `ttl_s` seconds; the exit code."""
+    """Run the command `words` unless another client did in the last `ttl_s`. Return the exit code."""
     try:
         with run.client() as client:
             mark = client.lock.acquire(name, ttl_s=ttl_s, wait_s=0, owner=owner)
-    except Conflict as taken:
-        run.output.remark(f"Not run again: {taken.message.partition(';')[0]}.")
+    except Conflict as conflict:
+        run.output.remark(f"Not run again: {conflict.message.partition(';')[0]}.")
         return 0
     except RaftosError as error:
         run.report(error)
@@ -105,13 +105,13 @@ def run_once(run: Invocation, words: Sequence[str], name: str, *, ttl_s: float, 
         if run.shell is not None or IS_WINDOWS:
             return _exit_code(subprocess.run(words, env=environment, check=False).returncode)
         sys.stdout.flush()
-        os.execvpe(words[0], list(words), environment)  # noqa: S606 - there is no shell in between
+        os.execvpe(words[0], list(words), environment)  # noqa: S606 - runs the command without a shell
     except OSError as error:
         return _not_run(run, words[0], error)
 
 
 def _exit_code(code: int) -> int:
-    """As shells have it: a command that a signal ended has 128 and the signal's number."""
+    """Convert a subprocess return code to a shell's: 128 + N if signal N killed the process."""
     return code if code >= 0 else 128 - code
 
 
@@ -121,35 +121,35 @@ def _not_run(run: Invocation, program: str, error: OSError) -> int:
 
 
 async def _run(held: AsyncLock, words: Sequence[str], run: Invocation) -> int:
-    tenure = {"RAFTOS_LOCK_NAME": held.name, "RAFTOS_LOCK_TOKEN": str(held.token)}
+    variables = {"RAFTOS_LOCK_NAME": held.name, "RAFTOS_LOCK_TOKEN": str(held.token)}
     with _Signals() as signals:
         try:
-            command = await asyncio.create_subprocess_exec(*words, env=os.environ | tenure)
+            command = await asyncio.create_subprocess_exec(*words, env=os.environ | variables)
         except OSError as error:
             return _not_run(run, words[0], error)
         signals.go_to(command)
-        reason = await _until_either(command, held)
+        reason = await _wait_for_exit_or_loss(command, held)
         if reason is None:
             assert command.returncode is not None
             return _exit_code(command.returncode)
-        await _end(command)
+        await _terminate(command)
     run.report(Conflict(f"{reason}: another client may hold it; the command has stopped"))
     return FAILED
 
 
-async def _until_either(command: Process, held: AsyncLock) -> str | None:
-    """Wait for the end of the command, or of the lock; why the lock was lost, if it was."""
+async def _wait_for_exit_or_loss(command: Process, held: AsyncLock) -> str | None:
+    """Wait until the command exits or the lock is lost. Return the reason for the loss, or None."""
     ended, lost = asyncio.create_task(command.wait()), asyncio.create_task(held.until_lost())
     await asyncio.wait({ended, lost}, return_when=asyncio.FIRST_COMPLETED)
     if not held.lost:
         lost.cancel()
         return None
-    # Also when the command has ended: it did so unprotected. The reason follows at once.
+    # Report the loss even if the command has exited, as it ran unprotected. `lost` completes promptly.
     ended.cancel()
     return await lost
 
 
-async def _end(command: Process) -> None:
+async def _terminate(command: Process) -> None:
     with suppress(ProcessLookupError):
         command.terminate()
     try:
@@ -161,9 +161,9 @@ async def _end(command: Process) -> None:
 
 
 class _Signals:
-    """Within the block signals go to the command, also those that come while it is being started.
+    """Forwards signals to the command, including those that arrive while it is starting.
 
-    This process would end by them otherwise, and leave the command running without its lock.
+    Otherwise they would terminate this process and leave the command running without its lock.
     """
 
     def __init__(self) -> None:
@@ -177,7 +177,7 @@ class _Signals:
             if IS_WINDOWS:  # The console sends them to the command too.
                 self._handlers.callback(signal.signal, number, signal.signal(number, lambda *_: None))
             else:
-                loop.add_signal_handler(number, self._came, number)
+                loop.add_signal_handler(number, self._on_signal, number)
                 self._handlers.callback(loop.remove_signal_handler, number)
         return self
 
@@ -187,9 +187,9 @@ class _Signals:
     def go_to(self, command: Process) -> None:
         self._command = command
         for number in self._early:
-            self._came(number)
+            self._on_signal(number)
 
-    def _came(self, number: signal.Signals) -> None:
+    def _on_signal(self, number: signal.Signals) -> None:
         if self._command is None:
             self._early.append(number)
         elif number not in FROM_TERMINAL or not _is_foreground():
@@ -198,7 +198,7 @@ class _Signals:
 
 
 def _is_foreground() -> bool:
-    """Whether a terminal sends its signals to this process, and so to the command as well."""
+    """Whether this process is in the terminal's foreground group, whose signals also reach the command."""
     if sys.platform == "win32":
         return True
     try:

@@ -1,4 +1,4 @@
-"""`raftos login`, `logout` and `whoami`: one's own way into a cluster, kept as a context."""
+"""`raftos login`, `logout` and `whoami`: authenticating to a cluster and saving it as a context."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from raftos.client.contexts import Context, Target
     from raftos.rpc.access import Myself
 
-LOGIN_S = 10.0
+LOGIN_TIMEOUT_S = 10.0
 
 
 @click.command(
@@ -62,10 +62,10 @@ def login(
     the pin of the cluster's certificate.
     """
     if user is None:
-        shown = given_token(token, token_file)
-        access = _target(endpoint_of(host, tls=shown.pin != keys.PLAIN), str(shown))
+        credential = given_token(token, token_file)
+        access = _target(endpoint_of(host, tls=credential.pin != keys.PLAIN), str(credential))
     else:
-        access = _logged_in(endpoint_of(host, tls=True), user, yes=yes)
+        access = _log_in_with_password(endpoint_of(host, tls=True), user, yes=yes)
     me, context = asyncio.run(_context(access, run.timeout_s))
     chosen = remember(context, name=name)
     run.output.data(
@@ -81,7 +81,7 @@ def _target(endpoint: str, token: str, authority: str = "") -> Target:
 
 
 async def _context(access: Target, timeout_s: float) -> tuple[Myself, Context]:
-    """Whom a token stands for, and everything to keep of its cluster."""
+    """Return the token's identity, and a context with the cluster's endpoints and CA."""
     from raftos.client.contexts import Context
     from raftos.client.core import Core
     from raftos.rpc.access import WHOAMI, WhoAmI
@@ -100,8 +100,8 @@ async def _context(access: Target, timeout_s: float) -> tuple[Myself, Context]:
         await core.close()
 
 
-def _logged_in(endpoint: str, user: str, *, yes: bool) -> Target:
-    """The way in with a name and a password, which nobody but the cluster is shown."""
+def _log_in_with_password(endpoint: str, user: str, *, yes: bool) -> Target:
+    """Log in with a password, sent only after the cluster's CA is trusted. Return a target with the token."""
     authority = _authority(endpoint, yes=yes) if endpoint.startswith("https://") else ""
     piped = None if sys.stdin.isatty() else read_line()
     password = piped or str(click.prompt("Password", hide_input=True, err=True))
@@ -110,7 +110,7 @@ def _logged_in(endpoint: str, user: str, *, yes: bool) -> Target:
 
 
 def _authority(endpoint: str, *, yes: bool) -> str:
-    """The certificate of the cluster there: one that is known, or that somebody has compared."""
+    """Return the endpoint's CA certificate, if a saved context has it or the user confirms its pin."""
     from raftos.client import contexts
     from raftos.client.http.trust import introduced
 
@@ -134,7 +134,7 @@ async def _token(access: Target, user: str, password: str) -> str:
     from raftos.client.core import Core
     from raftos.rpc.access import LOGIN, LogIn
 
-    core = Core(access, timeout_s=LOGIN_S, attempt_timeout_s=LOGIN_S)
+    core = Core(access, timeout_s=LOGIN_TIMEOUT_S, attempt_timeout_s=LOGIN_TIMEOUT_S)
     try:
         return (await core.ask(LOGIN, LogIn(user, password))).token
     finally:

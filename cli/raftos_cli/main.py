@@ -1,12 +1,11 @@
-"""The command line of raftos: the root command, and the one place where errors become exit codes.
+"""The root command of the CLI, and the only place where errors become exit codes.
 
     0  ok                       3  not found                     5  no quorum, unreachable, outcome unknown
     1  failed                   4  conflict (version, exists)    6  denied
     2  bad usage or input     130  interrupted
 
-An expected error is one sentence on stderr and a hint at the next command (one JSON object with
-`-o json`), never a traceback. An unexpected one is a bug: it prints its traceback and says where to
-report it.
+An expected error prints a message and a hint on stderr, or one JSON object with `-o json`. An unexpected
+error is a bug: it prints a traceback and says where to report it.
 """
 
 from __future__ import annotations
@@ -29,10 +28,10 @@ from raftos_cli.common.output import AS_JSON, report_error
 
 INTERRUPTED = 130
 COMPLETE = "_RAFTOS_COMPLETE"
-"""The variable with which a shell asks what could be typed next; see completion.py."""
+"""The environment variable through which a shell requests completions; see common/completion.py."""
 REPORT_TO = "the project's issue tracker"
 FULL = {errno.ENOSPC, errno.EDQUOT}
-"""Of a file system, or of what this user may keep on it."""
+"""The errno values of a full file system and an exceeded disk quota."""
 
 SECTIONS = {
     "Cluster Setup Commands": {
@@ -101,11 +100,11 @@ SECTIONS = {
 """Heading in `raftos --help` -> command -> the module that defines it."""
 FILES = {name: module for files in SECTIONS.values() for name, module in files.items()}
 LINUX_ONLY = {*SECTIONS["Cluster Setup Commands"], "encryption", "gateway", "recover"}
-"""Their modules cannot be imported on every system."""
+"""Commands whose modules can be imported only on Linux."""
 
 
 class Root(Group):
-    """The root command; `main` always ends the process with one of the exit codes above."""
+    """The root command. `main` always exits the process, with a code from the module docstring."""
 
     def main(self, args: Sequence[str] | None = None, prog_name: str | None = None, **_: Any) -> NoReturn:  # type: ignore[override]
         if instruction := os.environ.get(COMPLETE):
@@ -115,7 +114,7 @@ class Root(Group):
         sys.exit(self.run(list(sys.argv[1:] if args is None else args)))
 
     def run(self, arguments: list[str], shell: Invocation | None = None) -> int:
-        """Run one command line, perhaps of a shell, and return its exit code."""
+        """Run one command line and return its exit code. `shell` is the enclosing `raftos shell`, if any."""
         if arguments[:1] == ["help"]:
             arguments = [*arguments[1:], "--help"]
         if arguments[:1] == ["--version"]:
@@ -133,11 +132,11 @@ class Root(Group):
         except (KeyboardInterrupt, click.Abort):
             return INTERRUPTED
         except BrokenPipeError:
-            return _reader_left()
+            return _handle_broken_pipe()
         except OSError as error:
-            return _machine(error, as_json=as_json)
-        except Exception as error:  # noqa: BLE001 - the last line of defence: a bug, shown whole
-            return _bug(error, as_json=as_json)
+            return _report_os_error(error, as_json=as_json)
+        except Exception as error:  # noqa: BLE001 - any other error is a bug, reported with its traceback
+            return _report_bug(error, as_json=as_json)
         return code if isinstance(code, int) else 0
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -157,25 +156,25 @@ class Root(Group):
         try:
             return super().invoke(ctx)
         except BrokenPipeError:
-            return _reader_left()  # Otherwise click would end the process, with 1.
+            return _handle_broken_pipe()  # Otherwise click would exit with code 1.
 
 
 def wants_json(arguments: Sequence[str], *, otherwise: bool = False) -> bool:
-    """Whether `-o json` or jsonl stands on the command line, even where the rest of it cannot be parsed."""
+    """Whether the arguments request `-o json` or `jsonl`, even if the rest cannot be parsed."""
     before = arguments[: arguments.index("--")] if "--" in arguments else arguments
-    wanted = otherwise
+    as_json = otherwise
     for option, value in pairwise(["", *before]):
         form = value if option in {"-o", "--output"} else value.removeprefix("-o").removeprefix("--output=")
         if option in {"-o", "--output"} or form != value:
-            wanted = form in AS_JSON
-    return wanted
+            as_json = form in AS_JSON
+    return as_json
 
 
 def _usage(error: click.ClickException, *, as_json: bool) -> int:
     context = error.ctx if isinstance(error, click.UsageError) else None
     if context is not None and not as_json:
         click.echo(f"{context.get_usage()}\n", err=True)
-    body = ErrorBody("invalid", " ".join(error.format_message().split()))  # click lists choices on lines.
+    body = ErrorBody("invalid", " ".join(error.format_message().split()))  # Join click's multi-line text.
     option = error.option_name if isinstance(error, click.NoSuchOption) else None
     report_error(
         body, as_json=as_json, hint=hint_for_usage(context.command_path if context else "raftos", option)
@@ -183,21 +182,21 @@ def _usage(error: click.ClickException, *, as_json: bool) -> int:
     return InvalidInput.exit_code
 
 
-def _reader_left() -> int:
-    """The program that read our output has gone (`raftos kv ls | head`): end quietly."""
+def _handle_broken_pipe() -> int:
+    """Exit quietly after the reader closed stdout, as in `raftos kv ls | head`."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return 0
 
 
-def _machine(error: OSError, *, as_json: bool) -> int:
-    """This machine refuses something, such as to write to a full disk: nobody's bug."""
+def _report_os_error(error: OSError, *, as_json: bool) -> int:
+    """Report a local OS error, such as a full disk, without treating it as a bug."""
     where = f": {error.filename}" if error.filename else ""
     remedy = "; free some space, or choose another path" if error.errno in FULL else ""
     report_error(ErrorBody("failed", f"{error.strerror or error}{where}{remedy}"), as_json=as_json)
     return 1
 
 
-def _bug(error: Exception, *, as_json: bool) -> int:
+def _report_bug(error: Exception, *, as_json: bool) -> int:
     message = f"unexpected {type(error).__name__}: {error}; this is a bug, please report it to {REPORT_TO}"
     if not as_json:
         import traceback

@@ -1,8 +1,8 @@
-"""`raftos init`, `join` and `leave`: a cluster of several machines, one member on each.
+"""`raftos init`, `join` and `leave`: a multi-host cluster with one member per host.
 
-`init` begins one, and prints the line that lets other machines join. The token in it follows from the
-cluster's secret, so it is good before the member runs; and it names the certificate that the cluster is known
-by, so that the other side is verified before anything is sent to it.
+`init` bootstraps a cluster and prints the join command for other hosts. Its token is derived from the cluster
+secret, so it is valid before the member starts. The token pins the cluster's CA, so a joining host verifies
+the cluster before sending anything.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from raftos_cli.common.connect import (
 from raftos_cli.common.member_dir import Home
 from raftos_cli.start import default_folder, host_name, run_daemon, tell
 
-INVITATION_S = 3600
-LEAVE_S = 30.0
+INVITATION_TTL_S = 3600
+LEAVE_TIMEOUT_S = 30.0
 POLL_S = 0.05
 SECRET_BYTES = 32
 
@@ -103,14 +103,14 @@ def init(
         )
         secret = secrets.token_bytes(SECRET_BYTES)
         write_file(home.private(home.secret_file), f"{secret.hex()}\n".encode())
-        home.settle()  # Nobody is asked, so there is nothing to go on with until there is a configuration.
+        home.settle()  # Bootstrapping contacts no cluster, so there is no join to resume.
         config = home.configure(
             plan, cluster=cluster, cluster_id=str(uuid.uuid4()), voters=(plan.voter(),), joined=False
         )
     context = home.administration()
     remember(context)
     pin = keys.pin_of(context.authority)
-    invitation = keys.invitation(secret, pin, int(time.time()) + INVITATION_S)
+    invitation = keys.invitation(secret, pin, int(time.time()) + INVITATION_TTL_S)
     line = f"raftos join {host}{f':{port}' if port else ''} --token {invitation}"
     tell(run, home, config, join=line)
     run.output.say(f"\nRun this on each other host within an hour:\n\n  {line}\n")
@@ -157,9 +157,9 @@ def join(
     """
     from raftos.client import Client, lan
 
-    shown = given_token(token, token_file)
-    found = host or asyncio.run(lan.find(shown.pin))
-    endpoint = endpoint_of(found, tls=shown.pin != keys.PLAIN)
+    credential = given_token(token, token_file)
+    found = host or asyncio.run(lan.find(credential.pin))
+    endpoint = endpoint_of(found, tls=credential.pin != keys.PLAIN)
     read_overrides()  # Reject a malformed variable before anything changes.
     home = Home(data_dir or default_folder())
     home.unlock()
@@ -172,7 +172,7 @@ def join(
             take_seat(home, endpoint, name or host_name(), "learner" if learner else "voter", advertise, port)
         elif name:
             home.rename(name)
-        with Client([endpoint], token=str(shown), timeout_s=run.timeout_s) as client:
+        with Client([endpoint], token=str(credential), timeout_s=run.timeout_s) as client:
             config = home.finish(client)
         home.settle()
     remember(home.administration(), use=False)
@@ -207,22 +207,22 @@ def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> Non
     config = home.config()
     if config is None:
         raise NotFound(f"{home.folder} contains no member to remove")
-    told = {"name": config.name, "id": config.member_id, "cluster": config.cluster}
+    result = {"name": config.name, "id": config.member_id, "cluster": config.cluster}
     if home.is_removed:
-        run.output.data(told, lambda: None)
+        run.output.data(result, lambda: None)
         run.output.say(f"{config.name} has left the cluster {config.cluster!r} already.")
         return
     confirm(f"Remove {config.name} from the cluster {config.cluster!r} permanently?", yes=yes)
     access = home.administration()
-    # The first member knew no other when its configuration was written.
+    # The first member's configuration lists no other member, so add the saved contexts' endpoints.
     known = [each for each in contexts.load().contexts.values() if each.token == access.token]
     endpoints = [*access.endpoints, *(endpoint for each in known for endpoint in each.endpoints)]
-    with Client(endpoints, token=access.token, timeout_s=run.chosen_timeout_s or LEAVE_S) as client:
+    with Client(endpoints, token=access.token, timeout_s=run.chosen_timeout_s or LEAVE_TIMEOUT_S) as client:
         client.members.remove(config.member_id, force=force)
-    deadline = time.monotonic() + LEAVE_S
+    deadline = time.monotonic() + LEAVE_TIMEOUT_S
     while home.is_in_use() and time.monotonic() < deadline:
         time.sleep(POLL_S)
-    run.output.data(told, lambda: None)
+    run.output.data(result, lambda: None)
     ended = "is still shutting down" if home.is_in_use() else "has stopped"
     run.output.say(
         f"{config.name} left the cluster {config.cluster!r} and {ended}; its data is in {home.data}."

@@ -1,4 +1,4 @@
-"""`raftos node`: the members one by one."""
+"""`raftos node`: inspects and manages individual members and agents."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from raftos.state.domains.tasks.types import Task
 
 DRAIN_PAUSE_S = 0.5
-REMOVE_S = 30.0
-"""How long a removal is tried: leadership moves first, which takes a while on a busy cluster."""
+REMOVE_TIMEOUT_S = 30.0
+"""Default timeout of a removal in seconds. It includes a leadership transfer, which is slow under load."""
 ADMIN_ONLY = (
     "{name} runs only tasks and commands submitted by an admin: they run as the daemon's user, who can read "
     "the cluster's secret."
@@ -87,22 +87,22 @@ def show(run: Invocation, name: str) -> None:
     if found is None:
         names = ", ".join(each["name"] for each in value["nodes"])
         raise NotFound(f"the cluster has no member {name!r}; it has {names}")
-    found = {**found, **_offer(run, found["name"])}
+    found = {**found, **_scheduling_info(run, found["name"])}
     run.output.record(found, found["name"], lambda: _description(found))
     if found.get("admin_only"):
         run.output.say(ADMIN_ONLY.format(name=found["name"]))
-    for sentence in skew(value):
-        run.output.say(sentence)
+    for message in skew(value):
+        run.output.say(message)
 
 
-def _offer(run: Invocation, name: str) -> dict[str, Any]:
-    """The room and the labels of a machine that runs tasks."""
+def _scheduling_info(run: Invocation, name: str) -> dict[str, Any]:
+    """Return a node's task capacity, labels and scheduling flags; empty if they are unavailable."""
     from raftos.state.domains.agents import ISOLATED
 
     with run.client() as client:
         try:
             machine = client.machines.show(name, stale=True)
-        except RaftosError:  # It runs none, or nobody can say.
+        except RaftosError:  # The node runs no tasks, or the cluster is unavailable.
             return {}
     return {
         "capacity": dict(machine.capacity),
@@ -158,18 +158,18 @@ def remove(run: Invocation, name: str, yes: bool, force: bool) -> None:
     import msgspec
 
     confirm(f"Remove {name} from the cluster permanently?", yes=yes)
-    with run.client(run.chosen_timeout_s or REMOVE_S) as client:
+    with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
         try:
             done = msgspec.to_builtins(client.members.remove(name, force=force))
         except NotFound as error:
             done = _forget(client, name, error)
     run.output.data(done, lambda: None)
-    said = "was removed from the cluster" if done["changed"] else "was already removed"
-    run.output.say(f"{done['name']} {said}.")
+    outcome = "was removed from the cluster" if done["changed"] else "was already removed"
+    run.output.say(f"{done['name']} {outcome}.")
 
 
 def _forget(client: Client, name: str, error: NotFound) -> dict[str, Any]:
-    """Forget a machine that is no member but ran tasks. Raises the error if it did not."""
+    """Remove the agent `name`. Raises `error` if no such agent exists."""
     try:
         machine = client.machines.show(name)
     except NotFound:
@@ -177,7 +177,7 @@ def _forget(client: Client, name: str, error: NotFound) -> dict[str, Any]:
     try:
         client.machines.forget(name)
         changed = True
-    except NotFound:  # Somebody else was quicker, or an earlier attempt of this very command.
+    except NotFound:  # Already removed by another client, or by a retry of this request.
         changed = False
     return {"id": machine.id, "name": name, "role": "agent", "changed": changed}
 
@@ -257,7 +257,7 @@ def _unfinished(client: Client, name: str) -> Iterator[Task]:
 
 
 def _description(found: dict[str, Any]) -> str:
-    """A line for each fact; what nests is indented by its path."""
+    """Format one line per field, flattening nested fields to `outer.inner`."""
     facts: dict[str, Any] = {}
     for name, value in found.items():
         if isinstance(value, dict):

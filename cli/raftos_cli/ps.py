@@ -1,4 +1,4 @@
-"""`raftos ps` and `raftos top`: the processes of all machines in one list."""
+"""`raftos ps` and `raftos top`: list the processes of all nodes."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def ps(run: Invocation, node: str | None, sort: str, limit: int) -> None:
 
 
 def in_order(items: Sequence[Process], sort: str) -> list[Process]:
-    """The processes of all machines, as those of one are ordered."""
+    """Sort processes from all nodes in the order that each node uses for its own."""
     keys = {
         "cpu": lambda each: (-each.cpu_percent, -each.memory_bytes),
         "memory": lambda each: (-each.memory_bytes, -each.cpu_percent),
@@ -120,7 +120,7 @@ def top(run: Invocation, node: str | None, sort: str, every: float) -> None:
 
 
 def _bars(status: Status, node: str | None) -> list[str]:
-    """A line for each machine: how busy its processor and memory are."""
+    """Return one line per node with its CPU and memory usage and its task count."""
     lines = []
     for each in status.nodes:
         if node not in {None, each.name}:

@@ -1,7 +1,6 @@
-"""`raftos quota`: how much there may be of what the cluster counts, and how much there is.
+"""`raftos quota`: shows and sets the cluster's quotas.
 
-Sizes are bytes, or numbers with a unit of 1024: 512MiB, 8GiB. Other quotas are plain numbers, and a unit
-with one of those is a mistake.
+Size quotas take bytes or a unit, such as 512MiB or 8GiB. Other quotas are counts and reject units.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ quota = Group(
 
 
 def amount_from(name: str, text: str) -> int:
-    """The number that a person wrote for the quota `name`. Raises InvalidInput."""
+    """Parse an amount for the quota `name`. Raises InvalidInput."""
     from raftos.client.options.values import size_from
 
     amount = size_from(text)
@@ -71,7 +70,7 @@ def _row(name: str, value: int, most: int) -> list[str]:
 
 
 def amount_text(name: str, amount: int) -> str:
-    """`512.0 MiB` where bytes are counted, else the number."""
+    """Format an amount: as a size such as `512.0 MiB` for byte quotas, otherwise as a number."""
     return readable_size(amount) if _is_size(name) else str(amount)
 
 

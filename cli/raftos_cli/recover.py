@@ -1,4 +1,4 @@
-"""`raftos recover`: going on after a majority of the members is lost for good."""
+"""`raftos recover`: recovers a cluster after the permanent loss of its quorum."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def recover(run: Invocation, config: Path, answer: str | None) -> None:
 
 
 def recovered(config: Path, answer: str | None) -> dict[str, Any]:
-    """Do it; without an answer a person at the terminal is asked. Raises RaftosError."""
+    """Run the recovery, prompting for the cluster's name if `answer` is None. Raises RaftosError."""
     from raftos_cli.common.offline import run_offline
 
     refuse_unasked(answer)
@@ -57,7 +57,7 @@ def recovered(config: Path, answer: str | None) -> dict[str, Any]:
 
 
 def refuse_unasked(answer: str | None) -> None:
-    """Raises InvalidInput where no name was given and nobody is there to type it."""
+    """Raise InvalidInput if `answer` is None and there is no terminal to prompt on."""
     if answer is None and not sys.stdin.isatty():
         raise InvalidInput(
             "recovery discards writes that only the lost members had; confirm with --yes CLUSTER, the "

@@ -1,7 +1,7 @@
-"""The bootstrap options of `raftos start`, and their environment variables.
+"""The bootstrap options of `raftos start`, and their environment variables for containers.
 
-In a container there are only variables. None of them is called as those that Kubernetes makes up for a
-service of the name `raftos` (`RAFTOS_PORT`, `RAFTOS_SERVICE_HOST` and the like).
+The names avoid those that Kubernetes injects for a service named `raftos`, such as `RAFTOS_PORT` and
+`RAFTOS_SERVICE_HOST`.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _OPTIONS = {
 
 
 def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options in VARIABLES, `--paused` and `--tasks`."""
+    """Add the options in VARIABLES, `--paused` and `--tasks` to a command."""
     command = click.option(
         "--paused",
         is_flag=True,
@@ -77,7 +77,7 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def restore_of(given: Mapping[str, str | None], *, has_seeds: bool, paused: bool) -> Restore | None:
-    """Raises InvalidInput."""
+    """Return the restore settings, or None without --restore-from. Raises InvalidInput."""
     backup_id, file = given["restore_id"] or None, given["restore_passphrase_file"] or None
     if target := given["restore_from"]:
         if not has_seeds:
@@ -95,7 +95,7 @@ def start_of(
     given: Mapping[str, str | None],
     restore: Restore | None = None,
 ) -> str:
-    """The options as the daemon takes them. Raises InvalidInput."""
+    """Validate the options and encode them as JSON for the daemon's `--start`. Raises InvalidInput."""
     if not given["secret_file"]:
         raise InvalidInput(
             "--seeds needs --secret-file FILE (or RAFTOS_SECRET_FILE), the same on all members; `openssl "
@@ -132,7 +132,7 @@ def start_of(
 
 
 def _checked(option: str, host: str) -> int:
-    """The port of `host:port`. Raises InvalidInput."""
+    """Validate the `host:port` value of an option, and return the port. Raises InvalidInput."""
     source = f"--{option} (or {VARIABLES[option]})"
     try:
         name, port = split_address(host)
@@ -148,14 +148,14 @@ def _checked(option: str, host: str) -> int:
 
 
 def _own_host(seeds: list[str]) -> str:
-    """The seed that has the name of this machine, or else that name."""
+    """Return the only seed that matches this host's name, or otherwise the host name."""
     own = socket.gethostname().lower()
     alike = [each for each in seeds if each.partition(":")[0].partition(".")[0] == own.partition(".")[0]]
     return alike[0] if len(alike) == 1 else own
 
 
 def _name_of(advertise: str) -> str:
-    """The first part of a host name; an address as it is."""
+    """Derive a node name from the first label of a host name, or from a whole IP address."""
     host, _ = split_address(advertise)
     return host if _is_address(host) else host.partition(".")[0]
 

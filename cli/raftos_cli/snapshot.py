@@ -1,4 +1,4 @@
-"""`raftos snapshot`: the whole state as one file, to keep, to look at, and to begin a new cluster with."""
+"""`raftos snapshot`: saves the state to a file, inspects such a file, and restores a cluster from it."""
 
 from __future__ import annotations
 
@@ -85,9 +85,9 @@ def inspect(run: Invocation, file: Path) -> None:
 
     For a damaged file, shows the header and exits 1.
     """
-    value = _inspected(file)
+    value = _inspect_file(file)
     run.output.data(value, lambda: _description(value))
-    _refuse_damaged(value)
+    _require_intact(value)
     run.output.say(NO_CONTENTS)
 
 
@@ -150,13 +150,13 @@ def restore(
     restore_cluster(run, file, nodes or 3, data_dir, detach=detach, paused=paused)
 
 
-def _inspected(file: Path) -> dict[str, Any]:
+def _inspect_file(file: Path) -> dict[str, Any]:
     from raftos_cli.common.offline import run_offline
 
     return run_offline("snapshot", "inspect", file)
 
 
-def _refuse_damaged(value: dict[str, Any]) -> None:
+def _require_intact(value: dict[str, Any]) -> None:
     if not value["ok"]:
         raise RaftosError(f"{value['file']} cannot be used: {value['trouble']}")
 
@@ -174,9 +174,9 @@ def _description(value: dict[str, Any]) -> str:
         "made": f"{timestamp(value['created_ms'])} by raftos {value['version'] or '?'}",
         "state hash": value["state_hash"],
         "checksums": "as written" if value["ok"] else "DAMAGED",
-        "members": "those the cluster began with",
+        "members": "the initial members",
     }
     for number, member in enumerate(value["members"]):
-        said = f"{member['id']}  {member['standing']}  {member['address']}"
-        facts["members" if number == 0 else " " * (number + 1)] = said
+        line = f"{member['id']}  {member['standing']}  {member['address']}"
+        facts["members" if number == 0 else " " * (number + 1)] = line
     return "\n".join(f"{name.strip():<12}{cell(fact)}" for name, fact in facts.items())

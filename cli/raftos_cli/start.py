@@ -1,11 +1,11 @@
-"""`raftos start`: one member on this machine, in the foreground.
+"""`raftos start`: runs one node on this host, in the foreground.
 
-With `--seeds` it finds its cluster by itself, or begins it with the others: one command for the first start
-and for every later one, whatever became of the machine (`raftos/node/start`). Containers give the options as
-environment.
+With `--seeds`, the daemon finds its cluster or bootstraps it with the other seeds (`raftos/node/start`). The
+same command serves the first start and every later one, even on a replaced host. Containers pass the options
+as environment variables.
 
-Without them it joins a running cluster the first time, through any of its members and with the credential of
-the context; from then on its folder has all it needs, and starting it asks nobody.
+Without seeds, the first start joins a running cluster through any member, using the context's credential.
+Later starts need only the data directory.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ def start(
         run_process("--start", start_of(home.folder, name, tasks, place, restore))
     home.unlock()
     if agent or home.agent() is not None:
-        _begin_agent(run, home, through, name, place["advertise"])
+        _prepare_agent(run, home, through, name, place["advertise"])
         if not prepare:
             run_daemon(home)
         return
@@ -128,17 +128,17 @@ def start(
     if not (through or home.folder.exists()):
         raise _without_member(home)
     with home.exclusively():
-        _refuse_other_name(home, name)
+        _check_name(home, name)
         role: Role = "learner" if learner else "voter"
         if rejoin:
-            _begin_anew(run, through, home, role, port, purge=purge)
+            _begin_rejoin(run, through, home, role, port, purge=purge)
         elif home.plan() is None and home.config() is None:
             if not through:
                 raise _without_member(home)
             take_seat(home, _endpoint(run, through), name or host_name(), role, port=port)
         config = _finish(run, home, through) if home.plan() else home.config()
         assert config is not None
-        config = _as_of_today(run, home, config, port, tasks)
+        config = _update_config(run, home, config, port, tasks)
     renew(home)
     tell(run, home, config)
     if not prepare:
@@ -156,8 +156,10 @@ def _request_rejoin(run: Invocation, home: Home, *, is_valid: bool) -> None:
     run.output.say("At its next start this member rejoins under a new id, and keeps its file contents.")
 
 
-def _as_of_today(run: Invocation, home: Home, before: Config, port: int | None, tasks: bool | None) -> Config:
-    """The configuration as it is wanted for this start, written down."""
+def _update_config(
+    run: Invocation, home: Home, before: Config, port: int | None, tasks: bool | None
+) -> Config:
+    """Apply a directory move, `--port` and `--tasks` to the configuration, and persist it."""
     config = home.brought_here(before)
     if config != before:
         run.output.say(f"{home.folder} was moved here from {Path(before.secret_file).parent}.")
@@ -166,10 +168,10 @@ def _as_of_today(run: Invocation, home: Home, before: Config, port: int | None, 
     return config if tasks is None else home.with_tasks(config, runs=tasks)
 
 
-def _begin_agent(
+def _prepare_agent(
     run: Invocation, home: Home, through: tuple[str, ...], name: str | None, host: str | None
 ) -> None:
-    """Make the folder that of an agent, which reaches the cluster by what is given here or was before."""
+    """Configure the directory for an agent, enrolling it if it is new or is given another cluster."""
     from raftos.client import contexts
 
     address = split_address(with_port(host, API_PORT))[0] if host else None
@@ -179,7 +181,7 @@ def _begin_agent(
         known = home.agent()
         if known is None and home.config_file.exists():
             raise InvalidInput(f"{home.folder} contains a member; choose another directory with --data-dir")
-        if known is None or through or _is_called_elsewhere(known, contexts.environment_token()):
+        if known is None or through or _is_for_another_cluster(known, contexts.environment_token()):
             require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
             access = contexts.resolve(list(through or run.endpoints) or None, run.context)
             known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
@@ -196,10 +198,10 @@ def _begin_agent(
     )
 
 
-def _is_called_elsewhere(known: AgentConfig, token: str) -> bool:
-    """Whether the environment has a token of another cluster, or of the same one with another secret.
+def _is_for_another_cluster(known: AgentConfig, token: str) -> bool:
+    """Whether `token` belongs to another cluster than the agent's, or to the same one with a new secret.
 
-    Whoever installs a cluster again does not go round all machines to delete what agents know of the last.
+    This lets agents follow a reinstalled cluster without their directories being deleted on every host.
     """
     from raftos.security import keys
 
@@ -220,20 +222,20 @@ def default_folder() -> Path:
 
 
 def host_name() -> str:
-    """The name of this host without its domain, of characters that a name may have."""
+    """Return this host's name without its domain and without characters that node names disallow."""
     return re.sub(r"[^!-~]", "", socket.gethostname().partition(".")[0]) or "member"
 
 
-def _refuse_other_name(home: Home, name: str | None) -> None:
+def _check_name(home: Home, name: str | None) -> None:
     known = home.plan() or home.config()
     if known is not None and name not in {None, known.name}:
         raise InvalidInput(f"{home.folder} contains the member {known.name}, not {name}; omit --name")
 
 
-def _begin_anew(
+def _begin_rejoin(
     run: Invocation, through: tuple[str, ...], home: Home, role: Role, port: int | None, *, purge: bool
 ) -> None:
-    """Leave the present member behind; what was decided before is gone on with."""
+    """Remove the current member from the cluster and plan its rejoin, unless a plan already exists."""
     if home.plan() is not None:
         return
     config = home.config()
@@ -252,7 +254,7 @@ def _endpoint(run: Invocation, through: tuple[str, ...]) -> str:
 
 
 def _client(run: Invocation, through: tuple[str, ...]) -> Client:
-    """A client of the cluster to join."""
+    """Return a client for the cluster to join. Raises InvalidInput if no token is configured."""
     from raftos.client import Client, contexts
 
     endpoints = list(through or run.endpoints) or None
@@ -273,7 +275,7 @@ def _finish(run: Invocation, home: Home, through: tuple[str, ...]) -> Config:
 
 
 def tell(run: Invocation, home: Home, config: Config, **more: str) -> None:
-    """Print what there is to know of a member, as JSON if that is wanted."""
+    """Print a member's name, endpoint and configuration path. JSON output also has its ids and `more`."""
     value = {
         "name": config.name,
         "id": config.member_id,
@@ -290,7 +292,7 @@ def run_daemon(home: Home) -> None:
 
 
 def run_process(*arguments: str) -> NoReturn:
-    """Become the daemon: signals, stderr and the exit code are its own from here on."""
+    """Replace this process with the daemon, which takes over its signals, stderr and exit code."""
     sys.stdout.flush()
     sys.stderr.flush()
     os.execv(sys.executable, [sys.executable, "-m", "raftos", *arguments])  # noqa: S606

@@ -1,12 +1,10 @@
-"""`raftos status`: the whole cluster in one table.
+"""`raftos status`: shows the whole cluster in one table.
 
-Status is soft: any member answers, also without a majority, and members it cannot reach are listed as
-such. When no member answers at all, the known endpoints are listed as `unreachable`, so that a reader
-of the JSON always finds the same shape, and the exit code is 5.
+Any member responds, even without a quorum, and marks the members that it cannot reach. If none responds, the
+known endpoints are listed as `unreachable`, so that the JSON keeps its shape, and the exit code is 5.
 
-`--watch` shows it again and again, whatever becomes of the cluster. On a terminal it is drawn in place, on
-the second screen that editors use; the last one stays on the first screen. In a pipe one follows the other,
-each under a line with the time; in JSON each is one line.
+`--watch` keeps refreshing through outages. On a terminal it redraws the alternate screen, and leaves the last
+status on the main screen. In a pipe each status follows a line with the time; in JSON each is one line.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ from raftos_cli.common.sizes import readable_size
 if TYPE_CHECKING:
     from raftos.client import Client
 
-# What terminals understand (ECMA-48, and the private modes of xterm).
+# Terminal control sequences (ECMA-48 and xterm private modes).
 ENTER = "\x1b[?1049h\x1b[?25l"
 LEAVE = "\x1b[?25h\x1b[?1049l"
 HOME = "\x1b[H"
@@ -43,7 +41,7 @@ Value = dict[str, Any]
 Draw = Callable[[Value, RaftosError | None], None]
 
 STATUS_TIMEOUT_S = 3.0
-"""Whoever asks how the cluster does wants to know soon, above all when it does badly."""
+"""Default timeout in seconds. It is short so that an unhealthy cluster is reported quickly."""
 MISSING = {"down", "unreachable"}
 COLUMNS = (
     Column("NODE", wraps=True),
@@ -92,21 +90,21 @@ def status(run: Invocation, interval_s: float | None, check: bool) -> int:
     run.output.data(value, lambda: click.echo("\n".join(status_lines(value))))
     if error is not None:
         raise error
-    for sentence in remarks(value):
-        run.output.say(sentence)
+    for message in remarks(value):
+        run.output.say(message)
     return verdict(value) if check else 0
 
 
 def verdict(value: Value) -> int:
-    """The exit code that says how the cluster is."""
+    """Return the exit code of `--check`: 0 if healthy, 1 if degraded, 5 without a quorum."""
     if value["leader"] is None or any(alarm["alarm"] == "NO_QUORUM" for alarm in value["alarms"]):
         return NoQuorum.exit_code
-    is_well = not value["alarms"] and all(node["state"] not in MISSING for node in value["nodes"])
-    return 0 if is_well else RaftosError.exit_code
+    is_healthy = not value["alarms"] and all(node["state"] not in MISSING for node in value["nodes"])
+    return 0 if is_healthy else RaftosError.exit_code
 
 
 def ask_status(run: Invocation) -> tuple[Value, RaftosError | None]:
-    """The cluster's status; when nobody answers, what is known without an answer, and the error."""
+    """Return (status, None), or (a placeholder status, the error) if no member responds."""
     try:
         with run.client(timeout_s=run.chosen_timeout_s or STATUS_TIMEOUT_S) as client:
             return status_of(client, run)
@@ -115,7 +113,7 @@ def ask_status(run: Invocation) -> tuple[Value, RaftosError | None]:
 
 
 def status_of(client: Client, run: Invocation) -> tuple[Value, RaftosError | None]:
-    """The same from a client that is there already."""
+    """Fetch the status with an open client; return a placeholder and the error if it is unavailable."""
     import msgspec
 
     try:
@@ -146,7 +144,7 @@ def _unreachable(run: Invocation) -> Value:
 
 
 def status_lines(value: Value) -> list[str]:
-    """The status for people, as wide as stdout."""
+    """Format the status as a title and a table that fits stdout."""
     title = (
         f"cluster {value['cluster']}, leader {value['leader'] or '-'}, "
         f"term {value['term']}, commit index {value['commit_index']}"
@@ -174,19 +172,19 @@ def encryption_of(node: Value) -> str | None:
 
 
 def remarks(value: Value) -> list[str]:
-    """What needs attention, each in a sentence; nothing of a cluster that nobody answers for."""
+    """Return a message for each problem that needs attention; none if no member responded."""
     if value["term"] is None:
         return []
-    said = [_alarm_sentence(alarm) for alarm in value["alarms"]]
-    said += skew(value)
-    said += [sentence for node in value["nodes"] if (sentence := _half_way(node))]
+    messages = [_alarm_message(alarm) for alarm in value["alarms"]]
+    messages += skew(value)
+    messages += [message for node in value["nodes"] if (message := _incomplete_join(node))]
     if value["leader"] is None:
-        said.append("No leader: a majority of the members must be running and connected.")
-    return said
+        messages.append("No leader: a majority of the members must be running and connected.")
+    return messages
 
 
-def _half_way(node: Value) -> str | None:
-    """What a member is between two states, if it is."""
+def _incomplete_join(node: Value) -> str | None:
+    """Return a message if the member's join is incomplete; otherwise None."""
     name, role = node["name"], node.get("role")
     if role == "none" and node["state"] == "joining":
         return f"{name} has not joined yet: start it again there, or `raftos node remove {name}`."
@@ -195,32 +193,32 @@ def _half_way(node: Value) -> str | None:
     return None
 
 
-def _alarm_sentence(alarm: Value) -> str:
+def _alarm_message(alarm: Value) -> str:
     about = f"{alarm['node']}: " if alarm.get("node") else ""
     return f"{alarm['alarm']}: {about}{alarm['message']}"
 
 
 def skew(value: Value) -> list[str]:
-    """What there is to say of members that run different versions, or of a level that is not yet enabled."""
-    said = []
+    """Return messages about mixed versions, and about members that hold back the feature level."""
+    messages = []
     versions: dict[str, list[str]] = {}
     for node in value["nodes"]:
         if node["version"] is not None:
             versions.setdefault(node["version"], []).append(node["name"])
     if len(versions) > 1:
         parts = [f"{version} on {', '.join(names)}" for version, names in sorted(versions.items())]
-        said.append(f"The members run different versions: {'; '.join(parts)}.")
+        messages.append(f"The members run different versions: {'; '.join(parts)}.")
     enabled = value.get("level")
     members = [node for node in value["nodes"] if node.get("role") != "agent"]
     levels = {node["name"]: node.get("level") or FIRST_LEVEL for node in members}
     highest = max(levels.values(), default=FIRST_LEVEL)
     behind = sorted(name for name, level in levels.items() if level < highest)
     if enabled is not None and behind and enabled < highest:
-        said.append(
+        messages.append(
             f"The cluster stays at level {enabled} of {highest} until {', '.join(behind)} "
             f"{'are' if len(behind) > 1 else 'is'} upgraded."
         )
-    return said
+    return messages
 
 
 def _row(node: Value) -> list[Any]:
@@ -244,13 +242,13 @@ def _percent(share: float | None) -> str | None:
     return None if share is None else f"{share:.0f}%"
 
 
-# --- again and again ---------------------------------------------------------------------------
+# Watch mode.
 
 
 def _watch(run: Invocation, interval_s: float) -> None:
-    """Show the status every `interval_s` seconds until interrupted. Raises what waiting does not cure."""
+    """Show the status every `interval_s` seconds until interrupted. Only permanent errors are raised."""
     limit_s = run.chosen_timeout_s or STATUS_TIMEOUT_S
-    run.is_served = True  # There is something to show also of a cluster that does not run.
+    run.is_served = True  # An outage is shown in the status, so suppress the wait notice.
     with run.client(timeout_s=limit_s) as client, _drawing(run, interval_s) as draw:
         while True:
             began_s = time.monotonic()
@@ -292,8 +290,8 @@ def _in_place(interval_s: float) -> Iterator[Draw]:
 
 
 def _lines(value: Value, error: RaftosError | None) -> list[str]:
-    """One status with what there is to say about it, as wide as the terminal."""
-    said = remarks(value) if error is None else [f"Error: {error.message}"]
+    """Format a status followed by its warnings or error, wrapped to the terminal's width."""
+    messages = remarks(value) if error is None else [f"Error: {error.message}"]
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else sys.maxsize
-    wrapped = [line for sentence in said for line in textwrap.wrap(sentence, width)]
+    wrapped = [line for message in messages for line in textwrap.wrap(message, width)]
     return [*status_lines(value), *([""] if wrapped else []), *wrapped]

@@ -1,4 +1,4 @@
-"""`raftos token`: credentials for people, programs and machines, and the certificate of the cluster."""
+"""`raftos token`: manages tokens for users, programs and nodes, and prints the cluster's CA."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.state.domains.access import Role
 
-JOINING_S = 3600.0
-"""Without --ttl a token that lets machines in is good for an hour, any other until it is revoked."""
+JOIN_TOKEN_TTL_S = 3600.0
+"""Default lifetime of a join token in seconds. Other tokens last until they are revoked."""
 S3_REGION = "us-east-1"
-"""Members take any; this is the one for which clients send nothing special."""
+"""The region printed for S3 clients. Members accept any, and this one needs no special handling."""
 ROLES = ("viewer", "user", "operator", "admin", "member", "agent")
 
 token = Group(
@@ -34,14 +34,14 @@ token = Group(
 
 
 def until(expires_ms: int | None) -> str:
-    """`, until 2027-01-16 09:30` in this machine's time; nothing for what lasts."""
+    """Format an expiry in local time, such as `, until 2027-01-16 09:30`; empty if there is none."""
     if expires_ms is None:
         return ""
     return time.strftime(", until %Y-%m-%d %H:%M", time.localtime(expires_ms / 1000))
 
 
 def print_s3_keys(run: Invocation, client: Client) -> None:
-    """Print the keys of the client's own login, as lines that a shell takes."""
+    """Print the S3 keys of the client's token as shell `export` lines."""
     from shlex import quote
 
     from raftos.common.durable import make_folder, write_file
@@ -102,7 +102,7 @@ def create(
     if s3 and role in {"member", "agent"}:
         raise click.UsageError(f"A token with the role {role} is for joining nodes and cannot access files.")
     if ttl is None and role in {"member", "agent"}:
-        ttl = JOINING_S
+        ttl = JOIN_TOKEN_TTL_S
     with run.client() as client:
         made = client.access.create_token(
             cast("Role", role), name=name, ttl_s=ttl, uses=uses, policies=policies or None

@@ -1,4 +1,4 @@
-"""`raftos user`: people who log in with a name and a password, and what they may do."""
+"""`raftos user`: manages users who log in with a password, and their roles."""
 
 from __future__ import annotations
 

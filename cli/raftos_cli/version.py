@@ -1,4 +1,4 @@
-"""`raftos version`: which raftos this is."""
+"""`raftos version`: prints the installed version and feature level."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`raftos bench`: how fast this cluster is, or one made for it."""
+"""`raftos bench`: benchmarks of the current cluster or of a temporary one."""
 
 from __future__ import annotations
 

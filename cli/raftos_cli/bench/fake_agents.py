@@ -1,6 +1,6 @@
-"""Simulated agents for benchmarks: they speak the real protocol and run nothing.
+"""Simulated agents for benchmarks and tests: they use the real heartbeat protocol but execute nothing.
 
-With them a thousand machines fit into one process, for measuring the leader and for tests of it.
+A thousand of them fit in one process, which is enough to put the leader under load.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from raftos.rpc.agents import MAX_WAIT_MS, About, Assigned, Attempt, Ended, Sync
 SILENCE_S = 0.05
 
 Key = tuple[str, int]
-"""A task and its attempt."""
+"""A task id and an attempt number."""
 Say = Callable[[Sync], Awaitable[Told]]
 Act = Callable[[Assigned], Ended | None]
-"""The end of an attempt that may run now; None for one that goes on."""
+"""Called when an attempt starts. Returns the attempt's result, or None to leave it running."""
 
 
 def succeed(assigned: Assigned) -> Ended:
@@ -25,25 +25,25 @@ def succeed(assigned: Assigned) -> Ended:
 
 
 class Actor:
-    """One such agent. `say` has the cluster answer a sync."""
+    """A simulated agent. `send` delivers a heartbeat to the cluster and returns the response."""
 
-    def __init__(self, say: Say, about: About, act: Act = succeed, *, wait_ms: int = MAX_WAIT_MS) -> None:
+    def __init__(self, send: Say, about: About, act: Act = succeed, *, wait_ms: int = MAX_WAIT_MS) -> None:
         self.id = f"acting-{about.name}"
         self.held: dict[Key, Assigned] = {}
         self.ran: dict[Key, float] = {}
-        """When each attempt was begun, by `time.perf_counter()`."""
+        """The start time of each attempt, from `time.perf_counter()`."""
         self.ended: dict[Key, Ended] = {}
         self.is_known = False
         self.is_silent = False
-        """Somebody has cut it off, or paused it."""
-        self._say = say
+        """If true, the agent sends no heartbeats, as if it were partitioned or paused."""
+        self._send = send
         self._about = about
         self._introduce = True
-        self._act = act
+        self._on_start = act
         self._wait_ms = wait_ms
 
     async def live(self) -> None:
-        """Speak with the cluster until cancelled."""
+        """Send heartbeats until cancelled."""
         while True:
             if self.is_silent:
                 await asyncio.sleep(SILENCE_S)
@@ -51,9 +51,9 @@ class Actor:
                 await self.speak()
 
     async def speak(self) -> Told:
-        told = await self._say(self.report())
-        self.hear(told)
-        return told
+        response = await self._send(self.report())
+        self.hear(response)
+        return response
 
     def report(self) -> Sync:
         starts = tuple(Wanted(*key) for key in self.held if key not in self.ran)
@@ -66,23 +66,23 @@ class Actor:
             wait_ms=0 if starts or self.ended or self._introduce else self._wait_ms,
         )
 
-    def hear(self, told: Told) -> None:
-        self._introduce = told.introduce
-        self.is_known = told.lease_ms > 0
-        for noted in told.noted:
+    def hear(self, response: Told) -> None:
+        self._introduce = response.introduce
+        self.is_known = response.lease_ms > 0
+        for noted in response.noted:
             self._forget((noted.task, noted.attempt))
-        for stop in told.stop:
+        for stop in response.stop:
             if stop.cancelled:
                 self.ended[stop.task, stop.attempt] = Ended(stop.task, stop.attempt, 143)
             else:
                 self._forget((stop.task, stop.attempt))
-        for assigned in told.assigned:
+        for assigned in response.assigned:
             key = assigned.task, assigned.attempt
             if key not in self.held and key not in self.ran:
                 self.held[key] = assigned
                 if assigned.granted:
                     self._run(key)
-        for granted in told.granted:
+        for granted in response.granted:
             self._run((granted.task, granted.attempt))
 
     def _forget(self, key: Key) -> None:
@@ -92,12 +92,12 @@ class Actor:
     def _run(self, key: Key) -> None:
         if key in self.held and key not in self.ran:
             self.ran[key] = time.perf_counter()
-            end = self._act(self.held[key])
+            end = self._on_start(self.held[key])
             if end is not None:
                 self.ended[key] = end
 
     def end_all(self) -> None:
-        """Everything that runs here has succeeded."""
+        """Mark every running attempt as succeeded."""
         for key, assigned in self.held.items():
             if key in self.ran:
                 self.ended[key] = succeed(assigned)

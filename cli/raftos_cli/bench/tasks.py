@@ -1,9 +1,9 @@
-"""How fast tasks are placed and ended: `raftos bench tasks`.
+"""`raftos bench tasks`: measures how fast tasks are scheduled and completed.
 
-    real   `true` runs so many times on the machines of the cluster
-    dry    a cluster of its own, with simulated agents: only the leader is measured
+    real   runs `true` N times on the cluster's nodes
+    dry    uses a temporary cluster with simulated agents, so only the leader is measured
 
-A dry run places all tasks first, and has them end after that, so that each figure is of one thing.
+A dry run schedules all tasks before it completes any, so that the two rates are measured separately.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ from raftos_cli.common.base import Invocation
 
 SETTLE_S = 0.02
 AT_ONCE = 64
-"""Machines that make a connection at the same time."""
-PATIENT_SYNC = replace(SYNC, patience_s=10.0)
-"""No member is lost here, and a busy one is not to be asked twice."""
+"""Maximum number of simulated agents that register concurrently."""
+SLOW_HEARTBEAT = replace(SYNC, patience_s=10.0)
+"""The heartbeat RPC with a longer timeout. No member fails here, so a retry would only add load."""
 ACTING = {"acts": "yes"}
-"""The label of machines that run nothing: the members run tasks too, and are to get none of these."""
+"""The label of simulated nodes. Tasks require it so that they are not placed on the members."""
 PART = tasks.MAX_BULK
 
 
 class Figures(msgspec.Struct, frozen=True):
-    """The result of one run. Rates are tasks a second, times milliseconds from submit to the node."""
+    """The result of one run. Rates are in tasks per second; latencies are from submission to start."""
 
     tasks: int
     nodes: int
@@ -57,7 +57,7 @@ class Figures(msgspec.Struct, frozen=True):
 
 
 def dry(count: int, nodes: int) -> Figures:
-    """Measure the leader of a cluster made for it. Raises StartupError where that does not start."""
+    """Benchmark the leader of a temporary cluster. Raises StartupError if the cluster does not start."""
     require_linux("--dry")
     with tempfile.TemporaryDirectory(prefix="raftos-bench-") as home:
         environment = {**os.environ, "RAFTOS_HOME": home}
@@ -77,8 +77,8 @@ def _raftos(environment: dict[str, str], *arguments: str) -> None:
 
 
 async def _dry(target: Target, count: int, nodes: int) -> Figures:
-    room = math.ceil(count / nodes) + 1
-    async with acting(target, nodes, {"cpu": room * tasks.CORE}) as actors:
+    slots = math.ceil(count / nodes) + 1
+    async with acting(target, nodes, {"cpu": slots * tasks.CORE}) as actors:
         async with connected(target, 30.0) as core:
             began_s = time.perf_counter()
             await submit(core, count, where=ACTING)
@@ -101,39 +101,42 @@ async def connected(target: Target, timeout_s: float) -> AsyncIterator[Core]:
 
 @asynccontextmanager
 async def acting(target: Target, nodes: int, capacity: dict[str, int]) -> AsyncIterator[list[Actor]]:
-    """Machines that run nothing, each with a connection of its own, spread over the members."""
-    at_once = asyncio.Semaphore(AT_ONCE)
-    ends = target.endpoints
-    turns = [msgspec.structs.replace(target, endpoints=ends[at:] + ends[:at]) for at in range(len(ends))]
+    """Run `nodes` simulated agents, spread evenly over the members, and yield once all are registered."""
+    semaphore = asyncio.Semaphore(AT_ONCE)
+    endpoints = target.endpoints
+    targets = [
+        msgspec.structs.replace(target, endpoints=endpoints[at:] + endpoints[:at])
+        for at in range(len(endpoints))
+    ]
 
     async def live(actor: Actor) -> None:
-        async with at_once:
+        async with semaphore:
             while not actor.is_known:
-                await _spoken(actor)
+                await _heartbeat(actor)
         while True:
-            await _spoken(actor)
+            await _heartbeat(actor)
 
     async with AsyncExitStack() as stack:
-        cores = [await stack.enter_async_context(connected(turn, 30.0)) for turn in turns]
+        cores = [await stack.enter_async_context(connected(turn, 30.0)) for turn in targets]
         actors = [
             Actor(
-                partial(cores[number % len(cores)].ask, PATIENT_SYNC),
+                partial(cores[number % len(cores)].ask, SLOW_HEARTBEAT),
                 About(f"dry-{number}", version=version("raftos-cluster"), capacity=capacity, labels=ACTING),
                 _begin,
             )
             for number in range(nodes)
         ]
-        lives = [asyncio.create_task(live(actor)) for actor in actors]
+        runners = [asyncio.create_task(live(actor)) for actor in actors]
         try:
             await _until(lambda: all(actor.is_known for actor in actors))
             yield actors
         finally:
-            for life in lives:
-                life.cancel()
-            await asyncio.gather(*lives, return_exceptions=True)
+            for runner in runners:
+                runner.cancel()
+            await asyncio.gather(*runners, return_exceptions=True)
 
 
-async def _spoken(actor: Actor) -> None:
+async def _heartbeat(actor: Actor) -> None:
     if actor.is_silent:
         await asyncio.sleep(SILENCE_S)
         return
@@ -144,24 +147,24 @@ async def _spoken(actor: Actor) -> None:
 
 
 def _begin(_assigned: Assigned) -> Ended | None:
-    """Let a task go on until all of them have begun."""
+    """Leave the attempt running; `report` completes all attempts after the last has started."""
 
 
 async def report(actors: Sequence[Actor]) -> None:
-    """Have everything end, and return once that is noted."""
-    at_once = asyncio.Semaphore(AT_ONCE * 4)
+    """Complete all running attempts, and wait until the leader has acknowledged the results."""
+    semaphore = asyncio.Semaphore(AT_ONCE * 4)
 
     async def end(actor: Actor) -> None:
-        async with at_once:  # Beside the sync that waits.
+        async with semaphore:  # These heartbeats are sent in addition to the agent's pending long poll.
             actor.end_all()
             while actor.held:
-                await _spoken(actor)
+                await _heartbeat(actor)
 
     await asyncio.gather(*map(end, actors))
 
 
 def real(run: Invocation, count: int) -> Figures:
-    """Run `true` on the machines of a cluster."""
+    """Benchmark an existing cluster by running `true` on its nodes `count` times."""
     return asyncio.run(_real(resolve(run.endpoints or None, run.context, None), count, run.timeout_s))
 
 
@@ -169,13 +172,13 @@ async def _real(target: Target, count: int, timeout_s: float) -> Figures:
     async with connected(target, timeout_s) as core:
         began_s = time.perf_counter()
         names = await submit(core, count)
-        details = [await _ended(core, name) for name in names]
+        details = [await _wait_for_result(core, name) for name in names]
         took_s = time.perf_counter() - began_s
     failures = count - sum(detail.states.get("succeeded", 0) for detail in details if detail.states)
     return Figures(count, 0, 0.0, count / took_s, 0.0, 0.0, failures)
 
 
-async def _ended(core: Core, name: str) -> tasks.TaskDetail:
+async def _wait_for_result(core: Core, name: str) -> tasks.TaskDetail:
     while True:
         show = tasks.Show(name)
         detail = await core.query(show, lambda raw: msgspec.msgpack.decode(raw, type=tasks.TaskDetail))
@@ -185,26 +188,26 @@ async def _ended(core: Core, name: str) -> tasks.TaskDetail:
 
 
 def in_words(figures: Figures) -> str:
-    ended = f"{figures.tasks} tasks ended, {figures.ended_per_s:.0f} a second, {figures.failures} failed"
+    ended = f"{figures.tasks} tasks ended, {figures.ended_per_s:.0f} per second, {figures.failures} failed"
     if not figures.nodes:
         return ended
     return (
-        f"{figures.assigned_per_s:.0f} a second reached one of {figures.nodes} machines, half of them within "
+        f"{figures.assigned_per_s:.0f} per second were assigned to {figures.nodes} nodes, 50 % within "
         f"{figures.p50_ms:.0f} ms, 99 % within {figures.p99_ms:.0f} ms\n{ended}"
     )
 
 
 async def submit(core: Core, count: int, where: Mapping[str, str] = MappingProxyType({})) -> list[str]:
-    """Submit arrays with so many tasks in all; their ids."""
+    """Submit `count` tasks, split into arrays, and return the ids of the arrays."""
     spec = tasks.Spec(("true",), where=dict(where))
     submits = [tasks.Submit(spec, count=min(PART, count - at)) for at in range(0, count, PART)]
     decode = msgspec.msgpack.Decoder(tasks.Submitted).decode
-    answers = await asyncio.gather(*(core.command(submit, decode) for submit in submits))
-    return [answer.id for answer in answers]
+    responses = await asyncio.gather(*(core.command(submit, decode) for submit in submits))
+    return [response.id for response in responses]
 
 
 async def _until(condition: Callable[[], bool]) -> None:
-    while not condition():  # noqa: ASYNC110 - a thousand agents together have no event for it
+    while not condition():  # noqa: ASYNC110 - no single event covers all the agents
         await asyncio.sleep(SETTLE_S)
 
 

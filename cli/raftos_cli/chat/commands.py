@@ -1,10 +1,10 @@
-"""`raftos chat`: rooms full of messages, for people and for scripts.
+"""`raftos chat`: commands for rooms and messages, for interactive use and scripts.
 
-A message is one line, `#12 14:03 ann: text`, with the date before the time where it is not today's; the
-further lines of its text are indented. On a terminal long lines are wrapped. Whatever others put into
-names and texts, no escape sequence of theirs ever reaches the terminal.
+A message is printed as `#12 14:03 ann: text`, with the date before the time unless it is today. Continuation
+lines are indented, and long lines are wrapped on a terminal. Escape sequences in names and texts never reach
+the terminal.
 
-Who speaks is `--as NAME`, or else RAFTOS_USER, or else the login name.
+The sender is `--as NAME`, then RAFTOS_USER, then the login name.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ def archive(run: Invocation, room: str) -> None:
     run.output.data(archived, lambda: f"{room}: archived")
 
 
-# Speaking.
+# Sending messages.
 
 
 @chat.command(
@@ -222,7 +222,7 @@ def redact(run: Invocation, room: str, sequence: int, name: str | None) -> None:
 
 
 def _content(text: str) -> str:
-    """The text to send: as it was given, or from stdin (-) without the newline at its end."""
+    """Return `text`, or for `-` the contents of stdin without the final newline."""
     from raftos.state.domains.chat import MAX_TEXT_BYTES
 
     if text == "-":
@@ -234,7 +234,7 @@ def _content(text: str) -> str:
         raise click.UsageError("The text is not valid UTF-8.") from error
 
 
-# Listening.
+# Reading messages.
 
 
 @chat.command(
@@ -299,10 +299,10 @@ def follow(run: Invocation, room: str, since: int | None, changes: bool) -> None
     from raftos.client.following import Bookmark
 
     with run.client() as client, client.chat.follow(room, since=since, changes=changes) as stream:
-        for news in told(run, stream):
-            for item in news:
+        for updates in told(run, stream):
+            for item in updates:
                 if not isinstance(item, Bookmark):
-                    run.output.line(item, _liner(item))
+                    run.output.line(item, _formatter(item))
 
 
 @chat.command(
@@ -384,7 +384,7 @@ def readers(run: Invocation, room: str) -> None:
     run.output.data(known, table)
 
 
-# How messages are shown.
+# Formatting.
 
 
 def _print(messages: Iterable[Any], before: Callable[[Any], str] = lambda _: "") -> None:
@@ -392,24 +392,24 @@ def _print(messages: Iterable[Any], before: Callable[[Any], str] = lambda _: "")
         click.echo(before(message) + line_of(message))
 
 
-def _liner(message: Message) -> Callable[[], str]:
+def _formatter(message: Message) -> Callable[[], str]:
     return lambda: line_of(message)
 
 
 def line_of(message: Message) -> str:
-    """The message for people, as one line or more."""
-    answered = "" if message.reply_to is None else f" (to #{message.reply_to})"
+    """Format a message for display, on one or more lines."""
+    reply_note = "" if message.reply_to is None else f" (to #{message.reply_to})"
     marks = " (redacted)" if message.redacted else " (edited)" if message.edited_at else ""
     # Scripts parse piped lines, so those keep their format; `-o json` has the login.
     sender = message.sender + (message.attribution if sys.stdout.isatty() else "")
-    head = f"#{message.sequence} {_time(message.sent_at)} {one_line(sender)}{answered}:"
+    head = f"#{message.sequence} {_time(message.sent_at)} {one_line(sender)}{reply_note}:"
     lines = [one_line(line.expandtabs(4)) for line in f"{head} {message.text}".split("\n")]
     lines[-1] = lines[-1].rstrip() + marks
-    return f"\n{INDENT}".join(piece for line in lines for piece in _wrapped(line))
+    return f"\n{INDENT}".join(piece for line in lines for piece in _wrap(line))
 
 
-def _wrapped(line: str) -> list[str]:
-    """The line in pieces that fit a terminal; as it is where a program reads."""
+def _wrap(line: str) -> list[str]:
+    """Wrap a line to the terminal's width; leave it whole if stdout is not a terminal."""
     if not sys.stdout.isatty():
         return [line]
     width = shutil.get_terminal_size().columns - len(INDENT)
@@ -417,7 +417,7 @@ def _wrapped(line: str) -> list[str]:
 
 
 def _time(sent_at: str) -> str:
-    """A time of the API as people here read it: 14:03 if it is today's, else with its date."""
+    """Format an RFC 3339 time in the local zone: `14:03` for today, otherwise with the date."""
     moment = datetime.fromisoformat(sent_at).astimezone()
     is_today = moment.date() == datetime.now(moment.tzinfo).date()
     return moment.strftime("%H:%M" if is_today else "%Y-%m-%d %H:%M")

@@ -1,4 +1,4 @@
-"""`raftos chat tui`: the chat in a terminal of its own. It needs textual, which is an extra."""
+"""`raftos chat tui`: starts the full-screen chat client, which needs the optional Textual package."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def tui(run: Invocation, room: str | None, name: str | None) -> int:
 
 
 async def _chat(run: Invocation, room: str | None, name: str | None) -> int:
-    """Until the user quits; the exit code. Raises the error that ended the chat."""
+    """Run the chat until the user quits, and return the exit code. Re-raises a fatal error."""
     from raftos.client import AsyncClient
     from raftos.client.chat import user
     from raftos.state.domains.chat import Mark
@@ -55,16 +55,16 @@ async def _chat(run: Invocation, room: str | None, name: str | None) -> int:
     Mark(room or "any", name, 0).validate()
     async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
         chat = Chat(client, name, room)
-        _leaves_the_terminal_tidy(chat)
-        # Without the mouse, the terminal's own selecting and copying go on working.
+        _exit_on_signals(chat)
+        # Leave the mouse to the terminal, so that selecting and copying text still work.
         error = await chat.run_async(mouse=False)
     if error is not None:
         raise error
     return chat.return_code or 0
 
 
-def _leaves_the_terminal_tidy(chat: Chat) -> None:
-    """Whoever ends this process from outside gets a usable terminal back."""
+def _exit_on_signals(chat: Chat) -> None:
+    """Exit the app cleanly on SIGTERM and SIGHUP, so that the terminal is restored."""
     if sys.platform == "win32":
         return
     loop = asyncio.get_running_loop()

@@ -1,11 +1,10 @@
-"""What all commands share: four options, one help layout, one way to reach the cluster.
+"""Base classes of all commands: the common options, the help layout and access to the cluster.
 
-`--endpoint`, `--context`, `--timeout` and `-o` may stand before or after any subcommand; each is
-remembered in the one `Invocation` of this run, the rightmost winning. Help has the same four parts
-everywhere: what it does, arguments and options, the common options, examples.
+`--endpoint`, `--context`, `--timeout` and `-o` are accepted before or after any subcommand. They are stored
+in the `Invocation`, and the rightmost wins. Every help page has a description, options, common options and
+examples.
 
-This file is imported by every command, so it imports little: the client only
-when a command talks to the cluster, rich only when a table is printed.
+Every command imports this module, so it imports the client and Rich only when they are needed.
 """
 
 from __future__ import annotations
@@ -35,9 +34,9 @@ DEFAULT_TIMEOUT_S = 10.0
 
 
 class Invocation:
-    """One run of the command line: the common options, and what follows from them.
+    """One run of the CLI: its common options, and the client and output that they select.
 
-    A run within a shell has the options that the shell was started with, until it is given its own.
+    A command in `raftos shell` inherits the shell's options unless it overrides them.
     """
 
     def __init__(self, shell: Invocation | None = None) -> None:
@@ -45,11 +44,11 @@ class Invocation:
         self.given: ChainMap[str, Any] = shell.given.new_child() if shell else ChainMap()
         self.command = "raftos"
         self.is_served = False
-        """The cluster has answered, or need not: from here on nobody is told that it does not."""
+        """If true, the notice that the cluster is unavailable is suppressed."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        # A context named here stands for its own endpoints, not for those the shell was given.
+        # A context given to this command overrides the endpoints inherited from the shell.
         here: Mapping[str, Any] = self.given.maps[0]
         given = (here if "context" in here else self.given).get("endpoints", ())
         return tuple(each.strip() for listed in given for each in listed.rstrip(", ").split(","))
@@ -75,12 +74,12 @@ class Invocation:
         return Output(self.format)
 
     def report(self, error: RaftosError) -> None:
-        """The error on stderr, in the format that was asked for; for people, with what to do next."""
+        """Print an error on stderr in the selected format, with a hint unless the format is JSON."""
         report_error(error.body(), as_json=self.output.as_json, hint=hint_for(error, self.command))
 
     @contextmanager
     def client(self, timeout_s: float | None = None) -> Iterator[Client]:
-        """A client of the chosen endpoints and context. Raises InvalidInput, Unreachable."""
+        """Yield a client for the selected endpoints and context. Raises InvalidInput, Unreachable."""
         from raftos.client import Client
 
         limit_s = timeout_s or self.timeout_s
@@ -98,7 +97,7 @@ stale_option = click.option(
 
 
 class Parsed(click.ParamType[Any]):
-    """A value that a function reads from its text, raising ValueError if it is invalid."""
+    """A parameter type backed by a parse function that raises ValueError for invalid text."""
 
     name = "value"
 
@@ -113,14 +112,14 @@ class Parsed(click.ParamType[Any]):
 
 
 def parsers() -> ModuleType:
-    """The parsers of option values, imported at first use to keep the start of a command fast."""
+    """Return the module of option parsers, imported lazily to keep startup fast."""
     from raftos.client.options import values
 
     return values
 
 
 class Duration(Parsed):
-    """A duration in seconds, above zero; with `or_none`, zero as well."""
+    """A positive duration, converted to seconds. `or_none` also allows zero."""
 
     name = "duration"
 
@@ -176,7 +175,7 @@ class Pair(Parsed):
 
 
 class WholeNumber(Parsed):
-    """A whole number from `least` to `most`."""
+    """An integer parameter from `least` to `most`, inclusive."""
 
     name = "number"
 
@@ -185,7 +184,7 @@ class WholeNumber(Parsed):
 
 
 class Text(click.ParamType[str]):
-    """An argument that is valid UTF-8, as keys and names have to be."""
+    """A string parameter that must be valid UTF-8, such as a key or a name."""
 
     name = "text"
 
@@ -202,7 +201,7 @@ def context_names(_ctx: click.Context, _param: click.Parameter, incomplete: str)
     return [name for name in contexts.load().contexts if name.startswith(incomplete)]
 
 
-def _remember(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:
+def _store_option(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:
     def remember(ctx: click.Context, _param: click.Parameter, value: Any) -> None:
         if value not in (None, ()):
             ctx.ensure_object(Invocation).given[name] = value
@@ -217,14 +216,14 @@ def common_options() -> list[click.Option]:
             multiple=True,
             metavar="URL",
             expose_value=False,
-            callback=_remember("endpoints"),
+            callback=_store_option("endpoints"),
             help="Member URLs, as A,B or repeated (or RAFTOS_ENDPOINTS).",
         ),
         click.Option(
             ["--context"],
             metavar="NAME",
             expose_value=False,
-            callback=_remember("context"),
+            callback=_store_option("context"),
             shell_complete=context_names,
             help="Use this context instead of the current one.",
         ),
@@ -233,7 +232,7 @@ def common_options() -> list[click.Option]:
             type=Duration(),
             metavar="DURATION",
             expose_value=False,
-            callback=_remember("timeout_s"),
+            callback=_store_option("timeout_s"),
             help="Request timeout, like 30s or 5m.  [default: 10s]",
         ),
         click.Option(
@@ -241,7 +240,7 @@ def common_options() -> list[click.Option]:
             type=click.Choice(FORMATS),
             expose_value=False,
             is_eager=True,
-            callback=_remember("format"),
+            callback=_store_option("format"),
             help="Output format: table, json, jsonl (one object per line) or name.",
         ),
     ]
@@ -299,7 +298,7 @@ class Command(click.Command):
         _write_section(formatter, "Common options", common)
 
     def format_commands_section(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Nothing: only a group has commands."""
+        """Write the list of subcommands. Does nothing here; `Group` overrides it."""
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if self.examples:
@@ -315,9 +314,9 @@ def _write_section(formatter: click.HelpFormatter, title: str, records: Sequence
 
 
 class Group(Command, click.Group):
-    """A group of commands: knows its nearest names, and imports a command's file only when asked for.
+    """A command group that loads subcommands lazily and suggests corrections for unknown ones.
 
-    `files` maps the name of a command to the module that holds it under the same name.
+    `files` maps a command's name to the module that defines it under that name.
     """
 
     command_class = Command
@@ -343,12 +342,13 @@ class Group(Command, click.Group):
         name = args[0]
         if self.get_command(ctx, name) is None and not ctx.resilient_parsing:
             likely = meant(ctx.command_path, name, self.list_commands(ctx))
-            asked = f" Did you mean {likely!r}?" if likely else ""
-            raise click.UsageError(f"There is no command {name!r}.{asked}", ctx)
+            suggestion = f" Did you mean {likely!r}?" if likely else ""
+            raise click.UsageError(f"There is no command {name!r}.{suggestion}", ctx)
         return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        if not (ctx._protected_args or ctx.args or ctx.resilient_parsing):  # noqa: SLF001 - as Group.invoke asks
+        # The same check as click.Group.invoke
+        if not (ctx._protected_args or ctx.args or ctx.resilient_parsing):  # noqa: SLF001
             click.echo(ctx.get_help(), err=ctx.parent is not None)
             ctx.exit(2 if ctx.parent is not None else 0)
         return super().invoke(ctx)

@@ -1,7 +1,7 @@
 """Tab completion for bash, zsh, fish and `raftos shell`.
 
-Commands, options and choices are known to click, the names in the cluster to names.py. Whatever goes wrong,
-nothing is offered and nothing is said: a person is typing.
+Click completes commands, options and choices; names.py completes names from the cluster. Errors are silent
+and yield no completions, so that they do not disturb typing.
 """
 
 from __future__ import annotations
@@ -30,13 +30,14 @@ VARIABLE = "_RAFTOS_COMPLETE"
 SHELLS = ("bash", "zsh", "fish")
 
 
-# --- a line as it is typed -------------------------------------------------------------------
+# Parsing a partial line.
 
 
 class Typed(msgspec.Struct, frozen=True):
-    """A line up to the cursor: its whole words, and the word at the cursor as the program would see it.
+    """A line up to the cursor: its complete words, and the unquoted word at the cursor.
 
-    `at` is where in the line that begins which a completion replaces: behind the = of `--option=value`.
+    `at` is the offset where a completion is inserted: the start of that word, or after the = of
+    `--option=value`.
     """
 
     words: list[str]
@@ -52,7 +53,7 @@ class Typed(msgspec.Struct, frozen=True):
 
 
 def _last_word(line: str) -> int:
-    """Where the word begins in which the line ends, quotes and backslashes understood."""
+    """Return the offset of the line's last word, respecting quotes and backslashes."""
     start, quote, escaped = 0, "", False
     for index, character in enumerate(line):
         if escaped:
@@ -69,20 +70,21 @@ def _last_word(line: str) -> int:
 
 
 def offers(root: click.Command, run: Invocation, typed: Typed) -> list[CompletionItem[Any]]:
-    """What a shell of our own can offer after `raftos` and these words."""
+    """Return the completions of a partial line in `raftos shell`."""
     try:
         return ShellComplete(root, {"obj": run}, "raftos", VARIABLE).get_completions(typed.words, typed.word)
-    except Exception:  # noqa: BLE001 - a mistake here is no news for who presses Tab
+    except Exception:  # noqa: BLE001 - an error must not disturb typing
         return []
 
 
-# --- the shells of others --------------------------------------------------------------------
+# External shells.
 
 
 class Bash(BashComplete):
-    """Completion for bash, which takes `:` and `=` for ends of words, and knows nothing of quoting.
+    """Completion for bash, which splits words at `:` and `=` and ignores quoting.
 
-    So this reads the line itself, and answers with what follows the last of bash's ends of words.
+    This class therefore parses the line itself, and returns only the part of each completion after bash's
+    last word break.
     """
 
     source_template = """\
@@ -117,17 +119,17 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
 
 
 def script(shell: str) -> str:
-    """What a shell has to evaluate to complete the commands of raftos."""
+    """Return the script that enables completion of `raftos` in the given shell."""
     kind = Bash if shell == "bash" else get_completion_class(shell)
     assert kind is not None
     return kind(click.Command("raftos"), {}, "raftos", VARIABLE).source()
 
 
 def answer(root: click.Command, instruction: str) -> int:
-    """Tell a shell what could stand there (`bash_complete`); what to, it says in the environment."""
+    """Handle a shell's completion request, such as `bash_complete`. The line is in the environment."""
     add_completion_class(Bash)
     with Path(os.devnull).open("w") as nowhere, redirect_stderr(nowhere):
         try:
             return shell_complete(root, {}, "raftos", VARIABLE, instruction)
-        except Exception:  # noqa: BLE001 - whatever is wrong is no news for who presses Tab
+        except Exception:  # noqa: BLE001 - an error must not disturb typing
             return 1

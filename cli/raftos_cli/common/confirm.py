@@ -1,7 +1,7 @@
 """Confirmation prompts before irreversible actions.
 
-A person at a terminal is asked, and a piped answer is read (`yes | raftos ...`). If nobody can answer, as
-under cron or `ssh HOST raftos ...`, nothing is done unless --yes says so.
+The answer comes from the terminal or from a pipe (`yes | raftos ...`). Without input, as under cron or `ssh
+HOST raftos ...`, the action requires --yes.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ yes_option = click.option("--yes", is_flag=True, help="Skip the confirmation pro
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Go on only if that was agreed to. Raises RaftosError for a no, InvalidInput if nobody answers."""
-    if yes or _answer(question) in YES:
+    """Prompt for confirmation unless `yes`. Raises RaftosError on no, InvalidInput without an answer."""
+    if yes or _prompt(question) in YES:
         return
     raise RaftosError("cancelled; nothing was changed")
 
@@ -34,11 +34,11 @@ def warn_before_deleting(run: Invocation, warning: str, *, yes: bool) -> None:
         confirm("Delete anyway?", yes=yes)
 
 
-def _answer(question: str) -> str:
-    """A yes or a no; at a terminal the question is asked until there is one, and no answer is a no."""
+def _prompt(question: str) -> str:
+    """Prompt for yes or no. A terminal is prompted again after invalid input; an empty line means no."""
     while True:
         click.echo(f"{sanitize(question)} [y/N]: ", nl=False, err=True)
-        # From the buffer, as `raftos shell` reads its script: what follows the answer is left for others.
+        # Read from the buffer, as `raftos shell` does, so that the rest of stdin stays available.
         line = read_line()
         answer = (line or "").strip().lower()
         if sys.stdin.isatty():
@@ -47,11 +47,13 @@ def _answer(question: str) -> str:
             continue
         click.echo(err=True)
         if answer not in YES | NO:
-            said = f"{answer!r} is neither yes nor no" if line is not None else "no confirmation was received"
-            raise InvalidInput(f"{said}, so nothing was changed; use --yes to skip the prompt")
+            problem = (
+                f"{answer!r} is neither yes nor no" if line is not None else "no confirmation was received"
+            )
+            raise InvalidInput(f"{problem}, so nothing was changed; use --yes to skip the prompt")
         return answer
 
 
 def read_line() -> str | None:
-    """The next line of stdin, such as an answer or a password; None at its end. Raises InvalidInput."""
+    """Read one line from stdin, such as an answer or a password; None at EOF. Raises InvalidInput."""
     return next(read_lines(sys.stdin.buffer, MAX_SECRET_BYTES), None)

@@ -1,6 +1,6 @@
 """Connecting to a cluster given as `HOST[:PORT]` and a token.
 
-A token may stand in a file, as arguments show in `ps`.
+The token can be read from a file, because command-line arguments are visible in `ps`.
 """
 
 from __future__ import annotations
@@ -26,31 +26,31 @@ token_option = click.option("--token", metavar="T", help="The token to authentic
 token_file_option = click.option(
     "--token-file", type=click.File("rb"), metavar="FILE", help="Read the token from this file; - is stdin."
 )
-_ELSEWHERE = "192.0.2.1"
-"""An address that nobody has (RFC 5737): asking for the way there sends nothing."""
+_ROUTE_PROBE = "192.0.2.1"
+"""An unassigned address (RFC 5737) used to look up the default route. No packet is sent to it."""
 
 
 def given_token(token: str | None, file: BinaryIO | None) -> keys.Credential:
-    """The token of either option. Raises Unauthorized, without repeating it."""
+    """Parse the token from --token or --token-file. Raises Unauthorized, which never includes the token."""
     if (token is None) == (file is None):
         raise Unauthorized("give the token with --token T, or with --token-file FILE; - is stdin")
     if file is not None and file.isatty():
         token = click.prompt("Token", hide_input=True, err=True)
-    found = keys.read((token or (read_text(file, MAX_SECRET_BYTES) if file else "")).strip())
-    if found is None:
+    credential = keys.read((token or (read_text(file, MAX_SECRET_BYTES) if file else "")).strip())
+    if credential is None:
         raise Unauthorized("invalid token; expected raftos_PIN_ID_SECRET on one line")
-    return found
+    return credential
 
 
 def endpoint_of(host: str, *, tls: bool) -> str:
-    """`db1` -> `https://db1:4001`; a whole URL stays as it is."""
+    """Expand a host such as `db1` to `https://db1:4001`. A full URL is returned unchanged."""
     return host if "://" in host else f"{'https' if tls else 'http'}://{with_port(host, API_PORT)}"
 
 
-def own_address(towards: str = _ELSEWHERE) -> str:
-    """The address of this machine on the way to another one; that of its first network if there is no way.
+def own_address(towards: str = _ROUTE_PROBE) -> str:
+    """Return this host's source address on the route to `towards`, or its first address without a route.
 
-    Raises Unreachable for a name that has no address.
+    Raises Unreachable if the name cannot be resolved.
     """
     try:
         family, kind, _, _, address = socket.getaddrinfo(towards, API_PORT, type=socket.SOCK_DGRAM)[0]
@@ -64,16 +64,16 @@ def own_address(towards: str = _ELSEWHERE) -> str:
 
 
 def ports_from(port: int | None) -> tuple[int, int]:
-    """The ports for clients and for peers between machines, where firewalls know them."""
+    """Return the API and peer ports of a multi-host cluster, which are fixed for the sake of firewalls."""
     return (port, port + 1) if port else (API_PORT, PEER_PORT)
 
 
 def take_seat(
     home: Home, endpoint: str, name: str, role: Role, advertise: str | None = None, port: int | None = None
 ) -> None:
-    """Decide where a member will be found that joins through `endpoint`, durably.
+    """Choose and persist the address of a member that will join through `endpoint`.
 
-    By default under the address that this machine has on the way there. Raises InvalidInput, StartupError,
+    The default is this host's source address on the route to `endpoint`. Raises InvalidInput, StartupError,
     Unreachable.
     """
     tls = endpoint.startswith("https://")
@@ -96,25 +96,27 @@ def _first_address() -> str:
 
 
 def renew(home: Home) -> None:
-    """Give contexts of the administrator the new token, while the secret changes that it follows from."""
+    """Update saved contexts whose administrator token derives from a rotated cluster secret."""
     from raftos.client import contexts
 
     try:
         former = [bytes.fromhex(line) for line in read_text(home.secret_file, MAX_SECRET_BYTES).split()[1:]]
-    except (OSError, ValueError):  # It is elsewhere, or the daemon says what is wrong with it.
+    except (OSError, ValueError):  # The secret is stored elsewhere, or the daemon will report the error.
         return
     outdated = {keys.administrator(secret).secret for secret in former}
     for name, context in contexts.load().contexts.items() if outdated else ():
-        shown = keys.read(context.token)
-        if (shown is not None and shown.secret in outdated) or context.token in map(bytes.hex, former):
+        credential = keys.read(context.token)
+        if (credential is not None and credential.secret in outdated) or context.token in map(
+            bytes.hex, former
+        ):
             now = home.administration()
             contexts.put(name, structs.replace(context, token=now.token, authority=now.authority), use=False)
 
 
 def remember(context: Context, *, name: str | None = None, use: bool = True) -> str:
-    """Keep a context under the name of its cluster, or another one, which is returned.
+    """Save a context as `name`, by default its cluster's name, and return the name used.
 
-    Raises Conflict where another cluster has that name.
+    Raises Conflict if that name belongs to another cluster.
     """
     from raftos.client import contexts
 

@@ -1,8 +1,8 @@
 """Options and status messages shared by the commands that follow events.
 
-They print one line for each thing that happens, at once, until they are interrupted or nobody reads them
-any more. When the member they listen to is lost they go on at another one, and people at a terminal are
-told so; the lines on stdout show no trace of it.
+These commands print one unbuffered line per event until they are interrupted or stdout is closed. If their
+member fails they continue on another one. The failover is reported on stderr if that is a terminal, and never
+on stdout.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Value_co = TypeVar("Value_co", covariant=True)
 
 
 class Follower(Protocol[Value_co]):
-    """Somebody who has something to tell, and waits until there is."""
+    """A stream whose read blocks until it has events, bookmarks or interruptions to return."""
 
     def news(self) -> Sequence[Value_co | Bookmark | Interruption]: ...
 
@@ -44,13 +44,13 @@ class Revision(click.ParamType[int]):
 
 
 def told(run: Invocation, events: Follower[Value_co]) -> Iterator[list[Value_co | Bookmark]]:
-    """What a follower has to tell, as it comes, without its interruptions: those are remarked on."""
+    """Yield a stream's batches of events and bookmarks. Interruptions are reported on stderr instead."""
     from raftos.client.following import Bookmark, Interruption
 
     lost = False
-    run.is_served = True  # A follower that is connected goes on, whatever becomes of the cluster.
-    while news := events.news():
-        for item in news:
+    run.is_served = True  # A connected stream retries indefinitely, so suppress the wait notice.
+    while updates := events.news():
+        for item in updates:
             if isinstance(item, Interruption):
                 lost = True
                 run.output.remark(
@@ -61,10 +61,10 @@ def told(run: Invocation, events: Follower[Value_co]) -> Iterator[list[Value_co 
                 if lost:
                     lost = False
                     run.output.remark(f"following {item.member}")
-        yield [item for item in news if not isinstance(item, Interruption)]
+        yield [item for item in updates if not isinstance(item, Interruption)]
 
 
 def timestamp(time_ms: int) -> str:
-    """Cluster time for people: RFC 3339 in UTC, with milliseconds."""
+    """Format a cluster time as RFC 3339 in UTC, with milliseconds."""
     moment = datetime.fromtimestamp(time_ms / 1000, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

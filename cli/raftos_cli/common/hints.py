@@ -1,9 +1,8 @@
-"""What to do next: the line under an error.
+"""Hints printed under an error that suggest the next command to run.
 
-One table, from the stable code of an error and the command that met it to a sentence that names a
-command. What is known for `raftos kv` comes before what holds everywhere, and what is known for an error
-before what holds for its kind (`not_ready` is `unavailable`). A message that names a command by itself
-needs no hint.
+A table maps the error code and the failed command to a hint. A specific command (`raftos kv`) takes
+precedence over `raftos`, and an error class over its base class (`not_ready` over `unavailable`). A message
+that already names a command gets no hint.
 """
 
 from __future__ import annotations
@@ -13,12 +12,12 @@ from difflib import get_close_matches
 
 from raftos.errors import RaftosError
 
-# What takes --stale, and so goes on without a leader.
+# Commands that accept --stale and can therefore run without a leader.
 STALE_READERS = (
     *("raftos kv get", "raftos kv ls"),
     *("raftos chat rooms", "raftos chat history", "raftos chat search"),
 )
-# Error code -> a command, a group, or `raftos` for all -> hint. {command} is the whole command.
+# Error code -> command, group or `raftos` for all -> hint. {command} expands to the failed command.
 HINTS: dict[str, dict[str, str]] = {
     "not_found": {
         "raftos kv": "`raftos kv ls` lists the keys",
@@ -82,8 +81,8 @@ HINTS: dict[str, dict[str, str]] = {
 }
 
 
-# What kubectl, etcdctl, consul, nomad and redis-cli call it -> what it is here.
-HABITS = {
+# Command names from kubectl, etcdctl, consul, nomad and redis-cli -> the raftos equivalent.
+EQUIVALENTS = {
     "raftos get": "kv get",
     "raftos put": "kv put",
     "raftos set": "kv put",
@@ -108,7 +107,7 @@ HABITS = {
     "raftos node add": "raftos join",
     "raftos token set": "raftos context add",
 }
-# A verb of other tools -> those of ours that may be meant, if the group has them.
+# A verb from other tools -> raftos verbs to suggest, if the group has them.
 VERBS = {
     "rm": ("del", "remove", "archive"),
     "delete": ("del", "rm", "remove"),
@@ -129,7 +128,7 @@ VERBS = {
     "tail": ("logs", "follow"),
 }
 TAKE_FREE_TEXT = {"raftos kv put", "raftos chat send", "raftos chat edit", "raftos chat search"}
-# An option that a command has not -> what does it.
+# (command, unsupported option) -> a hint that names the alternative.
 OPTIONS = {
     ("raftos kv get", "--prefix"): "`raftos kv ls PREFIX` shows keys with their values",
     ("raftos kv ls", "--prefix"): "`raftos kv ls PREFIX` takes it as an argument",
@@ -138,7 +137,7 @@ OPTIONS = {
 
 
 def hint_for(error: RaftosError, command: str) -> str | None:
-    """The hint for an error that `command` ("raftos kv get") met; None where there is nothing to add."""
+    """Return the hint for an error raised by `command`, such as "raftos kv get", or None."""
     if "`raftos " in error.message:
         return None
     words = command.split()
@@ -150,15 +149,15 @@ def hint_for(error: RaftosError, command: str) -> str | None:
 
 
 def hint_for_usage(command: str, option: str | None = None) -> str:
-    """The hint for a command line that could not be understood, perhaps for an option there is not."""
+    """Return the hint for a usage error. `option` is the unknown option, if that was the error."""
     if option and (option[1:2].isdigit() or (command in TAKE_FREE_TEXT and not option.startswith("--"))):
         return f"put -- before arguments that start with a dash: `{command} -- ARGUMENTS`"
     return OPTIONS.get((command, option or "")) or HINTS["invalid"]["raftos"].format(command=command)
 
 
 def meant(path: str, word: str, known: Sequence[str]) -> str | None:
-    """What somebody meant who typed an unknown `word` after `path`: the word of another tool, or a slip."""
-    habit = HABITS.get(f"{path} {word}") or next(
+    """Suggest a command for an unknown `word` after `path`, which may be a typo or another tool's name."""
+    equivalent = EQUIVALENTS.get(f"{path} {word}") or next(
         (verb for verb in VERBS.get(word, ()) if verb in known), None
     )
-    return habit or next(iter(get_close_matches(word, known, n=1)), None)
+    return equivalent or next(iter(get_close_matches(word, known, n=1)), None)

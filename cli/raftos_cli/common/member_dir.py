@@ -1,28 +1,26 @@
 """Creation and configuration of a member's directory.
 
-Nothing else writes here: neither `raftos start` nor the development cluster, which is a list of these.
+`raftos start` and the dev cluster change a member's directory only through this module.
 
-    FOLDER/
-        joining.json   what was decided before anybody was asked: id, name, ports; gone once it has joined,
-                       or was refused
-        member.json    the configuration of its daemon, there once it belongs to a cluster; that of an agent,
-                       which is no member, has its credential as well
-        member.log     the output of its daemon, if it was started by `raftos dev`
-        secret         the cluster's secret, mode 0600 (a dev cluster has one for all)
-        data/          its journal, its snapshots and its state
-        data.was-ID/   the data of the member it was before, except its chunks, which stay in data/
-        storage.json   the storage settings of the member it was before
+    DIRECTORY/
+        joining.json   the join plan (id, name, ports), written before contacting the cluster and
+                       removed once the join succeeds or is rejected
+        member.json    the daemon's configuration, written after joining; an agent's includes its credential
+        member.log     the daemon's output, if `raftos dev` started it
+        secret         the cluster secret, mode 0600 (a dev cluster shares one file)
+        data/          the journal, snapshots and state
+        data.was-ID/   the data from before a rejoin, except the chunks, which stay in data/
+        storage.json   the storage settings from before a rejoin
 
-    nothing -> joining.json -> (asked, let in) -> member.json -> joining.json is removed: joined
-    joined, to join anew -> (the cluster removes it) -> joining.json that says whom it replaces -> data/ moved
-        aside -> member.json removed -> as above
+    join:   write joining.json -> the cluster adds the member -> write member.json -> remove joining.json
+    rejoin: the cluster removes the old member -> write joining.json with its id -> move data/ aside
+            -> remove member.json -> continue as for a join
 
-Whatever stops in between, `finish` goes on from there: every file is written durably before the next step,
-the id never changes once it was written, and what the cluster is asked for may be asked twice. A cluster
-that refuses ends it: then nothing has happened, and nothing is left to go on with.
+`finish` resumes after a crash at any step: each file is durable before the next step, the id never changes
+once written, and the requests are idempotent. If the cluster rejects a first join, the plan is deleted.
 
-One at a time: whoever changes anything here holds the lock on the folder itself, `exclusively`; for a local
-cluster it is the one on the whole of it (dev/commands.py). A daemon's lock is the one on data/.
+Callers must hold the directory lock (`exclusively`), or for a dev cluster the lock on the whole cluster
+(dev/commands.py). The daemon locks data/ instead.
 """
 
 from __future__ import annotations
@@ -61,10 +59,10 @@ Role = Literal["voter", "learner"]
 
 
 class Seat(msgspec.Struct):
-    """A member of this machine: its id, its name, and where others find it.
+    """The id, name and addresses of a member on this host.
 
-    `host` is a name or an address of this machine. One beyond loopback takes `tls`, and the daemon listens on
-    every interface then: what others call this machine may be no address of its own.
+    `host` is the advertised name or address. A non-loopback host requires `tls`, and the daemon then listens
+    on all interfaces, because the advertised address may not be a local one.
     """
 
     id: str
@@ -74,7 +72,7 @@ class Seat(msgspec.Struct):
     tls: bool = False
     host: str = LOOPBACK
     etcd_port: int = 0
-    """Of the listener for etcd's protocol; 0 without one."""
+    """The port of the etcd gateway; 0 if it is disabled."""
 
     @property
     def scheme(self) -> str:
@@ -94,14 +92,14 @@ class Seat(msgspec.Struct):
         return self.host if is_loopback(f"{_bracketed(self.host)}:1") else ""
 
     def voter(self) -> Voter:
-        """This member as others are told of it."""
+        """Return this member's entry for the list of voters."""
         return Voter(self.id, self.name, self.peer_address, self.endpoint)
 
 
 class Plan(Seat, kw_only=True):
-    """A member that is to join. `replaces` is the id of the member that this folder was before.
+    """A pending join. For a rejoin, `replaces` is the member id that the directory had before.
 
-    With `purge` the data of that one is deleted.
+    With `purge`, the old member's data is deleted rather than moved aside.
     """
 
     role: Role
@@ -110,7 +108,7 @@ class Plan(Seat, kw_only=True):
 
 
 class Home:
-    """The folder of one member. `secret_file` belongs to others; without it the secret is kept here."""
+    """A member's directory. `secret_file` names a shared secret; by default the directory has its own."""
 
     def __init__(self, folder: Path, secret_file: Path | None = None) -> None:
         self.folder = folder.resolve()
@@ -134,7 +132,7 @@ class Home:
 
     @property
     def is_removed(self) -> bool:
-        """Whether the cluster removed this member, as its daemon wrote down when it was told."""
+        """Whether the daemon has recorded that the cluster removed this member."""
         return self._contains("removed.json")
 
     def _contains(self, name: str) -> bool:
@@ -158,7 +156,7 @@ class Home:
 
     @property
     def is_joining(self) -> bool:
-        """Whether joining was begun and has not been finished."""
+        """Whether a join was started and has not finished."""
         return (self.folder / PLAN).exists()
 
     @property
@@ -166,19 +164,19 @@ class Home:
         return self._shared_secret or self.folder / "secret"
 
     def keeper(self) -> psutil.Process | None:
-        """The process that runs the tasks of this member's machine; it may outlive the daemon."""
+        """Return the running task supervisor of this node, or None. It can outlive the daemon."""
         import psutil
 
         folder = self.data / "agent"
         try:
-            keeper = psutil.Process(int((folder / "lock").read_bytes()))
-            return keeper if str(folder) in keeper.cmdline() else None
+            supervisor = psutil.Process(int((folder / "lock").read_bytes()))
+            return supervisor if str(folder) in supervisor.cmdline() else None
         except (OSError, ValueError, psutil.Error):
             return None
 
     @contextlib.contextmanager
     def exclusively(self) -> Iterator[None]:
-        """Keep others from changing this folder, which is made if need be. Raises Conflict, InvalidInput."""
+        """Create this directory if needed, and lock it. Raises Conflict, InvalidInput."""
         make_private_folder(self.folder)
         folder = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -193,7 +191,7 @@ class Home:
             os.close(folder)
 
     def config(self) -> Config | None:
-        """The configuration of the member this is; None before it has joined. Raises InvalidInput."""
+        """Load the member's configuration; None before it has joined. Raises InvalidInput."""
         if not self.config_file.exists():
             return None
         try:
@@ -211,7 +209,7 @@ class Home:
         joined: bool,
         task_user: str | None = None,
     ) -> Config:
-        """Write the configuration of a member in this folder, durably. Raises InvalidInput, OSError."""
+        """Write the member's configuration durably. Raises InvalidInput, OSError."""
         make_private_folder(self.folder)
         config = Config(
             cluster=cluster,
@@ -233,9 +231,9 @@ class Home:
         return self._write(rejoin.with_storage_settings(config, self.folder))
 
     def administration(self) -> Context:
-        """The way to the cluster of this member, as its administrator: whoever reads this folder is that.
+        """Return an administrator's context for the cluster, derived from the secret in this directory.
 
-        Raises InvalidInput without a member.
+        Raises InvalidInput if the directory contains no member.
         """
         from raftos.client.contexts import Context
 
@@ -253,11 +251,11 @@ class Home:
         return Context((config.told_endpoint, *others), str(token), config.cluster, authority)
 
     def agent(self) -> AgentConfig | None:
-        """The configuration of the agent this is; None if it is a member, or nothing yet."""
+        """Load the agent's configuration; None if the directory is a member's or is unconfigured."""
         return load_agent(self.config_file)
 
     def enroll(self, access: Target, name: str, timeout_s: float) -> AgentConfig:
-        """Make this the folder of an agent with a credential of its own. Raises RaftosError."""
+        """Enroll an agent with the cluster, and save its configuration and credential. Raises RaftosError."""
         import asyncio
 
         from raftos.client.core import Core
@@ -265,9 +263,9 @@ class Home:
 
         known = self.agent()
         agent_id = known.member_id if known else secrets.token_hex(8)
-        own, shown = keys.read(known.token) if known else None, keys.read(access.token)
-        # That of another cluster is shown to nobody here.
-        before = str(own) if own and shown and own.pin == shown.pin else ""
+        own, offered = keys.read(known.token) if known else None, keys.read(access.token)
+        # Send the previous credential only to the cluster that issued it.
+        before = str(own) if own and offered and own.pin == offered.pin else ""
 
         async def ask() -> AgentConfig:
             core = Core(access, timeout_s=timeout_s, attempt_timeout_s=timeout_s)
@@ -276,15 +274,15 @@ class Home:
                 authority = core.trust.authority
             finally:
                 await core.close()
-            way = msgspec.structs.replace(access, token=own.token, authority=authority)
-            return self.configure_agent(name, own.cluster, way, agent_id=agent_id)
+            target = msgspec.structs.replace(access, token=own.token, authority=authority)
+            return self.configure_agent(name, own.cluster, target, agent_id=agent_id)
 
         return asyncio.run(ask())
 
     def configure_agent(
         self, name: str, cluster: str, access: Target, *, task_user: str | None = None, agent_id: str = ""
     ) -> AgentConfig:
-        """Make this the folder of an agent, or tell the one it is how to reach the cluster now; durably."""
+        """Write an agent's configuration durably, or update its endpoints and credential."""
         from raftos.agent.accounts import DEFAULT_UID_BASE, UID_RANGE, can_switch_to
         from raftos.config.env import read_overrides
 
@@ -324,7 +322,7 @@ class Home:
         return config
 
     def plan(self) -> Plan | None:
-        """What was begun and not finished. Raises InvalidInput for a damaged file."""
+        """Load the plan of an unfinished join, or return None. Raises InvalidInput if the file is corrupt."""
         file = self.folder / PLAN
         try:
             return msgspec.json.decode(file.read_bytes(), type=Plan)
@@ -345,7 +343,9 @@ class Home:
         replaces: str | None = None,
         purge: bool = False,
     ) -> Plan:
-        """Mint an id and choose ports, durably, before anybody is asked. Raises InvalidInput."""
+        """Generate an id, choose ports and persist them before contacting the cluster. Raises
+        InvalidInput.
+        """
         make_private_folder(self.folder)
         if replaces is None and self.data.exists() and any(self.data.iterdir()):
             raise InvalidInput(
@@ -365,7 +365,7 @@ class Home:
         return self._with_ports(plan, port, peer_port)
 
     def begin_anew(self, known: Config, role: Role, *, port: int | None = None, purge: bool = False) -> Plan:
-        """Decide that the member this was joins again under a new id, to be found where it was."""
+        """Persist a plan for the member `known` to rejoin under a new id, on the same host."""
         host, _, own_port = known.told_endpoint.partition("://")[2].rpartition(":")
         host = host.strip("[]")
         stays = port is None and not is_loopback(f"[{host}]:1")
@@ -381,9 +381,10 @@ class Home:
         )
 
     def _with_ports(self, plan: Plan, port: int | None = None, peer_port: int | None = None) -> Plan:
-        """The plan with ports that are free now: its own if they are.
+        """Persist and return the plan with free ports, keeping its current ones if they are free.
 
-        Between machines it takes those that were chosen, which firewalls know. Raises StartupError.
+        A member of a multi-host cluster must keep its planned ports, because firewalls depend on them. Raises
+        StartupError.
         """
         if plan.listens_on != plan.host:
             port, peer_port = port or plan.api_port, peer_port or plan.peer_port
@@ -395,15 +396,15 @@ class Home:
         return settled
 
     def rename(self, name: str) -> None:
-        """Go on with the plan under another name, durably; the cluster takes the last one it is told."""
+        """Change the name in the join plan durably. The cluster uses the name from the latest request."""
         plan = self.plan()
         if plan is not None and plan.name != name:
             write_json(self.folder / PLAN, msgspec.structs.replace(plan, name=name))
 
     def finish(self, client: Client) -> Config:
-        """Join as planned, from wherever it stopped; `settle` ends it. Raises RaftosError.
+        """Start or resume the planned join. The caller then calls `discard_plan`. Raises RaftosError.
 
-        Where the cluster refuses, the plan is given up, so that another may be made.
+        If the cluster rejects a first join, the plan is deleted so that a new one can be made.
         """
         plan = self.plan()
         assert plan is not None
@@ -411,7 +412,7 @@ class Home:
         if config is not None and config.member_id == plan.id:
             return config
         if plan.replaces is not None:
-            self._leave_behind(plan, plan.replaces)
+            self._retire_data(plan, plan.replaces)
         try:
             return self._join(client, self._with_ports(plan))
         except (Conflict, InvalidInput, LimitReached) as error:
@@ -420,18 +421,18 @@ class Home:
             raise
 
     def settle(self) -> None:
-        """Forget the plan: it was carried out, and whoever keeps a record of members has written it down."""
+        """Delete the join plan, once the caller has recorded the new member or the join was rejected."""
         (self.folder / PLAN).unlink(missing_ok=True)
 
-    def _leave_behind(self, plan: Plan, old_id: str) -> None:
-        """Put the data of the member that this folder was out of the way."""
+    def _retire_data(self, plan: Plan, old_id: str) -> None:
+        """Move aside or purge the data of the member being replaced, and remove its configuration."""
         self.refuse_in_use()
-        if self.has_data or self.data.exists():  # The first unlocks it.
+        if self.has_data or self.data.exists():  # `has_data` also unlocks an encrypted directory.
             if plan.purge:
                 shutil.rmtree(self.data)
             else:
                 rejoin.set_aside(self.data, old_id)
-                with contextlib.suppress(OSError):  # It stays if it has chunks.
+                with contextlib.suppress(OSError):  # The directory remains if it contains chunks.
                     self.data.rmdir()
         rejoin.drop_config(self.config_file)
 
@@ -459,10 +460,10 @@ class Home:
         )
 
     def moved_to(self, port: int, config: Config) -> Config:
-        """The configuration with this API port, durably; its daemon tells the others once it runs.
+        """Change the API port in the configuration durably. The daemon advertises it when it starts.
 
-        Another port is looked for as well in place of a peer port that somebody else has taken. The port it
-        has changes nothing. Raises Conflict while its daemon runs, StartupError for a port in use.
+        Also replaces the peer port if another process has taken it. Does nothing if `port` is the current
+        port. Raises Conflict if the daemon is running, StartupError if `port` is in use.
         """
         api_host, _, api_port = config.api_address.rpartition(":")
         peer_host, _, peer_port = config.peer_address.rpartition(":")
@@ -481,27 +482,28 @@ class Home:
         )
 
     def with_tasks(self, config: Config, *, runs: bool) -> Config:
-        """The configuration of a machine that runs tasks, or runs none, durably."""
+        """Enable or disable tasks in the configuration durably, and return it."""
         return config if config.tasks == runs else self._write(msgspec.structs.replace(config, tasks=runs))
 
     def brought_here(self, config: Config) -> Config:
-        """The configuration with the paths of this folder, durably, if the folder was moved.
+        """Update the configuration's paths durably if the directory was moved, and return it.
 
-        It was if its secret is not in the place named, but here. What lies elsewhere on purpose stays so.
-        Raises Conflict for a copy of a folder that is in its place, InvalidInput where files are missing.
+        A move is detected when the secret is here but missing from its configured path. Paths that
+        deliberately point elsewhere are kept. Raises Conflict if this is a copy of an existing directory,
+        InvalidInput if files are missing.
         """
         data, secret = Path(config.data_dir), Path(config.secret_file)
-        self._refuse_copy(config, {data.parent, secret.parent})
+        self._check_not_a_copy(config, {data.parent, secret.parent})
         data_lost, secret_lost = self._is_lost(data), self._is_lost(secret)
         whole = data_lost and secret_lost and data.parent == secret.parent
         if secret_lost and not (self.folder / secret.name).exists():
             raise self._incomplete(secret)
         if data_lost and not whole and (self.folder / data.name).exists():
-            raise self._incomplete(data)  # What is here may be older than what has perhaps not been mounted.
+            raise self._incomplete(data)  # The configured path may be unmounted, and this data older.
         places: dict[str, str] = {}
         if secret_lost:
             places["secret_file"] = str(self.folder / secret.name)
-        if whole:  # Before the first start there is no data anywhere.
+        if whole:  # Not checked for existence: there is no data before the first start.
             places["data_dir"] = str(self.folder / data.name)
         return self._write(msgspec.structs.replace(config, **places)) if places else config
 
@@ -514,8 +516,8 @@ class Home:
             "the directory back, or correct that path"
         )
 
-    def _refuse_copy(self, config: Config, places: set[Path]) -> None:
-        """A member in two places would break what it promised in one of them."""
+    def _check_not_a_copy(self, config: Config, places: set[Path]) -> None:
+        """Raise Conflict if the original still exists: two copies of a member would break Raft's safety."""
         for place in places:
             with contextlib.suppress(InvalidInput):
                 there = Home(place)
@@ -531,7 +533,7 @@ class Home:
             raise Conflict(f"a daemon uses {self.data}; stop it before {before}")
 
     def is_in_use(self) -> bool:
-        """Whether a daemon has the data open: it holds a lock on the folder as long as it lives."""
+        """Whether a daemon is running on this directory, judged by its lock on data/."""
         try:
             folder = os.open(self.data, os.O_RDONLY | os.O_DIRECTORY)
         except FileNotFoundError:
@@ -546,21 +548,21 @@ class Home:
 
 
 def _bracketed(host: str) -> str:
-    """A host as it stands before a port: IPv6 addresses in brackets."""
+    """Enclose an IPv6 address in brackets, so that a port can follow it."""
     return f"[{host}]" if ":" in host else host
 
 
 def give_up(client: Client, member_id: str) -> None:
-    """Let the cluster remove a member that is to join anew, or never did. Refused, nothing has changed.
+    """Force the removal of a member that will rejoin or never finished joining.
 
-    Raises Conflict, NoQuorum.
+    Raises Conflict or NoQuorum, in which case nothing has changed.
     """
     with contextlib.suppress(NotFound):
         client.members.remove(member_id, force=True)
 
 
 def make_private_folder(folder: Path) -> None:
-    """Make a folder for this user alone. Raises InvalidInput if that is impossible."""
+    """Create a directory that only this user can access. Raises InvalidInput on failure."""
     try:
         if not folder.is_dir():
             make_folder(folder)

@@ -1,7 +1,7 @@
-"""Names that only the cluster or this user's files know, for completion.
+"""Tab completion of names that are stored in the cluster.
 
-They are asked for anew each time, with little patience: a person is typing. Where they cannot be had there
-are none.
+Names are fetched on every completion with a short timeout, because the user is waiting. An error yields no
+completions.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ MOST_OFFERED = 100
 Complete = Callable[[click.Context, click.Parameter, str], list[str]]
 
 
-def from_cluster(ask: Callable[[Client, str], Iterable[str]]) -> Complete:
-    """A `shell_complete` of the names that `ask` finds; it is given what is typed already."""
+def from_cluster(fetch: Callable[[Client, str], Iterable[str]]) -> Complete:
+    """Build a `shell_complete` callback from a function that fetches names for a typed prefix."""
 
     def complete(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
         try:
             with ctx.ensure_object(Invocation).client(PATIENCE_S) as client:
-                return [name for name in ask(client, incomplete) if name.startswith(incomplete)]
+                return [name for name in fetch(client, incomplete) if name.startswith(incomplete)]
         except RaftosError:
             return []
 

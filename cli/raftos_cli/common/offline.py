@@ -1,6 +1,6 @@
-"""What only the daemon's own program can do with its files, run as a process: `python -m raftos ...`.
+"""Runs offline operations on a daemon's files in a subprocess: `python -m raftos ...`.
 
-The command line knows nothing of journals and snapshots, and stays quick to load for that.
+This keeps the journal and snapshot code out of the CLI, which must start quickly.
 """
 
 from __future__ import annotations
@@ -20,27 +20,28 @@ _FOR_CODE[1] = StartupError
 
 
 def run_offline(*arguments: str | Path, asks: bool = False) -> dict[str, Any]:
-    """What it printed, also where that says that something is wrong. Raises RaftosError with its sentence.
+    """Run `python -m raftos` and return its JSON output, even if it exits with an error.
 
-    `asks`: it may ask the person at the terminal something.
+    Without output, raises RaftosError with the process's error message. With `asks`, the process inherits
+    stdin and stderr so that it can prompt the user.
     """
-    done = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-m", "raftos", *map(str, arguments)],
         check=False,
         stdin=None if asks else subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=None if asks else subprocess.PIPE,
     )
-    if done.stdout:
-        value: dict[str, Any] = msgspec.json.decode(done.stdout)
+    if process.stdout:
+        value: dict[str, Any] = msgspec.json.decode(process.stdout)
         return value
     if asks:
-        raise click.exceptions.Exit(done.returncode)  # It has told the person why.
-    raise _failure(done.returncode, (done.stderr or b"").decode(errors="replace").strip())
+        raise click.exceptions.Exit(process.returncode)  # The subprocess has already printed the error.
+    raise _failure(process.returncode, (process.stderr or b"").decode(errors="replace").strip())
 
 
-def _failure(code: int, said: str) -> RaftosError:
-    lines = said.splitlines()
+def _failure(code: int, stderr: str) -> RaftosError:
+    lines = stderr.splitlines()
     if lines and lines[-1].startswith("raftos: "):
         return _FOR_CODE.get(code, StartupError)(lines[-1].removeprefix("raftos: "))
-    return Fault(f"python -m raftos exited with {code}: {lines[-1] if lines else 'it said nothing'}")
+    return Fault(f"python -m raftos exited with {code}: {lines[-1] if lines else 'no output'}")

@@ -1,8 +1,8 @@
-"""Data to stdout, messages to stderr, and never a mixture.
+"""Command output: data goes to stdout, and messages go to stderr.
 
-A command hands over its data twice: as the value that `-o json` prints, and as a function that makes
-the table, which is called only when a table is wanted. A table fits 80 columns on a terminal and is
-never cut when it goes to a pipe; colour appears only on a terminal and where NO_COLOR is not set.
+A command supplies both the value that `-o json` prints and a function that renders the table, which is called
+only for table output. Tables fit the terminal's width and are never truncated in a pipe. Colour is used only
+on a terminal, and only if NO_COLOR is unset.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import msgspec
 from raftos_cli.common.sanitizer import one_line as one_line
 from raftos_cli.common.sanitizer import sanitize, sanitize_json
 
-# The colour of a state says how much attention it needs.
+# The Rich style of each state in a table, by severity.
 STYLES = {
     "alive": "green",
     "running": "green",
@@ -32,13 +32,13 @@ STYLES = {
     "removed": "red",
 }
 FORMATS = ("table", "json", "jsonl", "name")
-"""For people; one JSON document; one JSON line for each item of a list; the name of each."""
+"""Values of `-o`: a table, one JSON document, one JSON line per item, or one name per item."""
 AS_JSON = ("json", "jsonl")
 NAMES = ("name", "key", "reader", "sequence", "room", "id", "file")
-"""The fields that name an item, the best first."""
+"""The fields from which `-o name` takes an item's name, in order of preference."""
 GAP = 2
 PIPE_COLUMNS = 10_000
-"""Wide enough that nothing is cut or wrapped where another program reads."""
+"""The table width in a pipe, large enough that nothing is truncated or wrapped."""
 
 
 class Column(msgspec.Struct, frozen=True):
@@ -50,14 +50,14 @@ class Column(msgspec.Struct, frozen=True):
 
 
 class Output:
-    """Where one command writes, in one of the FORMATS."""
+    """Prints a command's data and messages in one of the FORMATS."""
 
     def __init__(self, form: str) -> None:
         self.form = form
         self.as_json = form in AS_JSON
 
     def data(self, value: Any, text: Callable[[], str | None]) -> None:
-        """Print `value` in another format, or what `text()` returns (None when it printed by itself)."""
+        """Print `value`, or for table output the result of `text()`, which may print and return None."""
         if self.form == "json":
             click.echo(to_json(value))
         elif self.form != "table":
@@ -71,19 +71,19 @@ class Output:
         self.data({"jsonl": [value], "name": [name]}.get(self.form, value), text)
 
     def line(self, value: Any, text: Callable[[], str]) -> None:
-        """Print one item of what has no end: one line, written at once, `text()` or another format."""
+        """Print one item of a stream as a flushed line: `text()` for table output, otherwise `value`."""
         if self.as_json:
             click.echo(json_line(value))
         else:
             echo(text() if self.form == "table" else _name(msgspec.to_builtins(value)))
 
     def remark(self, message: str) -> None:
-        """One line about what happens meanwhile, only for people who are watching it."""
+        """Print a progress message on stderr, only if stderr is a terminal."""
         if sys.stderr.isatty():
             self.say(message)
 
     def say(self, message: str) -> None:
-        """One line for people, on stderr; silent in JSON, where only data and errors matter."""
+        """Print an informational message on stderr, unless the output format is JSON."""
         if not self.as_json:
             click.echo(sanitize(message), err=True)
 
@@ -95,27 +95,27 @@ class Output:
 
 
 def _items(value: Any) -> list[Any]:
-    """The items of a list, whatever it stands in; what is no list is one item."""
+    """Return `value` if it is a list, the first list in a dict, or otherwise `[value]`."""
     if isinstance(value, dict):
         return next((inner for inner in value.values() if isinstance(inner, list)), [value])
     return value if isinstance(value, list) else [value]
 
 
 def _name(item: Any) -> str:
-    """The word by which other commands know an item."""
+    """Return the name by which other commands refer to an item."""
     if isinstance(item, dict):
         item = next((item[field] for field in NAMES if item.get(field) is not None), "")
     return one_line(str(item))
 
 
 def to_json(value: Any) -> str:
-    """JSON on one line for programs, indented for people at a terminal."""
+    """Encode a value as JSON: indented on a terminal, otherwise on one line."""
     encoded = json_line(value)
     return msgspec.json.format(encoded, indent=2) if sys.stdout.isatty() else encoded
 
 
 def json_line(value: Any) -> str:
-    """JSON on one line."""
+    """Encode a value as one line of JSON, sanitized if stdout is a terminal."""
     encoded = msgspec.json.encode(value).decode()
     return sanitize_json(encoded) if sys.stdout.isatty() else encoded
 
@@ -126,25 +126,25 @@ def echo(text: str) -> None:
 
 
 def check_reader() -> None:
-    """Raise BrokenPipeError if whoever read stdout has gone: found out before there is more to write."""
-    if sys.platform == "win32":  # It can poll only sockets; the next write fails instead.
+    """Raise BrokenPipeError if the reader of stdout has closed it, without writing anything."""
+    if sys.platform == "win32":  # Windows can poll only sockets; the next write fails instead.
         return
     poll = select.poll()
     try:
         poll.register(sys.stdout, 0)
-    except OSError:  # No real file, as in a test of the command line.
+    except OSError:  # Stdout has no file descriptor, as in CLI tests.
         return
     if any(state & (select.POLLERR | select.POLLHUP) for _, state in poll.poll(0)):
         raise BrokenPipeError
 
 
 def coloured(stream: TextIO) -> bool:
-    """Whether what is written there may have colour: a terminal's reader may, unless NO_COLOR says no."""
+    """Whether to use colour on a stream: it is a capable terminal, and NO_COLOR is unset."""
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
 def report_error(body: msgspec.Struct, *, as_json: bool, hint: str | None = None) -> None:
-    """The error on stderr; under it, for people, what to do next."""
+    """Print an error on stderr, either as JSON or as text followed by the hint."""
     if as_json:
         click.echo(sanitize_json(json_line({"error": body})), err=True)
         return
@@ -159,13 +159,13 @@ def _styled(text: str, **style: Any) -> str:
 
 
 def print_table(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> None:
-    """A table on stdout: titles, then one line a row; nothing but the titles when there is no row."""
+    """Print a table on stdout. The header is printed even if there are no rows."""
     for line in table_lines(columns, rows):
-        click.echo(line, color=True)  # What is in the line was decided for this very stdout.
+        click.echo(line, color=True)  # Keep colour codes: `table_lines` already checked stdout.
 
 
 def table_lines(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> list[str]:
-    """The lines of a table as they fit stdout."""
+    """Render a table as lines that fit the width of stdout."""
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
@@ -192,14 +192,14 @@ def table_lines(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> lis
     return [line.rstrip() for line in captured.get().splitlines()]
 
 
-def _widths(columns: Sequence[Column], rows: Sequence[Sequence[str]], room: int) -> list[int]:
-    """How wide each column gets: what is missing is taken from the widest texts, never from numbers."""
+def _widths(columns: Sequence[Column], rows: Sequence[Sequence[str]], max_width: int) -> list[int]:
+    """Return the column widths, shrinking the widest text columns to fit. Numbers are never cut."""
     from rich.cells import cell_len
 
     cells = [[column.title, *(row[index] for row in rows)] for index, column in enumerate(columns)]
     widths = [max(map(cell_len, column)) for column in cells]
     texts = [index for index, column in enumerate(columns) if not column.number]
-    missing = sum(widths) + GAP * (len(columns) - 1) - room
+    missing = sum(widths) + GAP * (len(columns) - 1) - max_width
     for _ in range(missing):
         widest = max(texts, key=lambda index: widths[index])
         widths[widest] = max(widths[widest] - 1, 1)
@@ -207,7 +207,7 @@ def _widths(columns: Sequence[Column], rows: Sequence[Sequence[str]], room: int)
 
 
 def cell(value: Any) -> str:
-    """The text of one cell; what is not known is a dash."""
+    """Format a table cell; None becomes a dash."""
     if value is None:
         return "-"
     return f"{value:g}" if isinstance(value, float) else str(value)

@@ -1,6 +1,6 @@
 """Argument parsing for commands that run another command after `--`.
 
-Everything after the first `--` is the command line of that other command, and none of ours.
+Everything after the first `--` is passed to that command unparsed.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ _WORDS = f"{__name__}.words"
 
 
 class Wrapping(Command):
-    """A command that takes another command line after `--`; `words_of` has its words."""
+    """A command that takes another command line after `--`, which `words_of` returns."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        own, separator, words = _divided(args)
+        own, separator, words = _split(args)
         if separator and not words and not ctx.resilient_parsing:
             raise click.UsageError("No command follows the --.", ctx)
         ctx.meta[_WORDS] = words
@@ -29,12 +29,12 @@ class Wrapping(Command):
 
 
 def words_of(ctx: click.Context) -> list[str]:
-    """The words of the other command; none if there is no other."""
+    """Return the arguments after `--`, or an empty list."""
     words: list[str] = ctx.meta[_WORDS]
     return words
 
 
-def _divided(args: Sequence[str]) -> tuple[list[str], bool, list[str]]:
+def _split(args: Sequence[str]) -> tuple[list[str], bool, list[str]]:
     if "--" not in args:
         return list(args), False, []
     at = args.index("--")

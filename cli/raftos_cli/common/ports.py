@@ -1,4 +1,4 @@
-"""Free ports of this machine, held until whoever needs them has written them down."""
+"""Finds free local ports, and keeps them bound until the caller has recorded them."""
 
 from __future__ import annotations
 
@@ -10,14 +10,16 @@ from raftos.errors import StartupError
 
 LOOPBACK = "127.0.0.1"
 PORTS = range(20_000, 30_000)
-"""Below the range from which the system takes the ports of outgoing connections (32768 on Linux): a
-dead member's port taken there could even be dialled by a peer from itself, and seem alive."""
+"""The range of automatically chosen ports, below the ephemeral range (from 32768 on Linux).
+
+A peer that dials a dead member on an ephemeral port can connect to itself, so the member would seem alive.
+"""
 
 
 def hold_port(held: contextlib.ExitStack, last: int, wanted: int | None, host: str = LOOPBACK) -> int:
-    """Bind a free port until `held` closes: the wanted one, the last one, or a fresh one.
+    """Bind a port until `held` closes: `wanted` if given, otherwise `last` if free, or a random one.
 
-    Raises StartupError for a wanted port that is in use.
+    Raises StartupError if `wanted` is in use.
     """
     if wanted is not None:
         if (listener := _bind(wanted, host)) is None:
@@ -30,13 +32,13 @@ def hold_port(held: contextlib.ExitStack, last: int, wanted: int | None, host: s
 
 
 def _bind(port: int, host: str) -> socket.socket | None:
-    """A socket bound to one port, or None if somebody listens there."""
+    """Return a socket listening on `port`, or None if the port is in use."""
     bound = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
-    # Connections of an earlier daemon may still be closing down; they do not hinder a new one.
+    # Ignore connections of an earlier daemon that are still in TIME_WAIT.
     bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
         bound.bind((host, port))
-        bound.listen(1)  # Without this, two who look at the same moment would both find it free.
+        bound.listen(1)  # With SO_REUSEADDR, two processes could otherwise both bind the port.
     except OSError:
         bound.close()
         return None

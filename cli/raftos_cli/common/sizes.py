@@ -1,4 +1,4 @@
-"""Sizes as people read and write them, and a bar for those who watch bytes travel."""
+"""Parsing and formatting of byte sizes, and a progress bar for transfers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Progress = Callable[[int, int], None]
 
 
 def readable_size(size_bytes: int) -> str:
-    """`4.0 MiB` for people."""
+    """Format a size in binary units, such as `4.0 MiB`."""
     size, unit = float(size_bytes), "bytes"
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if size < 1024:
@@ -22,7 +22,7 @@ def readable_size(size_bytes: int) -> str:
 
 
 def counted(number: int, thing: str) -> str:
-    """`1 file`, `2 files`."""
+    """Format a count with its noun, such as `1 file` or `2 files`."""
     return f"{number} {thing}" if number == 1 else f"{number} {thing}s"
 
 
@@ -37,7 +37,7 @@ class Size(Parsed):
 
 @contextmanager
 def progress_bar(name: str = "") -> Iterator[Progress | None]:
-    """A bar on the terminal of whoever watches; nothing where nobody does."""
+    """Show a progress bar on stderr and yield its update callback; yield None without a terminal."""
     if not sys.stderr.isatty():
         yield None
         return

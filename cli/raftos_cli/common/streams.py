@@ -1,4 +1,4 @@
-"""Output of commands that run elsewhere, written as if they ran here."""
+"""Copies the output of remote commands to the local stdout and stderr."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ if TYPE_CHECKING:
     from raftos.rpc.machines import Piece
 
 FAILED = 125
-"""The exit code when a command never ran, its end is unknown, or its output is incomplete."""
+"""The exit code when a remote command never ran, its result is unknown, or its output is incomplete."""
 
 
 def write_piece(piece: Piece) -> None:
-    """Write some output to the stream it came on, at once; a gap is named on stderr."""
+    """Write and flush remote output to the matching local stream. Report a gap on stderr."""
     if piece.stream == "gap":
         sys.stderr.write(f"\n[{piece.missing_bytes} bytes were not kept]\n")
         sys.stderr.flush()

@@ -1,10 +1,10 @@
 """The notice shown while a command waits for an unavailable cluster.
 
-The SDK tries for as long as it is told to, as a restart of the whole cluster looks the same as its end. At a
-prompt that is ten silent seconds. So after one second a command has a look: if every member's port refuses,
-it ends at once, unless --timeout says how long to try; if nobody leads, it says what it waits for.
+The SDK retries until its timeout, because it cannot tell a restarting cluster from a stopped one. To avoid
+ten silent seconds, the CLI probes the cluster after one second. If every member refuses connections, the
+command fails immediately unless --timeout was given. Otherwise it prints what it is waiting for.
 
-The look is taken by the main thread in a signal handler, while the client goes on trying on its own thread.
+The probe runs in a signal handler on the main thread, while the client keeps retrying on its own thread.
 """
 
 from __future__ import annotations
@@ -44,32 +44,32 @@ class Invocation(Protocol):
 PATIENCE_S = 1.0
 LOOK_S = 0.5
 SHORTEST_S = 0.001
-"""A timer of 0 s is none."""
+"""The minimum timer delay in seconds; a delay of 0 would cancel the timer."""
 
 
 @contextmanager
 def waiting(run: Invocation, limit_s: float) -> Iterator[None]:
-    """Have that look if the block takes so long. Raises Unreachable within it."""
-    if sys.platform == "win32":  # It has no timer signal.
+    """Probe the cluster if the block runs longer than PROBE_AFTER_S. May raise Unreachable in the block."""
+    if sys.platform == "win32":  # Windows has no SIGALRM.
         yield
         return
     if limit_s <= PATIENCE_S or threading.current_thread() is not threading.main_thread():
         yield
         return
     began_s = time.monotonic()
-    handler = signal.signal(signal.SIGALRM, lambda *_: _look(run, limit_s - PATIENCE_S))
+    handler = signal.signal(signal.SIGALRM, lambda *_: _probe(run, limit_s - PATIENCE_S))
     others_s, interval_s = signal.setitimer(signal.ITIMER_REAL, PATIENCE_S)
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, handler)
-        if others_s:  # Whoever had set the timer gets what is left of it.
+        if others_s:  # Restore the previous timer with its remaining time.
             left_s = max(others_s - (time.monotonic() - began_s), SHORTEST_S)
             signal.setitimer(signal.ITIMER_REAL, left_s, interval_s)
 
 
-def _look(run: Invocation, left_s: float) -> None:
+def _probe(run: Invocation, left_s: float) -> None:
     if run.is_served:
         return
     from raftos.client import Client, contexts
@@ -86,7 +86,7 @@ def _look(run: Invocation, left_s: float) -> None:
         try:
             with Client(run.endpoints, context=run.context, timeout_s=LOOK_S) as client:
                 if client.status().leader is not None:
-                    return  # The work takes a while, and that is all.
+                    return  # The cluster is healthy; the request is just slow.
             why = "The cluster has no leader"
         except RaftosError:
             why = "The cluster has not responded"
@@ -94,7 +94,7 @@ def _look(run: Invocation, left_s: float) -> None:
 
 
 def _refuses(endpoint: str) -> bool:
-    """Whether nobody listens there, for sure."""
+    """Whether the endpoint refuses connections, which proves that no member listens there."""
     parts = urlsplit(endpoint)
     try:
         socket.create_connection((parts.hostname or "", parts.port or 0), LOOK_S).close()

@@ -1,9 +1,9 @@
-"""`raftos dev chaos`: strike a local cluster while it is written to, and see whether it kept its word.
+"""`raftos dev chaos`: injects faults into a local cluster under load and verifies acknowledged writes.
 
-One writer for each member posts to a room, each message once, and notes what was acknowledged. Meanwhile
-one member at a time is killed, paused, restarted, or made to hand over: a majority is always there. In the
-end all are back, and the room is read at each of them. Every acknowledged message has to be there, once, at
-its sequence; each writer's messages in the order in which they were sent; the room the same everywhere.
+One writer per member posts unique messages to a room and records the acknowledgements. Meanwhile one member
+at a time is killed, paused, restarted or given leadership, so a quorum always remains. Afterwards the room is
+read from every member. Each acknowledged message must appear once at its sequence number, each writer's
+messages must be in order, and all members must agree.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from raftos.client import Client
     from raftos_cli.dev.cluster import DevCluster, Member
 
-FEWEST_MEMBERS = 3
+MIN_MEMBERS = 3
 REST_S = (0.5, 2.0)
-"""Between two faults, so that the cluster has time to be whole again."""
-LASTS_S = (0.3, 4.0)
-BACK_S = 30.0
+"""The range of the pause between faults, in seconds, which lets the cluster recover."""
+FAULT_DURATION_S = (0.3, 4.0)
+RECOVERY_TIMEOUT_S = 30.0
 COLUMNS = (
     Column("FAULT"),
     Column("TIMES", number=True),
@@ -44,7 +44,7 @@ COLUMNS = (
 
 
 class Post(msgspec.Struct, frozen=True):
-    """An acknowledged message: when, by `time.monotonic()`, and at which sequence."""
+    """An acknowledged message, with its sequence number and the `time.monotonic()` of the response."""
 
     text: str
     sequence: int
@@ -52,7 +52,7 @@ class Post(msgspec.Struct, frozen=True):
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """One fault, from its begin until the member was back."""
+    """An injected fault, lasting from its start until the member had recovered."""
 
     kind: str
     began_s: float
@@ -60,7 +60,7 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Writer(threading.Thread):
-    """Posts message after message, each known by its text, to one member first."""
+    """A thread that posts uniquely numbered messages, preferring one member."""
 
     def __init__(self, name: str, client: Client, room: str, stop: threading.Event) -> None:
         super().__init__(name=name, daemon=True)
@@ -113,18 +113,16 @@ def chaos(run: Invocation, duration: float, seed: int | None) -> int:
     Kills, pauses and restarts members, and transfers leadership. Exits 1 if a message is missing, duplicated
     or out of order on any member.
     """
-    seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311 - faults are no secret
+    seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311 - not security-sensitive
     with changing(run) as cluster:
         refuse_stopped(cluster)
-        if len(cluster.active) < FEWEST_MEMBERS or len(cluster.living()) < len(cluster.machines):
-            raise Conflict(
-                f"this needs at least {FEWEST_MEMBERS} members, all running; see `raftos dev status`"
-            )
+        if len(cluster.active) < MIN_MEMBERS or len(cluster.living()) < len(cluster.machines):
+            raise Conflict(f"this needs at least {MIN_MEMBERS} members, all running; see `raftos dev status`")
         room = f"chaos-{seed}-{int(time.time())}"
         run.output.remark(f"Seed {seed}; the messages are in the room {room}.")
         with _writing(cluster, room) as writers:
-            faults = list(_strike(run, cluster, time.monotonic() + duration, random.Random(seed)))  # noqa: S311
-        broken = list(_broken(cluster, room, writers))
+            faults = list(_inject_faults(run, cluster, time.monotonic() + duration, random.Random(seed)))  # noqa: S311
+        broken = list(_verify(cluster, room, writers))
     posts = sorted((post for writer in writers for post in writer.posts), key=lambda post: post.at_s)
     value = {
         "seed": seed,
@@ -136,15 +134,15 @@ def chaos(run: Invocation, duration: float, seed: int | None) -> int:
         "faults": [_row(kind, faults, posts) for kind in sorted({fault.kind for fault in faults})],
         "broken": broken,
     }
-    run.output.data(value, lambda: _tell(value))
-    for sentence in broken:
-        run.output.say(sentence)
+    run.output.data(value, lambda: _print_report(value))
+    for violation in broken:
+        run.output.say(violation)
     return 1 if broken else 0
 
 
 @contextmanager
 def _writing(cluster: DevCluster, room: str) -> Iterator[list[Writer]]:
-    """A writer for each member, at work within the block."""
+    """Run one writer per member for the duration of the block."""
     from raftos.client import Client
 
     stop = threading.Event()
@@ -152,7 +150,11 @@ def _writing(cluster: DevCluster, room: str) -> Iterator[list[Writer]]:
     with ExitStack() as opened:
         clients = [
             opened.enter_context(
-                Client([*endpoints[at:], *endpoints[:at]], context=cluster.record.cluster, timeout_s=BACK_S)
+                Client(
+                    [*endpoints[at:], *endpoints[:at]],
+                    context=cluster.record.cluster,
+                    timeout_s=RECOVERY_TIMEOUT_S,
+                )
             )
             for at in range(len(endpoints))
         ]
@@ -168,31 +170,33 @@ def _writing(cluster: DevCluster, room: str) -> Iterator[list[Writer]]:
                 writer.join()
 
 
-def _strike(run: Invocation, cluster: DevCluster, until_s: float, dice: random.Random) -> Iterator[Fault]:
-    """One fault after the other; each member is back before the next one is struck."""
+def _inject_faults(
+    run: Invocation, cluster: DevCluster, until_s: float, rng: random.Random
+) -> Iterator[Fault]:
+    """Inject random faults until `until_s`. Each member recovers before the next fault."""
     kinds: dict[str, Callable[[DevCluster, Member, float], None]] = {
-        "kill": _kill, "pause": _pause, "restart": _restart, "hand over": _hand_over
+        "kill": _kill, "pause": _pause, "restart": _restart, "hand over": _transfer_leadership
     }  # fmt: skip
     while time.monotonic() < until_s:
-        kind, member = dice.choice(list(kinds)), dice.choice(cluster.active)
-        lasts_s = dice.uniform(*LASTS_S)
+        kind, member = rng.choice(list(kinds)), rng.choice(cluster.active)
+        duration_s = rng.uniform(*FAULT_DURATION_S)
         run.output.remark(f"{time.strftime('%H:%M:%S')} {kind} {member.name}")
         began_s = time.monotonic()
-        kinds[kind](cluster, member, lasts_s)
+        kinds[kind](cluster, member, duration_s)
         yield Fault(kind, began_s, time.monotonic())
-        time.sleep(dice.uniform(*REST_S))
+        time.sleep(rng.uniform(*REST_S))
 
 
-def _kill(cluster: DevCluster, member: Member, lasts_s: float) -> None:
+def _kill(cluster: DevCluster, member: Member, duration_s: float) -> None:
     cluster.kill([member])
-    time.sleep(lasts_s)
+    time.sleep(duration_s)
     _start(cluster, member)
 
 
-def _pause(cluster: DevCluster, member: Member, lasts_s: float) -> None:
+def _pause(cluster: DevCluster, member: Member, duration_s: float) -> None:
     cluster.pause(member)
     try:
-        time.sleep(lasts_s)
+        time.sleep(duration_s)
     finally:
         cluster.resume(member)
     _wait_back(cluster, member)
@@ -203,8 +207,11 @@ def _restart(cluster: DevCluster, member: Member, _lasts_s: float) -> None:
     _start(cluster, member)
 
 
-def _hand_over(cluster: DevCluster, member: Member, _lasts_s: float) -> None:
-    with client_of(cluster, None, BACK_S) as client, suppress(RaftosError):  # It may lead already.
+def _transfer_leadership(cluster: DevCluster, member: Member, _lasts_s: float) -> None:
+    with (
+        client_of(cluster, None, RECOVERY_TIMEOUT_S) as client,
+        suppress(RaftosError),
+    ):  # It may already be leader.
         client.leader.transfer(member.name)
 
 
@@ -216,36 +223,38 @@ def _start(cluster: DevCluster, member: Member) -> None:
 def _wait_back(cluster: DevCluster, member: Member) -> None:
     from raftos_cli.dev.startup import wait_until_back
 
-    wait_until_back(cluster, member, BACK_S)
+    wait_until_back(cluster, member, RECOVERY_TIMEOUT_S)
 
 
-# The judgement
+# Verification.
 
 
-def _broken(cluster: DevCluster, room: str, writers: Sequence[Writer]) -> Iterator[str]:
-    """A sentence for each promise that was not kept."""
+def _verify(cluster: DevCluster, room: str, writers: Sequence[Writer]) -> Iterator[str]:
+    """Read the room from every member, and yield a message for each violated guarantee."""
     from raftos.client import Client
 
     acknowledged = {post.text: post.sequence for writer in writers for post in writer.posts}
     first: list[tuple[int, str]] | None = None
     for member in cluster.active:
-        with Client([member.endpoint], context=cluster.record.cluster, timeout_s=BACK_S) as client:
+        with Client(
+            [member.endpoint], context=cluster.record.cluster, timeout_s=RECOVERY_TIMEOUT_S
+        ) as client:
             found = [(message.sequence, message.text or "") for message in client.chat.history(room)]
-        yield from (f"{member.name}: {sentence}" for sentence in judged(found, acknowledged))
+        yield from (f"{member.name}: {violation}" for violation in judged(found, acknowledged))
         if first is not None and found != first:
-            yield f"{member.name} has another history than {cluster.active[0].name}"
+            yield f"{member.name} has a different history from {cluster.active[0].name}"
         first = first or found
 
 
 def judged(found: Sequence[tuple[int, str]], acknowledged: Mapping[str, int]) -> Iterator[str]:
-    """Whatever is wrong with the messages of a room, as sequence and text, at one member."""
+    """Yield the violations in one member's history, given as (sequence, text) pairs."""
     places = {text: sequence for sequence, text in found}
     missing = [text for text, sequence in acknowledged.items() if places.get(text) != sequence]
     if missing:
         yield f"{len(missing)} acknowledged messages are missing, the first of them {missing[0]!r}"
     doubled = [text for text, times in Counter(text for _, text in found).items() if times > 1]
     if doubled:
-        yield f"{len(doubled)} messages are there more than once, such as {doubled[0]!r}"
+        yield f"{len(doubled)} messages are duplicated, such as {doubled[0]!r}"
     if [sequence for sequence, _ in found] != list(range(1, len(found) + 1)):
         yield "its sequences have gaps"
     latest: dict[str, int] = {}
@@ -258,7 +267,7 @@ def judged(found: Sequence[tuple[int, str]], acknowledged: Mapping[str, int]) ->
 
 
 def _longest_gap_ms(posts: Sequence[Post], from_s: float, to_s: float) -> int:
-    """The longest time without an acknowledgement that touches a span."""
+    """Return the longest interval between acknowledgements that overlaps `from_s` to `to_s`."""
     gaps = [
         later.at_s - earlier.at_s
         for earlier, later in pairwise(posts)
@@ -277,12 +286,14 @@ def _row(kind: str, faults: Sequence[Fault], posts: Sequence[Post]) -> dict[str,
     }
 
 
-def _tell(value: dict[str, Any]) -> str:
+def _print_report(value: dict[str, Any]) -> str:
     rows = [
         [row["fault"], row["times"], row["acknowledged"], f"{row['longest_gap_ms']} ms"]
         for row in value["faults"]
     ]
     print_table(COLUMNS, [*rows, ["in all", sum(row[1] for row in rows), value["acknowledged"],
                                   f"{value['longest_gap_ms']} ms"]])  # fmt: skip
-    kept = "Something acknowledged was not kept." if value["broken"] else "Nothing acknowledged was lost."
+    kept = (
+        "Verification of acknowledged writes failed." if value["broken"] else "Nothing acknowledged was lost."
+    )
     return f"\n{kept} Seed {value['seed']}; {value['unknown']} outcomes unknown, {value['refused']} refused."

@@ -1,16 +1,17 @@
-"""A local cluster of real daemons: a list of homes (`common/member_dir.py`), and their processes.
+"""A local cluster of real daemons: member directories (`common/member_dir.py`) and their processes.
 
     DIRECTORY/
-        cluster.json     the record: ids, addresses, and pid and start time of each daemon
+        cluster.json     the record: ids, addresses, and each daemon's pid and start time
         secret           the shared secret, 32 bytes as hex, mode 0600
-        n1/              the home of one member
-        n4-ID/           the home of a member that was removed
+        n1/              the directory of one member
+        n4-ID/           the directory of a removed member
 
-Rules. A process is ours only if its pid, its start time and its command line all match the record, so
-that a pid the system has given to somebody else is never signalled. Ids are minted once; addresses are
-attributes: a cluster that starts again keeps its ports where they are still free. The record is written
-after every process that is started, so that whatever happens next, `stop` finds it. A member that once
-had data is never started without: under its old id it would have forgotten what it promised.
+Invariants:
+
+- A process is signalled only if its pid, start time and command line match the record, as pids are reused.
+- Ids never change. Ports can, but a restarted cluster keeps those that are still free.
+- The record is saved after each process starts, so that `stop` can always find it.
+- A member that has lost its data never starts under its old id, as it would have forgotten its votes and log.
 """
 
 from __future__ import annotations
@@ -43,31 +44,31 @@ from raftos_cli.common.member_dir import Home, Seat, make_private_folder
 from raftos_cli.common.ports import hold_port
 
 State = Literal["running", "paused", "dead", "removed"]
-"""`removed`: it does not run, and would not start again, as it belongs to the cluster no more."""
+"""The state of a member's process. `removed` means stopped and no longer part of the cluster."""
 
 BACKUP_SECRETS = ("RAFTOS_BACKUP_PASSPHRASE", "AWS_")
 FORMAT = 1
 RECORD = "cluster.json"
 SECRET_BYTES = 32
 HEX = re.compile(rb"[0-9a-f]{0,64}")
-"""A secret, or as much of it as was written."""
+"""Matches a secret file, including a partially written one."""
 START_TIME_TOLERANCE_S = 2.0
-"""The system derives start times from its clock, so they move a little when the clock is corrected."""
+"""Tolerance in seconds when comparing process start times, which shift when the clock is adjusted."""
 STOP_GRACE_S = 5.0
 POLL_S = 0.02
 
 
 class Member(Seat):
-    """One daemon of the record. `pid` and `started_s` (seconds since 1970) are None while it is stopped."""
+    """A daemon in the record. `pid` and `started_s` (Unix time) are None while it is stopped."""
 
     pid: int | None = None
     started_s: float | None = None
     joined: bool = False
-    """It came later: the cluster tells it who votes."""
+    """Whether the member joined after bootstrap, and so learns the voters from the cluster."""
     removed: bool = False
-    """The others went on without it (`dev recover`), and it may not know."""
+    """Whether `dev recover` removed the member, which its own data may not show."""
     begun: bool = False
-    """It had data, and may have promised something: it never starts with an empty directory again."""
+    """Whether the member has ever had data. If so, it must not start with an empty directory."""
 
     @property
     def number(self) -> int:
@@ -75,29 +76,29 @@ class Member(Seat):
 
 
 class Record(msgspec.Struct):
-    """What `cluster.json` holds."""
+    """The contents of `cluster.json`."""
 
     cluster: str
-    """Its name, which its context has as well."""
+    """The cluster's name, which is also the name of its context."""
     cluster_id: str
     members: list[Member]
     format: int = FORMAT
     left: list[str] = []
-    """The folders of members that were removed."""
+    """The directory names of removed members."""
     restoring: bool = False
-    """Not every member has been given the state of the snapshot it is to begin with."""
+    """Whether a snapshot is still being restored into the members' data directories."""
     pending_backup: str = ""
     """The id of the backup whose file contents are still being restored."""
     agents: list[Member] = []
-    """Machines that run tasks and are no members; they have no ports."""
+    """Nodes that only run tasks. They have no ports."""
     authority: str = ""
-    """With TLS, the certificate that the cluster is known by."""
+    """The cluster's CA certificate as PEM; empty without TLS."""
     etcd: bool = False
-    """Members have a listener for etcd's protocol."""
+    """Whether members serve the etcd API."""
 
 
 class DevCluster:
-    """The cluster of one directory."""
+    """The dev cluster stored in one directory."""
 
     def __init__(self, directory: Path, record: Record) -> None:
         self.directory = directory
@@ -106,7 +107,7 @@ class DevCluster:
 
     @classmethod
     def create(cls, directory: Path, size: int, *, name: str = "dev", restoring: bool = False) -> DevCluster:
-        """A new cluster of `size` members in an unused or missing directory. Raises InvalidInput."""
+        """Create a cluster of `size` members in an unused or missing directory. Raises InvalidInput."""
         make_private_folder(directory)
         if not is_unused(directory):
             raise InvalidInput(
@@ -119,16 +120,16 @@ class DevCluster:
             if os.environ.get("RAFTOS_DEV_TLS"):
                 cluster.speak_tls()
             cluster.save()
-        except BaseException:  # A full disk, Ctrl-C: nothing half made is to stay.
+        except BaseException:  # Clean up after any failure, including a full disk or Ctrl-C.
             cluster.purge()
             raise
         return cluster
 
     @classmethod
     def open(cls, directory: Path, *, half_made: bool = False) -> DevCluster:
-        """The cluster recorded in a directory; only `half_made` also one that is still being restored.
+        """Load the cluster in a directory. `half_made` also accepts one whose restore is incomplete.
 
-        Raises NotFound, Conflict for a half made one, InvalidInput for a damaged record.
+        Raises NotFound, Conflict for an incomplete restore, InvalidInput for a corrupt record.
         """
         file = directory / RECORD
         try:
@@ -154,7 +155,7 @@ class DevCluster:
 
     @property
     def machines(self) -> list[Member]:
-        """Everything that has a process: members, then agents."""
+        """All nodes: members first, then agents."""
         return [*self.record.members, *self.record.agents]
 
     @property
@@ -170,11 +171,11 @@ class DevCluster:
 
     @property
     def etcd_endpoints(self) -> list[str]:
-        """Where software finds the members that speaks etcd's protocol."""
+        """The URLs of the active members' etcd gateways."""
         return [f"{member.scheme}://{member.host}:{member.etcd_port}" for member in self.active]
 
     def speak_tls(self) -> None:
-        """From the next start on, which has to be one of all members."""
+        """Enable TLS. It takes effect at the next start, which must include all members."""
         from raftos.security.certificates import Authority
 
         self.record.authority = Authority(self.secret()).pem
@@ -182,7 +183,7 @@ class DevCluster:
             member.tls = True
 
     def context(self) -> contexts.Context:
-        """Everything a client needs to reach this cluster, as its administrator."""
+        """Return an administrator's context for this cluster."""
         authority = self.record.authority
         token = administrator(self.secret(), pin_of(authority))
         return contexts.Context(tuple(self.endpoints), str(token), self.record.cluster, authority)
@@ -191,11 +192,11 @@ class DevCluster:
         return self.home_named(member.name)
 
     def home_named(self, name: str) -> Home:
-        """The folder of a member that may not be on record yet."""
+        """Return the directory of a member by name, even if it is not in the record yet."""
         return Home(self.directory / name, self.secret_file)
 
     def member(self, number: int) -> Member:
-        """The member with a 1-based number. Raises InvalidInput."""
+        """Return the member or agent with this 1-based number. Raises InvalidInput."""
         for member in self.machines:
             if member.number == number:
                 return member
@@ -211,37 +212,37 @@ class DevCluster:
 
     @property
     def active(self) -> list[Member]:
-        """Those that belong to the cluster and have joined it."""
+        """The members that have finished joining and have not been removed."""
         return [each for each in self.members if not (self.is_removed(each) or self.home(each).is_joining)]
 
     def is_removed(self, member: Member) -> bool:
-        """Whether it was removed from the cluster, as it knows itself or as the others decided without it."""
+        """Whether the member was removed, according to its own data or to `dev recover`."""
         return member.removed or self.home(member).is_removed
 
     def has_lost_data(self, member: Member) -> bool:
         return member.begun and not self.home(member).has_data
 
     def loss(self, member: Member) -> str:
-        """What to say of a member that has lost its data."""
+        """Return the error message for a member that has lost its data."""
         return (
             f"{member.name} has lost its data, {self.home(member).data}; starting it empty could lose "
             "committed writes"
         )
 
     def note_begun(self) -> None:
-        """Put on record which members have data by now, as a daemon that has promised anything does."""
+        """Record which members have data, and so may have voted or acknowledged entries."""
         if self._mark_begun():
             self.save()
 
     def _mark_begun(self) -> bool:
-        """Whether there were any that have begun since the last time."""
+        """Set `begun` on members that now have data. Return whether any changed."""
         begun = [each for each in self.members if not each.begun and self.home(each).has_data]
         for member in begun:
             member.begun = True
         return bool(begun)
 
     def refuse_to_start(self, member: Member) -> None:
-        """Raises Conflict for a member that would not start, with what brings it back."""
+        """Raise Conflict, naming the command that fixes it, if the member cannot start."""
         if self.is_removed(member):
             raise Conflict(
                 f"{member.name} was removed from the cluster; `raftos dev rejoin {member.number}` rejoins "
@@ -262,13 +263,13 @@ class DevCluster:
             )
 
     def enter(self, member: Member) -> None:
-        """Put a new member on record, or the new id of one that joins anew."""
+        """Add a member to the record, replacing the one of the same name after a rejoin."""
         others = [each for each in self.members if each.name != member.name]
         self.record.members = sorted([*others, member], key=lambda each: each.number)
         self.save()
 
     def leave(self, member: Member, *, purge: bool) -> None:
-        """Take a member off the record that was removed and has ended; its folder is kept unless `purge`."""
+        """Drop a removed, stopped member from the record. Its directory is kept unless `purge`."""
         folder = self.home(member).folder
         if folder.exists():
             if purge:
@@ -285,7 +286,7 @@ class DevCluster:
         write_json(self.directory / RECORD, self.record)
 
     def start_agent(self, agent: Member) -> None:
-        """Start an agent, which is told how to reach the members now, and record it. Raises StartupError."""
+        """Configure an agent with the current endpoints, start it and record it. Raises StartupError."""
         user = pwd.getpwuid(os.geteuid()).pw_name
         context = self.context()
         access = contexts.Target(context.endpoints, context.token, authority=context.authority)
@@ -293,13 +294,13 @@ class DevCluster:
         agent.id = config.member_id
         self.spawn(agent)
 
-    # --- addresses ---------------------------------------------------------------------------
+    # Addresses.
 
     def assign_ports(self, first_port: int | None) -> None:
-        """Give every active member two ports that are free now, and write all configurations.
+        """Assign free ports to every active member, and write all configurations.
 
-        The API ports are `first_port` and those after it if given; otherwise, and for the peer
-        ports, those of the last time if still free. Raises StartupError for a taken `first_port`.
+        API ports are consecutive from `first_port` if it is given. Otherwise, and for other ports, the
+        previous ones are kept if free. Raises StartupError if a requested port is in use.
         """
         with contextlib.ExitStack() as held:
             for offset, member in enumerate(self.active):
@@ -315,21 +316,21 @@ class DevCluster:
                 member,
                 cluster=self.record.cluster,
                 cluster_id=self.record.cluster_id,
-                voters=tuple(each.voter() for each in self._known_to(member)),
+                voters=tuple(each.voter() for each in self._initial_voters(member)),
                 joined=member.joined,
                 task_user=pwd.getpwuid(os.geteuid()).pw_name,
             )
 
-    def _known_to(self, member: Member) -> list[Member]:
-        """The members to begin with; for one that joined later, all the others."""
+    def _initial_voters(self, member: Member) -> list[Member]:
+        """Return a member's initial voters: the founding members, or all others if it joined later."""
         if member.joined:
             return [each for each in self.active if each is not member]
         return [each for each in self.active if not each.joined]
 
-    # --- processes ---------------------------------------------------------------------------
+    # Processes.
 
     def process(self, member: Member) -> psutil.Process | None:
-        """The living daemon of a member, or None. Never a process that merely has its pid."""
+        """Return the member's live daemon, or None. A process that only reuses its pid does not match."""
         if member.pid is None or member.started_s is None:
             return None
         self._reap()
@@ -343,12 +344,12 @@ class DevCluster:
         return process if ours else None
 
     def _reap(self) -> None:
-        """A child of ours that has ended leaves the process table only when asked."""
+        """Reap exited child processes, so that they do not remain as zombies."""
         for child in self._children:
             child.poll()
 
     def _reap_all(self, members: Sequence[Member]) -> None:
-        """Wait for children that were killed: one that is about to end has lost its command line already."""
+        """Wait for killed children to exit. `process` misses them early, once their command line is gone."""
         killed = {member.pid for member in members}
         for child in self._children:
             if child.pid in killed:
@@ -368,7 +369,7 @@ class DevCluster:
         return [member for member in self.members if self.process(member) is not None]
 
     def spawn(self, member: Member) -> None:
-        """Start a member's daemon as a session of its own, and record it. Raises StartupError."""
+        """Start a member's daemon in a new session, and record it. Raises StartupError."""
         with undisturbed():
             self._spawn(member)
 
@@ -395,14 +396,14 @@ class DevCluster:
             member.pid, member.started_s = child.pid, process.create_time()
             self.save()
             while child.poll() is None and not process.cmdline():
-                time.sleep(POLL_S / 10)  # A new program has no command line yet, by which it is known.
+                time.sleep(POLL_S / 10)  # Identification needs the command line, which is empty at first.
         except BaseException:
-            child.kill()  # What is not on record would never be stopped.
+            child.kill()  # An unrecorded process would never be stopped.
             child.wait()
             raise
 
     def send(self, member: Member, number: signal.Signals) -> bool:
-        """Send a signal to a living member; False if it is dead."""
+        """Send a signal to a member's daemon. Return False if it is not running."""
         process = self.process(member)
         if process is None:
             return False
@@ -412,7 +413,7 @@ class DevCluster:
         return False
 
     def kill(self, members: Iterable[Member]) -> None:
-        """End members at once, as a power cut would, and wait until they are gone."""
+        """Kill the members with SIGKILL, and wait for them to exit."""
         chosen = list(members)
         for member in chosen:
             self.send(member, signal.SIGKILL)
@@ -420,9 +421,9 @@ class DevCluster:
         self._reap_all(chosen)
 
     def stop(self, members: Iterable[Member], *, keep_tasks: bool = False) -> None:
-        """End members in good order; those that have not ended after the grace are killed.
+        """Stop the members with SIGTERM, and kill those still running after STOP_GRACE_S.
 
-        So are their tasks, but with `keep_tasks` for a daemon that starts again at once.
+        Their tasks are stopped too, unless `keep_tasks` is set for an immediate restart.
         """
         chosen = list(members)
         for member in chosen:
@@ -430,14 +431,16 @@ class DevCluster:
             self.send(member, signal.SIGCONT)  # A paused process acts on SIGTERM only once it runs.
         self.kill(self._wait_dead(chosen, STOP_GRACE_S))
         if not keep_tasks:
-            keepers = [keeper for member in chosen if (keeper := self.home(member).keeper()) is not None]
-            for keeper in keepers:
+            supervisors = [
+                supervisor for member in chosen if (supervisor := self.home(member).keeper()) is not None
+            ]
+            for supervisor in supervisors:
                 with contextlib.suppress(psutil.NoSuchProcess):
-                    keeper.terminate()
-            psutil.wait_procs(keepers, STOP_GRACE_S)
+                    supervisor.terminate()
+            psutil.wait_procs(supervisors, STOP_GRACE_S)
 
     def pause(self, member: Member) -> None:
-        """Freeze a member; returns once the system says it is stopped. Raises Conflict."""
+        """Send SIGSTOP to a member, and wait until it has stopped. Raises Conflict if it is not running."""
         self._signal_living(member, signal.SIGSTOP, "paused")
 
     def resume(self, member: Member) -> None:
@@ -453,17 +456,17 @@ class DevCluster:
             time.sleep(POLL_S / 10)
 
     def _wait_dead(self, members: Sequence[Member], limit_s: float) -> list[Member]:
-        """Wait for members to end; returns those that have not within the limit."""
+        """Wait up to `limit_s` for the members to exit, and return those still running."""
         deadline = time.monotonic() + limit_s
         while True:
             left = [member for member in members if self.process(member) is not None]
-            self._reap()  # One may have ended between being asked and being looked at.
+            self._reap()  # A child may have exited during the check above.
             if not left or time.monotonic() > deadline:
                 return left
             time.sleep(POLL_S)
 
     def forget_processes(self) -> None:
-        """Record that nothing runs any more: this cluster was stopped, not struck down."""
+        """Clear the recorded pids, which marks the cluster as stopped rather than crashed."""
         for member in self.machines:
             member.pid = member.started_s = None
         self._mark_begun()
@@ -474,43 +477,43 @@ class DevCluster:
         return all(member.pid is None for member in self.members)
 
     def purge(self) -> None:
-        """Delete everything the cluster keeps, and nothing else. The caller has stopped it."""
+        """Delete the cluster's own files, and no others. The caller must have stopped it."""
         for member in self.machines:
             shutil.rmtree(self.home(member).folder, ignore_errors=True)
         for name in self.record.left:
             shutil.rmtree(self.directory / name, ignore_errors=True)
         for file in (self.secret_file, self.directory / RECORD):
             file.unlink(missing_ok=True)
-        with contextlib.suppress(OSError):  # Somebody else's files are in it: it stays.
+        with contextlib.suppress(OSError):  # The directory stays if it contains unrelated files.
             self.directory.rmdir()
 
 
 @contextlib.contextmanager
 def undisturbed() -> Iterator[None]:
-    """Until this is done, Ctrl-C and the ends of terminals wait: a process unknown to anybody would stay."""
+    """Defer SIGINT, SIGTERM and SIGHUP until the block ends, so that no process is left unrecorded."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    waiting: list[int] = []
+    pending: list[int] = []
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     before = {number: signal.getsignal(number) for number in numbers}
     for number in numbers:
-        signal.signal(number, lambda number, _frame: waiting.append(number))
+        signal.signal(number, lambda number, _frame: pending.append(number))
     try:
         yield
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
-    if waiting:
-        signal.raise_signal(waiting[0])
+    if pending:
+        signal.raise_signal(pending[0])
 
 
 def is_unused(directory: Path) -> bool:
-    """Whether it is empty, but for what a creation left that was struck down before there was a record."""
+    """Whether a directory is empty, apart from leftovers of a `create` that crashed before saving."""
     return all(_is_left_over(file) for file in directory.iterdir())
 
 
 def _is_left_over(file: Path) -> bool:
-    if file.name in {"secret", f"secret{DRAFT}"}:  # A secret of somebody else's is not ours to replace.
+    if file.name in {"secret", f"secret{DRAFT}"}:  # Never overwrite an unrelated file named `secret`.
         return file.is_file() and HEX.fullmatch(file.read_bytes()[: 4 * SECRET_BYTES]) is not None
     return file.name == f"{RECORD}{DRAFT}" and file.is_file()

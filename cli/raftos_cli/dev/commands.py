@@ -1,8 +1,8 @@
-"""`raftos dev`: a local cluster of real processes, to try things on and to break.
+"""`raftos dev`: a local cluster of real processes, for development and fault testing.
 
-`start` makes its cluster the current context, so the next command in any terminal just works (`location.py`
-says which cluster is meant). Members are named n1, n2, ... and spoken of by number, from 1. Commands that
-start or end processes take a lock, so two of them never work on one cluster at the same time.
+`start` makes the cluster the current context; `location.py` decides which cluster a command acts on. Members
+are named n1, n2, ... and addressed by number. Commands that start or stop processes hold a lock on the
+cluster.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ dev = Group(
 
 
 class Number(click.ParamType[int]):
-    """The 1-based number of a member; its name, n2, will do as well."""
+    """A member's 1-based number. Its name, such as n2, is also accepted."""
 
     name = "N"
 
@@ -56,7 +56,7 @@ class Number(click.ParamType[int]):
 
 
 def _numbers(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
-    """The numbers there are, for the shell."""
+    """Complete member numbers for the shell."""
     try:
         members = Place.of(ctx.ensure_object(Invocation)).current().members
     except RaftosError:
@@ -121,15 +121,15 @@ def start(
 
 
 def end_with_terminal() -> None:
-    """From now on a closed terminal is a Ctrl-C."""
+    """Make SIGTERM and SIGHUP raise KeyboardInterrupt, so that closing the terminal acts like Ctrl-C."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
 
 
 def stay(run: Invocation, cluster: DevCluster, late: list[Member], took_s: float, *, detach: bool) -> None:
-    """Show a cluster that was brought up, and stay with it until Ctrl-C unless it is to be left alone.
+    """Show a started cluster and, unless `detach`, monitor it until Ctrl-C stops it.
 
-    Raises StartupError for members that have ended, if it is; the others run on.
+    With `detach`, raises StartupError if a member has exited; the others keep running.
     """
     from raftos_cli.dev import startup
 
@@ -186,8 +186,8 @@ def kill(run: Invocation, number: int) -> None:
         member = cluster.member(number)
         was_alive = cluster.process(member) is not None
         cluster.kill([member])
-    said = "is dead" if was_alive else "was not running"
-    tell(run, cluster, member, f"{member.name} {said}; `raftos dev restart {number}` starts it again.")
+    outcome = "is dead" if was_alive else "was not running"
+    tell(run, cluster, member, f"{member.name} {outcome}; `raftos dev restart {number}` starts it again.")
 
 
 @dev.command(
@@ -246,8 +246,8 @@ def restart(run: Invocation, number: int) -> None:
             cluster.stop([member], keep_tasks=True)
             cluster.spawn(member)
             caught_up = startup.wait_until_back(cluster, member, run.timeout_s)
-    said = "is back" if caught_up else "is running, but has not caught up yet"
-    tell(run, cluster, member, f"{member.name} {said}.")
+    outcome = "is back" if caught_up else "is running, but has not caught up yet"
+    tell(run, cluster, member, f"{member.name} {outcome}.")
 
 
 @dev.command(
@@ -291,26 +291,26 @@ def stop(run: Invocation, purge: bool) -> None:
     """Stop all members and keep their data."""
     with changing(run, half_made=True) as cluster:
         stopped = [member.name for member in cluster.living()]
-        if purge:  # First of all what may have filled the disk; nothing is written before.
+        if purge:  # Delete before writing anything, because the disk may be full.
             cluster.stop(cluster.machines)
             cluster.purge()
             Place.of(run).forget()
         else:
             end(run, cluster)
     run.output.data({"stopped": stopped, "purged": purge}, lambda: None)
-    run.output.say(_stopped_sentence(stopped, purge=purge))
+    run.output.say(_stopped_message(stopped, purge=purge))
 
 
-def _stopped_sentence(stopped: list[str], *, purge: bool) -> str:
-    said = f"Stopped {', '.join(stopped)}." if stopped else "Nothing was running."
-    return f"{said} The data is {'deleted' if purge else 'kept; `raftos dev start` reuses it'}."
+def _stopped_message(stopped: list[str], *, purge: bool) -> str:
+    outcome = f"Stopped {', '.join(stopped)}." if stopped else "Nothing was running."
+    return f"{outcome} The data is {'deleted' if purge else 'kept; `raftos dev start` reuses it'}."
 
 
-# --- what the commands share -----------------------------------------------------------------
+# Helpers shared by the commands.
 
 
 def prepare(name: str, directory: Path, size: int | None, *, fresh: bool) -> DevCluster:
-    """The cluster of a directory: the one that is there, or a new one. Raises InvalidInput, Conflict."""
+    """Open the cluster in `directory`, or create one. Raises InvalidInput, Conflict."""
     from raftos_cli.dev.cluster import DevCluster
 
     try:
@@ -335,7 +335,7 @@ def prepare(name: str, directory: Path, size: int | None, *, fresh: bool) -> Dev
 
 
 def end(run: Invocation, cluster: DevCluster) -> None:
-    """Stop all, and record it where the disk has room for that: what has ended is never taken to run."""
+    """Stop all nodes and record that. A failure to record is only reported: stale pids are harmless."""
     cluster.stop(cluster.machines)
     try:
         cluster.forget_processes()
@@ -397,7 +397,7 @@ def _role(node: dict[str, Any], leader: str | None, learners: set[str]) -> str |
 
 
 def tell(run: Invocation, cluster: DevCluster, member: Member, message: str) -> None:
-    """Report on one member: its row as JSON, a sentence for people."""
+    """Print a member's status as JSON, or `message` for table output."""
     run.output.data(node_value(cluster, member), lambda: None)
     run.output.say(message)
 
@@ -420,7 +420,7 @@ def greet(run: Invocation, cluster: DevCluster, took_s: float, *, detach: bool) 
 
 
 def report(run: Invocation, cluster: DevCluster) -> None:
-    """Say what happens to the cluster until it is stopped elsewhere."""
+    """Print changes in the cluster until another command stops it."""
     from raftos_cli.dev.startup import Watch
 
     sys.stdout.flush()

@@ -1,13 +1,13 @@
 """Finding and locking a user's dev clusters by name.
 
     RAFTOS_HOME/
-        dev/         the cluster `dev`, which is meant unless another is named
+        dev/         the default cluster, `dev`
         dev-blue/    the cluster `blue`
-            current  names the directory that its files are in, data/ beside it unless told otherwise
-            lock     held by a command that starts or ends processes
+            current  the path of its directory, by default data/ next to this file
+            lock     held by a command that starts or stops processes
 
-A command means the cluster that --context names, else the one of the current context if that is a
-development cluster, else `dev`. No cluster takes over the context of another one.
+A command acts on the cluster named by --context, then on the current context's if that is a dev cluster, then
+on `dev`. A cluster never overwrites another cluster's context.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
 class Place:
-    """Where one development cluster is looked for. Raises InvalidInput for a name that can be none."""
+    """The entry of one dev cluster in RAFTOS_HOME. Raises InvalidInput for an invalid name."""
 
     def __init__(self, name: str) -> None:
         if not _NAME.fullmatch(name):
@@ -43,7 +43,7 @@ class Place:
 
     @classmethod
     def of(cls, run: Invocation) -> Place:
-        """The place that a command means."""
+        """Return the location of the dev cluster that this invocation acts on."""
         if run.context is not None:
             return cls(run.context)
         name = contexts.current(contexts.load())
@@ -54,11 +54,11 @@ class Place:
         return self.folder / "current"
 
     def directory(self, chosen: Path | None) -> Path:
-        """Where the cluster's files are to be: in the chosen directory, or the usual one."""
+        """Return the absolute path for the cluster's files: `chosen`, or the default."""
         return (chosen or self.folder / "data").resolve()
 
     def current(self, *, half_made: bool = False) -> DevCluster:
-        """The cluster that is here; only `half_made` also one that is still being restored.
+        """Open the cluster registered here. `half_made` also accepts one whose restore is incomplete.
 
         Raises NotFound, Conflict.
         """
@@ -73,7 +73,7 @@ class Place:
 
     @contextmanager
     def exclusively(self, run: Invocation) -> Iterator[None]:
-        """Hold the lock on the cluster; another command that holds it is waited for, and people are told."""
+        """Hold the cluster's lock. If another command has it, print a notice and wait."""
         from raftos_cli.common.member_dir import make_private_folder
 
         for folder in (home(), self.folder):
@@ -87,7 +87,7 @@ class Place:
             yield
 
     def refuse_others(self, directory: Path) -> None:
-        """Raises Conflict if a cluster runs here, or if the name belongs to a cluster elsewhere."""
+        """Raise Conflict if this cluster is running, or if its name belongs to a cluster elsewhere."""
         try:
             there = self.current(half_made=True)
         except NotFound:
@@ -105,7 +105,7 @@ class Place:
             )
 
     def take(self, cluster: DevCluster) -> None:
-        """From now on this is the cluster that is here."""
+        """Register the cluster's directory under this name."""
         write_file(self.pointer, f"{cluster.directory}\n".encode())
 
     def forget(self) -> None:
@@ -115,14 +115,14 @@ class Place:
 
 @contextmanager
 def changing(run: Invocation, *, half_made: bool = False) -> Iterator[DevCluster]:
-    """The cluster that a command means, with its lock held. Raises NotFound, Conflict."""
+    """Lock and yield the dev cluster that this invocation acts on. Raises NotFound, Conflict."""
     place = Place.of(run)
     with place.exclusively(run):
         yield place.current(half_made=half_made)
 
 
 def refuse_running(cluster: DevCluster) -> None:
-    """Raises Conflict if any member of the cluster runs."""
+    """Raise Conflict if any member of the cluster is running."""
     if living := cluster.living():
         raise Conflict(
             f"a dev cluster is already running ({len(living)} of {len(cluster.active)} members); `raftos "

@@ -1,7 +1,7 @@
-"""The logs of a local cluster's members: their last lines, following them, and reading them well.
+"""Tailing, following and formatting the logs of a dev cluster's members.
 
-A daemon logs one JSON object a line. Shown to people, a line becomes `12:30:01 warning  event  key=value`;
-what is no JSON object (a traceback of the interpreter itself) is shown as it is.
+A daemon logs one JSON object per line, which is displayed as `12:30:01 warning  event  key=value`. Other
+lines, such as interpreter tracebacks, are displayed unchanged.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _decode = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 def last_lines(file: Path, count: int) -> list[str]:
-    """The last `count` lines of a file, read from its end; none if it does not exist."""
+    """Return the last `count` lines of a file, reading backwards; empty if the file does not exist."""
     if count == 0 or not file.exists():
         return []
     with file.open("rb") as log:
@@ -32,14 +32,14 @@ def last_lines(file: Path, count: int) -> list[str]:
 
 
 class Follower:
-    """Whole lines as they are appended to a file, from its present end."""
+    """Reads the complete lines that are appended to a file after this object is created."""
 
     def __init__(self, file: Path) -> None:
         self.file = file
         self.position = file.stat().st_size if file.exists() else 0
 
     def fresh(self) -> list[str]:
-        """The lines appended since the last call; a line still being written waits for its end."""
+        """Return the lines appended since the last call, holding back an incomplete last line."""
         if not self.file.exists():
             return []
         with self.file.open("rb") as log:
@@ -53,14 +53,14 @@ class Follower:
 
 
 def follow(follower: Follower) -> Iterator[str]:
-    """Lines for ever, until the caller is interrupted."""
+    """Yield new lines indefinitely."""
     while True:
         yield from follower.fresh()
         time.sleep(POLL_S)
 
 
 def fields_of(line: str) -> dict[str, Any] | None:
-    """The fields of a structured line, or None."""
+    """Parse a JSON log line; None if it is not a JSON object."""
     try:
         return _decode(line)
     except msgspec.MsgspecError:
@@ -68,31 +68,31 @@ def fields_of(line: str) -> dict[str, Any] | None:
 
 
 def readable(line: str) -> str:
-    """A line for people."""
+    """Format a log line for display."""
     fields = fields_of(line)
     if fields is None:
         return line
     clock = str(fields.get("timestamp", ""))[11:19]
-    return f"{clock} {fields.get('level', 'info'):<8} {_happening(fields)}".strip()
+    return f"{clock} {fields.get('level', 'info'):<8} {_format_event(fields)}".strip()
 
 
-def _happening(fields: dict[str, Any]) -> str:
-    """The event and what belongs to it."""
+def _format_event(fields: dict[str, Any]) -> str:
+    """Format a log record's event, followed by its extra fields as `key=value`."""
     known = {"timestamp", "level", "event", "member"}
     rest = " ".join(f"{name}={value}" for name, value in fields.items() if name not in known)
     return f"{fields.get('event', '')}  {rest}".strip()
 
 
 def alarm(line: str) -> str | None:
-    """What a line says, if it is one that somebody has to look at: an error, or worse."""
+    """Return the formatted event of a log line at level error or critical; otherwise None."""
     fields = fields_of(line)
     if fields is None or fields.get("level") not in {"error", "critical"}:
         return None
-    return _happening(fields)
+    return _format_event(fields)
 
 
 def last_words(file: Path) -> str:
-    """Why a daemon ended, as its log tells it: its last line, or that there is none."""
+    """Return the last message in a daemon's log, which explains why it exited."""
     lines = [line for line in last_lines(file, 20) if line.strip()]
     if not lines:
         return "it logged no error"

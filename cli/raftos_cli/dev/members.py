@@ -1,7 +1,7 @@
-"""`raftos dev add | remove | rejoin | recover`: members of a local cluster that come and go.
+"""`raftos dev add | remove | rejoin | recover`: membership changes of a local cluster.
 
-A new member is put on record before it asks to be let in, so that `raftos dev stop` finds whatever was
-started; one whose joining was interrupted is finished by the next `add` (`common/member_dir.py` says how).
+A new member is recorded before it requests to join, so that `raftos dev stop` finds every process. The next
+`add` resumes an interrupted join (see `common/member_dir.py`).
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ def add(run: Invocation, learner: bool, agent: bool) -> None:
             run.output.say(f"{added} runs tasks.")
             return
         with client_of(cluster, None, run.timeout_s) as client:
-            member = _unfinished(cluster) or _begun(cluster, client, "learner" if learner else "voter")
+            member = _unfinished(cluster) or _plan_member(cluster, client, "learner" if learner else "voter")
         try:
-            caught_up = bring_in(cluster, member, run.chosen_timeout_s or JOIN_TIMEOUT_S)
+            caught_up = join_member(cluster, member, run.chosen_timeout_s or JOIN_TIMEOUT_S)
         finally:
-            _forget_refused(cluster, member)
+            _drop_if_rejected(cluster, member)
     show(run, cluster)
-    run.output.say(_arrival(member, caught_up=caught_up))
+    run.output.say(_join_message(member, caught_up=caught_up))
 
 
 @click.command(
@@ -101,7 +101,7 @@ def remove(run: Invocation, number: int, yes: bool, force: bool, purge: bool) ->
         if not cluster.is_removed(member) or cluster.home(member).is_joining:
             refuse_stopped(cluster)
             with client_of(cluster, member, run.timeout_s) as client:
-                _let_go(cluster, client, member, force=force)
+                _remove_member(cluster, client, member, force=force)
         cluster.stop([member])
         cluster.leave(member, purge=purge)
         _refresh(cluster)
@@ -110,7 +110,7 @@ def remove(run: Invocation, number: int, yes: bool, force: bool, purge: bool) ->
 
 
 def _add_agent(run: Invocation, cluster: DevCluster) -> str:
-    """Start an agent, and wait until the cluster knows it; its name."""
+    """Start an agent, wait until it has registered, and return its name."""
     from raftos_cli.dev.cluster import Member
 
     name = f"n{max(member.number for member in cluster.machines) + 1}"
@@ -129,7 +129,7 @@ def _add_agent(run: Invocation, cluster: DevCluster) -> str:
 
 
 def _remove_agent(run: Invocation, cluster: DevCluster, agent: Member) -> None:
-    """Stop an agent and have the cluster forget it, which takes until its silence is noticed."""
+    """Stop an agent and remove it, retrying until the cluster has noticed that it is down."""
     cluster.stop([agent])
     deadline = time.monotonic() + run.timeout_s
     with client_of(cluster, None, run.timeout_s) as client:
@@ -148,8 +148,8 @@ def _remove_agent(run: Invocation, cluster: DevCluster, agent: Member) -> None:
     cluster.save()
 
 
-def _let_go(cluster: DevCluster, client: Client, member: Member, *, force: bool) -> None:
-    """Have it removed, and also whom it was about to become; the cluster may never have heard of either."""
+def _remove_member(cluster: DevCluster, client: Client, member: Member, *, force: bool) -> None:
+    """Remove a member, including the new id of an unfinished join. The cluster may know neither id."""
     plan = cluster.home(member).plan()
     if plan is None:
         client.members.remove(member.id, force=force)
@@ -191,9 +191,9 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
             role: Role = "learner" if learner else "voter"
             home.begin(member.name, role, tls=member.tls, replaces=member.id, purge=purge)
         cluster.stop([member])
-        caught_up = bring_in(cluster, member, run.chosen_timeout_s or JOIN_TIMEOUT_S)
+        caught_up = join_member(cluster, member, run.chosen_timeout_s or JOIN_TIMEOUT_S)
     show(run, cluster)
-    run.output.say(_arrival(member, caught_up=caught_up))
+    run.output.say(_join_message(member, caught_up=caught_up))
 
 
 @click.command(
@@ -219,12 +219,12 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
     from raftos_cli.recover import recovered
 
     cluster = Place.of(run).current()
-    _refuse_majority(cluster, cluster.member(number))
-    name = _named(cluster, cluster.member(number), answer)
+    _check_recoverable(cluster, cluster.member(number))
+    name = _confirm_name(cluster, cluster.member(number), answer)
     with changing(run) as cluster:
         member = cluster.member(number)
-        _refuse_majority(cluster, member)
-        with _stopped(cluster, member), _alone(cluster, member):
+        _check_recoverable(cluster, member)
+        with _stopped(cluster, member), _others_removed(cluster, member):
             recovered(cluster.home(member).config_file, name)
         _refresh(cluster)
         cluster.spawn(member)
@@ -237,10 +237,10 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
     )
 
 
-def _named(cluster: DevCluster, member: Member, answer: str | None) -> str:
-    """The cluster's name, given or typed, before anything is held or stopped for it.
+def _confirm_name(cluster: DevCluster, member: Member, answer: str | None) -> str:
+    """Return the cluster's name from `answer` or a prompt. Call this before locking or stopping anything.
 
-    Raises InvalidInput for another name, Abort.
+    Raises InvalidInput for a wrong name, Abort if the prompt is cancelled.
     """
     from raftos_cli.recover import refuse_unasked
 
@@ -260,23 +260,23 @@ def _named(cluster: DevCluster, member: Member, answer: str | None) -> str:
 
 @contextmanager
 def _stopped(cluster: DevCluster, member: Member) -> Iterator[None]:
-    """Its daemon is stopped meanwhile; where that leads to nothing, it runs again."""
+    """Stop the member's daemon for the block, and restart it if the block fails."""
     ran = cluster.process(member) is not None
     cluster.stop([member])
     try:
         yield
-    except BaseException:  # Also where the person at the terminal thought better of it.
+    except BaseException:  # Includes the user cancelling with Ctrl-C.
         if ran:
             cluster.spawn(member)
         raise
 
 
 @contextmanager
-def _alone(cluster: DevCluster, member: Member) -> Iterator[None]:
-    """Put on record that the others are removed, before that is so: in between nobody may start them.
+def _others_removed(cluster: DevCluster, member: Member) -> Iterator[None]:
+    """Record the other members as removed before recovery, so that they cannot be started meanwhile.
 
-    They would be a majority that does not know. Where it is refused the record is as it was; whatever else
-    ends this, nobody knows whether it was done, and it may be done again.
+    Otherwise they could form a quorum that is unaware of the recovery. A RaftosError restores the record.
+    After any other failure the outcome is unknown, so the record stays and recovery can be repeated.
     """
     before = [other.removed for other in cluster.members]
     for other in cluster.members:
@@ -291,8 +291,8 @@ def _alone(cluster: DevCluster, member: Member) -> Iterator[None]:
         raise
 
 
-def _refuse_majority(cluster: DevCluster, member: Member) -> None:
-    """Two that believe in different members would both go on: whoever else runs has to end first."""
+def _check_recoverable(cluster: DevCluster, member: Member) -> None:
+    """Raise Conflict if the member was removed, or if others are running, which risks a split brain."""
     running = [other.name for other in cluster.living() if other is not member]
     if running:
         run, them = ("runs", "it") if len(running) == 1 else ("run", "them")
@@ -304,22 +304,22 @@ def _refuse_majority(cluster: DevCluster, member: Member) -> None:
         raise Conflict(f"{member.name} was removed from the cluster; recover from a current member")
 
 
-# --- from a decision to a member ---------------------------------------------------------------
+# Joining.
 
 
 def _unfinished(cluster: DevCluster) -> Member | None:
     return next((member for member in cluster.members if cluster.home(member).is_joining), None)
 
 
-def _forget_refused(cluster: DevCluster, member: Member) -> None:
-    """Take a member off the record again that the cluster did not let in."""
+def _drop_if_rejected(cluster: DevCluster, member: Member) -> None:
+    """Drop a member from the record if the cluster rejected its join."""
     home = cluster.home(member)
     if home.plan() is None and not home.config_file.exists():
         cluster.leave(member, purge=True)
 
 
-def _begun(cluster: DevCluster, client: Client, role: Role) -> Member:
-    """A new member, on record. Raises Conflict where there are as many as a local cluster may have."""
+def _plan_member(cluster: DevCluster, client: Client, role: Role) -> Member:
+    """Plan and record a new member. Raises Conflict if the cluster already has MAX_MEMBERS."""
     from raftos_cli.dev.cluster import Member
 
     if len(cluster.members) >= MOST_MEMBERS:
@@ -336,10 +336,10 @@ def _begun(cluster: DevCluster, client: Client, role: Role) -> Member:
     return member
 
 
-def bring_in(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
-    """Join as planned, start the daemon, and wait; whether it has its role and has caught up in time.
+def join_member(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
+    """Run the planned join and start the daemon. Return whether it got its role and caught up in time.
 
-    Raises RaftosError. Called again after any interruption, it goes on.
+    Calling this again resumes an interrupted join. Raises RaftosError.
     """
     deadline = time.monotonic() + timeout_s
     home = cluster.home(member)
@@ -377,13 +377,16 @@ def _has_role(client: Client, member: Member, role: Role) -> bool:
         return False
 
 
-def _arrival(member: Member, *, caught_up: bool) -> str:
-    said = "has joined the cluster and caught up" if caught_up else "is running, but has not caught up yet"
-    return f"{member.name} {said}."
+def _join_message(member: Member, *, caught_up: bool) -> str:
+    outcome = "has joined the cluster and caught up" if caught_up else "is running, but has not caught up yet"
+    return f"{member.name} {outcome}."
 
 
 def client_of(cluster: DevCluster, member: Member | None, timeout_s: float) -> Client:
-    """A client of the others, of which those that run come first; of itself too where none of them runs."""
+    """Return a client for the members other than `member`, running ones first.
+
+    `member` itself is included if no other is running.
+    """
     from raftos.client import Client
 
     others = [each for each in cluster.active if each is not member] or cluster.members
@@ -395,7 +398,7 @@ def client_of(cluster: DevCluster, member: Member | None, timeout_s: float) -> C
 
 
 def refuse_stopped(cluster: DevCluster, *, but: Member | None = None) -> None:
-    """Nobody agrees to anything while nobody runs. Raises NotReady."""
+    """Raise NotReady unless a member other than `but` is running."""
     if not any(member is not but for member in cluster.living()):
         raise NotReady(
             "no other member is running; `raftos dev start` starts the cluster, `raftos dev restart N` "

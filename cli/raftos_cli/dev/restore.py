@@ -19,13 +19,16 @@ from raftos_cli.dev.location import Place, changing
 def restore_cluster(
     run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool, paused: bool = False
 ) -> None:
-    """Make it, and start it as `dev start` does. Raises RaftosError; half filled it is not used."""
+    """Create a dev cluster from a snapshot, and start it as `dev start` does.
+
+    Raises RaftosError. A partially restored cluster is never started.
+    """
     place = Place.of(run)
     directory = place.directory(data_dir)
     began = time.monotonic()
     dev.end_with_terminal()
     with place.exclusively(run):
-        cluster = _filled(_create(place, directory, size), file, *["--paused"] * paused)
+        cluster = _restore_members(_create(place, directory, size), file, *["--paused"] * paused)
         place.take(cluster)
         late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
     dev.stay(run, cluster, late, time.monotonic() - began, detach=detach)
@@ -53,7 +56,7 @@ def restore_backup(
         else:
             cluster = _create(place, directory, size)
             cluster.record.pending_backup = backup_id
-            _filled(cluster, state_file)
+            _restore_members(cluster, state_file)
         place.take(cluster)
         late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
     local = Invocation(run)
@@ -66,7 +69,7 @@ def restore_backup(
 
 
 def _unfinished(place: Place, directory: Path, backup_id: str) -> DevCluster | None:
-    """The cluster that has the state of this backup and still waits for file contents."""
+    """Return the cluster whose restore of this backup is missing only file contents, or None."""
     with suppress(NotFound):
         found = DevCluster.open(directory, half_made=True)
         record = found.record
@@ -82,7 +85,7 @@ def _create(place: Place, directory: Path, size: int) -> DevCluster:
 
 
 def _clear(place: Place, directory: Path) -> None:
-    """Delete what an interrupted restore left there. Raises InvalidInput where there is anything else."""
+    """Delete the remains of an interrupted restore. Raises InvalidInput if the directory has other data."""
     if not directory.exists() or is_unused(directory):
         return
     try:
@@ -106,15 +109,15 @@ def _is_current(place: Place, directory: Path) -> bool:
         return False
 
 
-def _filled(cluster: DevCluster, file: Path, *options: str) -> DevCluster:
-    """The cluster with the state in every data directory: until then it is no cluster to be started."""
+def _restore_members(cluster: DevCluster, file: Path, *options: str) -> DevCluster:
+    """Restore the snapshot into every member's data directory, then mark the cluster as startable."""
     try:
         cluster.assign_ports(None)
         for member in cluster.members:
             run_offline(
                 "snapshot", "restore", file.absolute(), "--config", cluster.home(member).config_file, *options
             )
-    except BaseException:  # Also Ctrl-C: nothing half made is to stay.
+    except BaseException:  # Clean up after any failure, including Ctrl-C.
         cluster.purge()
         raise
     cluster.record.restoring = False

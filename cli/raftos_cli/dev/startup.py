@@ -1,13 +1,11 @@
 """Starting a dev cluster, waiting for readiness and reporting its changes.
 
-A cluster is up when it takes writes, which only a real write shows. All daemons are started at once
-and asked every 20 ms whether they are ready. Where some end while starting, a majority goes on without
-them, so that they can join anew; without one the whole start ends, with the last words of their logs.
-Whatever goes wrong, an interrupt included, everything this start has started is killed again and the
-context that was current before is current again.
+A cluster is up once a real write succeeds. All daemons start concurrently and are polled every 20 ms. If a
+minority exits during startup, the rest keep running so that it can rejoin. Without a quorum the start fails,
+quoting the last log lines. On any failure, including an interrupt, all started processes are killed and the
+previous context is restored.
 
-Asking is soft and quick: plain HTTP to one process of this machine, outside the client's retries,
-because here the question is how *this* member does.
+Probes use HTTP directly, without the client's retries and failover, because they check one specific member.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ from raftos_cli.dev.logs import Follower, alarm, last_words
 
 ASK_TIMEOUT_S = 0.5
 LAGGARDS_S = 3.0
-"""How long a start waits for the last members once the cluster takes writes."""
+"""Seconds to wait for the remaining members once the cluster accepts writes."""
 CATCH_UP_S = 5.0
 WATCH_S = 0.25
 NO_MAJORITY = (
@@ -39,7 +37,7 @@ NO_MAJORITY = (
 
 
 def ask(cluster: DevCluster, member: Member, path: str) -> bytes | None:
-    """The body of one member's answer, or None if it does not answer with success."""
+    """GET `path` from one member and return the body; None on an error or a status other than 200."""
     access = cluster.context()
     connection = connect(member, access.authority)
     try:
@@ -54,7 +52,7 @@ def ask(cluster: DevCluster, member: Member, path: str) -> bytes | None:
 
 
 def connect(member: Member, authority: str, timeout_s: float = ASK_TIMEOUT_S) -> http.client.HTTPConnection:
-    """A connection to one member, which is made at the first request."""
+    """Return a connection to one member. It is opened by the first request."""
     if not member.tls:
         return http.client.HTTPConnection(LOOPBACK, member.api_port, timeout=timeout_s)
     context = trusting(authority)
@@ -66,7 +64,7 @@ def is_ready(cluster: DevCluster, member: Member) -> bool:
 
 
 class Leader(msgspec.Struct, frozen=True):
-    """What is needed of `/v1/leader`."""
+    """The fields used from the `/v1/leader` response."""
 
     leader: str
     term: int
@@ -81,32 +79,32 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """What is needed of `/v1/status`."""
+    """The fields used from the `/v1/status` response."""
 
     commit_index: int
     nodes: list[Seen]
 
 
 def leader_of(cluster: DevCluster) -> str | None:
-    """The name of the leader, as the member with the highest term sees it; None if it does not run."""
+    """Return the leader's name according to the member with the highest term; None if it is not running."""
     running = {member.name: member for member in cluster.members if cluster.state(member) == "running"}
-    answers = [ask(cluster, member, "/v1/leader") for member in running.values()]
-    views = [msgspec.json.decode(answer, type=Leader) for answer in answers if answer is not None]
+    bodies = [ask(cluster, member, "/v1/leader") for member in running.values()]
+    views = [msgspec.json.decode(body, type=Leader) for body in bodies if body is not None]
     newest = max(views, key=lambda view: view.term, default=None)
     return newest.leader if newest and newest.leader in running else None
 
 
 def learners_of(cluster: DevCluster) -> set[str]:
-    """The names of those that do not vote, as any member sees it; none where nobody answers."""
+    """Return the learners' names according to the first member that responds; empty if none does."""
     for member in cluster.members:
-        if cluster.state(member) == "running" and (answer := ask(cluster, member, "/v1/status")) is not None:
-            nodes = msgspec.json.decode(answer, type=Status).nodes
+        if cluster.state(member) == "running" and (body := ask(cluster, member, "/v1/status")) is not None:
+            nodes = msgspec.json.decode(body, type=Status).nodes
             return {node.name for node in nodes if node.role == "learner"}
     return set()
 
 
 def refresh_context(cluster: DevCluster) -> None:
-    """Let the context name the endpoints there are now; whichever is current stays so."""
+    """Update the endpoints in the cluster's context, without changing which context is current."""
     contexts.put(cluster.record.cluster, _context_to_store(cluster), use=False)
 
 
@@ -119,18 +117,18 @@ def _context_to_store(cluster: DevCluster) -> contexts.Context:
 
 
 def bring_up(cluster: DevCluster, first_port: int | None, timeout_s: float) -> list[Member]:
-    """Start all members and wait until the cluster takes writes; returns those not ready yet, or ended.
+    """Start all members, wait until a write succeeds, and return the members that are not ready.
 
-    Raises StartupError (so many ended that there is no majority), NotReady (no member was ready, or took
-    a write, in time).
+    Raises StartupError if too many exit to leave a quorum, NotReady if no member is ready or accepts a write
+    in time.
     """
     cluster.assign_ports(first_port)
     before = contexts.load()
     try:
         return _bring_up(cluster, timeout_s)
-    except BaseException:  # Also Ctrl-C: no half of a cluster is to run on.
+    except BaseException:  # Includes Ctrl-C: never leave part of a cluster running.
         cluster.kill(cluster.machines)
-        with contextlib.suppress(OSError):  # A full disk, which may be why: no process is left to forget.
+        with contextlib.suppress(OSError):  # The disk may be full; stale pids are harmless.
             cluster.forget_processes()
         _restore_context(cluster.record.cluster, before)
         raise
@@ -149,9 +147,9 @@ def _bring_up(cluster: DevCluster, timeout_s: float) -> list[Member]:
                 "--timeout to wait longer"
             )
         write_once(cluster, deadline)
-    except RaftosError as error:  # Those that have ended are why, whatever it is called.
+    except RaftosError as error:  # If members have exited, report that as the cause.
         if ended := ended_of(cluster):
-            raise StartupError(f"{_ends(cluster, ended)}; {NO_MAJORITY}") from error
+            raise StartupError(f"{_exit_reasons(cluster, ended)}; {NO_MAJORITY}") from error
         raise
     late = _not_ready(cluster, time.monotonic() + LAGGARDS_S, enough=len(cluster.active))
     cluster.note_begun()
@@ -161,9 +159,9 @@ def _bring_up(cluster: DevCluster, timeout_s: float) -> list[Member]:
 
 
 def _not_ready(cluster: DevCluster, deadline: float, *, enough: int) -> list[Member]:
-    """Wait until so many members, or all that run, are ready; returns the others. Raises StartupError."""
+    """Wait until `enough` members, or all running ones, are ready; return the rest. Raises StartupError."""
     while True:
-        refuse_minority(cluster)
+        require_quorum(cluster)
         running = len(cluster.active) - len(ended_of(cluster))
         late = [member for member in cluster.active if not is_ready(cluster, member)]
         if len(cluster.active) - len(late) >= min(enough, running) or time.monotonic() > deadline:
@@ -171,12 +169,12 @@ def _not_ready(cluster: DevCluster, deadline: float, *, enough: int) -> list[Mem
         time.sleep(POLL_S)
 
 
-def refuse_minority(cluster: DevCluster) -> None:
-    """Raises StartupError where too many have ended, whoever votes of those that joined later."""
+def require_quorum(cluster: DevCluster) -> None:
+    """Raise StartupError if too many members have exited for a quorum, whichever later joiners vote."""
     ended = ended_of(cluster)
     voters = [each for each in cluster.active if not (each.joined and each in ended)]
     if ended and 2 * (len(cluster.active) - len(ended)) <= len(voters):
-        raise StartupError(_ends(cluster, ended))
+        raise StartupError(_exit_reasons(cluster, ended))
 
 
 def ended_of(cluster: DevCluster) -> list[Member]:
@@ -184,14 +182,16 @@ def ended_of(cluster: DevCluster) -> list[Member]:
 
 
 def refuse_ended(cluster: DevCluster, *members: Member) -> None:
-    """Raises StartupError if one of them does not run any more, with what may bring it back."""
+    """Raise StartupError, suggesting a rejoin, if any of the members has exited."""
     if ended := [member for member in members if cluster.process(member) is None]:
-        anew = " and ".join(f"`raftos dev rejoin {member.number}`" for member in ended)
-        raise StartupError(f"{_ends(cluster, ended)}; if its data is damaged or it was removed, run {anew}")
+        commands = " and ".join(f"`raftos dev rejoin {member.number}`" for member in ended)
+        raise StartupError(
+            f"{_exit_reasons(cluster, ended)}; if its data is damaged or it was removed, run {commands}"
+        )
 
 
-def _ends(cluster: DevCluster, members: list[Member]) -> str:
-    """Why each of them does not run."""
+def _exit_reasons(cluster: DevCluster, members: list[Member]) -> str:
+    """Return a message that explains why each of the members is not running."""
     return "; ".join(
         cluster.loss(member)
         if cluster.has_lost_data(member)
@@ -201,7 +201,7 @@ def _ends(cluster: DevCluster, members: list[Member]) -> str:
 
 
 def write_once(cluster: DevCluster, deadline: float) -> None:
-    """One real write that changes nothing: deleting a key that cannot exist is agreed on as any other."""
+    """Commit a write without effect: deleting a nonexistent key still goes through the log."""
     from raftos.client import Client
 
     remaining_s = max(deadline - time.monotonic(), 0.1)
@@ -220,9 +220,9 @@ def _restore_context(own: str, before: contexts.Contexts) -> None:
 
 
 def wait_until_back(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
-    """Wait until a member that was started answers, then until it has caught up.
+    """Wait until a restarted member responds, and then until it has caught up.
 
-    Returns False if it runs but cannot catch up: no majority runs. Raises StartupError, NotReady.
+    Returns False if it runs but does not catch up, as without a quorum. Raises StartupError, NotReady.
     """
     deadline = time.monotonic() + timeout_s
     while ask(cluster, member, "/livez") is None:
@@ -232,12 +232,15 @@ def wait_until_back(cluster: DevCluster, member: Member, timeout_s: float) -> bo
         time.sleep(POLL_S)
     caught_up = _catches_up(cluster, member)
     cluster.note_begun()
-    refuse_ended(cluster, member)  # The others may have told it that it belongs to them no more.
+    refuse_ended(cluster, member)  # It exits if it learns that it was removed.
     return caught_up
 
 
 def _catches_up(cluster: DevCluster, member: Member) -> bool:
-    """Whether it does within a while; False at once without a majority. Raises StartupError."""
+    """Return whether the member catches up within CATCH_UP_S; False immediately without a quorum.
+
+    Raises StartupError if it exits.
+    """
     running = sum(cluster.state(each) == "running" for each in cluster.active)
     if running <= len(cluster.active) // 2:
         return False
@@ -249,15 +252,15 @@ def _catches_up(cluster: DevCluster, member: Member) -> bool:
 
 
 def has_caught_up(cluster: DevCluster, member: Member) -> bool:
-    """Ready, and seen alive by every running member with everything that is committed."""
+    """Whether the member is ready, and every running member sees it alive and at the commit index."""
     running = [each for each in cluster.active if cluster.state(each) == "running"]
     return is_ready(cluster, member) and all(_sees_caught_up(cluster, each, member) for each in running)
 
 
 def _sees_caught_up(cluster: DevCluster, observer: Member, member: Member) -> bool:
-    if (answer := ask(cluster, observer, "/v1/status")) is None:
+    if (body := ask(cluster, observer, "/v1/status")) is None:
         return False
-    status = msgspec.json.decode(answer, type=Status)
+    status = msgspec.json.decode(body, type=Status)
     return any(
         node.id == member.id and node.state == "alive" and (node.applied_index or 0) >= status.commit_index
         for node in status.nodes
@@ -265,7 +268,7 @@ def _sees_caught_up(cluster: DevCluster, observer: Member, member: Member) -> bo
 
 
 class Watch:
-    """What happens to a cluster, a line each, until somebody stops it."""
+    """Yields a line for each state change, logged error and leader change until the cluster is stopped."""
 
     def __init__(self, cluster: DevCluster) -> None:
         self.cluster = cluster
@@ -279,7 +282,7 @@ class Watch:
             time.sleep(WATCH_S)
 
     def _refresh(self) -> bool:
-        """Read the record again: commands in other terminals change it. False once it says stopped."""
+        """Reload the record, which other commands may change. Return False once the cluster is stopped."""
         try:
             self.cluster.record = DevCluster.open(self.cluster.directory).record
         except NotFound:
@@ -297,7 +300,7 @@ class Watch:
             if state != before.get(name):
                 yield f"{name} is {state}"
         for name, follower in self.followers:
-            yield from (f"{name}: {said}" for line in follower.fresh() if (said := alarm(line)))
-        led, self.leader = self.leader, leader_of(self.cluster)
-        if self.leader != led:
-            yield f"{self.leader} is now the leader" if self.leader else "nobody leads"
+            yield from (f"{name}: {message}" for line in follower.fresh() if (message := alarm(line)))
+        previous, self.leader = self.leader, leader_of(self.cluster)
+        if self.leader != previous:
+            yield f"{self.leader} is now the leader" if self.leader else "there is no leader"

@@ -1,8 +1,7 @@
-"""`raftos fs`: files that are on several machines at once, with their history.
+"""`raftos fs`: commands for replicated, versioned files.
 
-Paths in the cluster begin with `/`; without it they mean the same. `*`, `?`, `[...]` and `**` stand for what
-is there; quote them, so that the shell does not look for local files. A path that exists as written is never
-a pattern.
+The leading `/` of a remote path is optional. `*`, `?`, `[...]` and `**` match remote entries, and must be
+quoted to keep the shell from expanding them. A path that exists as written is never a pattern.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ if TYPE_CHECKING:
     from raftos.state.domains.files import Entry
 
 FSCK_TIMEOUT_S = 600.0
-"""Members look at every chunk they hold."""
+"""Default timeout of `fsck` in seconds. It is long because members check every chunk they store."""
 
 fs = Group(
     "fs",
@@ -203,7 +202,7 @@ def cp(run: Invocation, path: tuple[str, ...], recursive: bool) -> None:
 
 
 def _targets(client: Client, paths: tuple[str, ...]) -> list[tuple[str, str]]:
-    """Each path that is meant, with where it goes."""
+    """Expand the source patterns and return (source, destination) pairs. The last path is the target."""
     if len(paths) < 2:
         raise click.UsageError("specify a source and a destination")
     *sources, last = paths
@@ -234,7 +233,7 @@ def _description(known: FileStatus) -> str:
     facts: dict[str, object] = {
         "path": known.path,
         "size": exact if known.size_bytes < 1024 else f"{readable_size(known.size_bytes)} ({exact})",
-        "modified": timestamp(known.modified_ms) if known.modified_ms else None,  # The root was never made.
+        "modified": timestamp(known.modified_ms) if known.modified_ms else None,  # The root has no such time.
         "copies": known.copies,
     }
     if known.kind == "file":
@@ -242,7 +241,7 @@ def _description(known: FileStatus) -> str:
             "version": known.version,
             "sha256": known.sha256,
             "chunks": known.chunks,
-            "on": " ".join(known.replicas) or "no member that answers",
+            "on": " ".join(known.replicas) or "no reachable member",
         }
     else:
         facts |= {
@@ -438,12 +437,12 @@ def set_policy(
     """Set a folder's storage policy for future writes."""
     if copies is keep is quota is None and not inherit:
         raise click.UsageError("specify --copies, --keep, --quota or --inherit")
-    otherwise = -1 if inherit else None
+    unspecified = -1 if inherit else None
     with run.client() as client:
         known = client.files.set(
             remote(path),
-            copies=otherwise if copies is None else copies,
-            keep_s=otherwise if keep is None else keep,
-            quota_bytes=otherwise if quota is None else quota,
+            copies=unspecified if copies is None else copies,
+            keep_s=unspecified if keep is None else keep,
+            quota_bytes=unspecified if quota is None else quota,
         )
     run.output.data(known, lambda: None)

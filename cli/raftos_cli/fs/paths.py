@@ -1,4 +1,4 @@
-"""Paths in the cluster as people type them: with or without the first `/`, with `*`, `?` and `**`."""
+"""Normalization, glob expansion and completion of remote paths."""
 
 from __future__ import annotations
 
@@ -18,55 +18,55 @@ _MAGIC = re.compile(r"[*?\[]")
 
 
 def remote(text: str) -> str:
-    """The path that the cluster knows: `docs/` is `/docs`."""
+    """Normalize a remote path: `docs/` becomes `/docs`."""
     return "/" + text.strip("/") if text.strip("/") else "/"
 
 
 def name_of(path: str) -> str:
-    """The last part of a path."""
+    """Return the last component of a path."""
     return path.rstrip("/").rpartition("/")[2]
 
 
 def matching(client: Client, texts: tuple[str, ...], *, with_deleted: bool = False) -> list[str]:
-    """Expand patterns. A path that exists as written means itself, and so do a pattern's leading folders.
+    """Expand glob patterns. An existing path, or a pattern's existing leading folders, are literal.
 
-    `with_deleted`: a deleted file or folder that is still kept counts as existing.
+    With `with_deleted`, a deleted file or folder that is still retained counts as existing.
     """
     found: list[str] = []
     for path in map(remote, texts):
         if not _MAGIC.search(path) or _exists(client, path, with_deleted):
             found.append(path)
             continue
-        above = path.rpartition("/")[0]
-        while above and not _exists(client, above):
-            above = above.rpartition("/")[0]
-        found += sorted(set(_matching(client, above, path[len(above) + 1 :].split("/")))) or [path]
+        parent = path.rpartition("/")[0]
+        while parent and not _exists(client, parent):
+            parent = parent.rpartition("/")[0]
+        found += sorted(set(_matching(client, parent, path[len(parent) + 1 :].split("/")))) or [path]
     return list(dict.fromkeys(found))
 
 
 def _exists(client: Client, path: str, with_deleted: bool = False) -> bool:
-    for look in (client.files.status, client.files.log) if with_deleted else (client.files.status,):
+    for lookup in (client.files.status, client.files.log) if with_deleted else (client.files.status,):
         with suppress(NotFound, InvalidInput):
             with suppress(Conflict):  # `log` found a deleted folder.
-                look(path)
+                lookup(path)
             return True
     return False
 
 
-def _matching(client: Client, above: str, parts: list[str]) -> Iterator[str]:
+def _matching(client: Client, parent: str, parts: list[str]) -> Iterator[str]:
     part, *rest = parts
     if part == "**":
-        folders = [found.path for found in client.files.tree(above or "/") if found.entry.kind == "folder"]
-        for folder in (above, *folders):
+        folders = [found.path for found in client.files.tree(parent or "/") if found.entry.kind == "folder"]
+        for folder in (parent, *folders):
             yield from _matching(client, folder, rest or ["*"])
         return
     try:
-        entries = list(client.files.ls(above or "/"))
+        entries = list(client.files.ls(parent or "/"))
     except (NotFound, Conflict):
         return
     for entry in entries:
         if fnmatchcase(entry.name, part):
-            path = f"{above}/{entry.name}"
+            path = f"{parent}/{entry.name}"
             if not rest:
                 yield path
             elif entry.kind == "folder":
@@ -74,7 +74,7 @@ def _matching(client: Client, above: str, parts: list[str]) -> Iterator[str]:
 
 
 def is_folder(client: Client, path: str) -> bool:
-    """Whether a folder is there now."""
+    """Whether `path` is an existing folder."""
     try:
         next(iter(client.files.ls(path)), None)
     except (NotFound, Conflict):
@@ -84,7 +84,7 @@ def is_folder(client: Client, path: str) -> bool:
 
 @from_cluster
 def remote_paths(client: Client, typed: str) -> Iterator[str]:
-    """The paths that begin like this, for completion."""
+    """Yield the remote paths that could complete `typed`."""
     folder = typed[: typed.rfind("/") + 1]
     for number, entry in enumerate(client.files.ls(remote(folder), stale=True)):
         if number == MOST_OFFERED:

@@ -1,4 +1,4 @@
-"""`raftos fs put`, `get`, `cat` and `sync`: bytes between this machine and the cluster."""
+"""`raftos fs put`, `get`, `cat` and `sync`: file transfers between this host and the cluster."""
 
 from __future__ import annotations
 
@@ -63,9 +63,9 @@ def put(run: Invocation, local: tuple[str, ...], recursive: bool, force: bool) -
         else:
             stored = _put_one(client, sources[0], path, into, force, recursive, progress)
     if stored is None:
-        _report(run, outcomes, _stored)
+        _report(run, outcomes, _uploads_summary)
     else:
-        run.output.data(stored, lambda: _sentence(stored))
+        run.output.data(stored, lambda: _upload_summary(stored))
 
 
 def _put_one(
@@ -75,7 +75,7 @@ def _put_one(
         raise click.UsageError(f"{path} is a folder; specify a file name for stdin")
     path = f"{path.rstrip('/')}/{Path(source).name}" if into else path
     expect_version = None if force else client.files.version(path)
-    # Whoever waits for the buffered one cannot be interrupted.
+    # Use raw stdin: a blocked read of the buffered stream cannot be interrupted.
     content: Any = getattr(sys.stdin.buffer, "raw", sys.stdin.buffer) if source == STDIO else Path(source)
     return client.files.put(
         path, content, expect_version=expect_version, progress=progress, preserve=preserve
@@ -101,7 +101,7 @@ def _put_all(
             for root, source in folders
             for name in scan_local(source, Excludes(), follow=True).files()
         ]
-        _require_apart([root for root, _ in files] + inner)
+        _require_distinct([root for root, _ in files] + inner)
     outcomes = client.files.put_many(files, progress=progress, preserve=recursive)
     for root, source in folders:
         outcomes += client.files.put_tree(root, source, progress=progress)
@@ -112,30 +112,30 @@ def _skip_error(path: str, reason: str) -> RaftosError:
     return RaftosError(f"skipped {path!r}: {reason}")
 
 
-def _require_apart(places: Sequence[str | Path]) -> None:
-    """Raises InvalidInput if two files would go to one place, of which only one would be left."""
-    if twice := next((place for place, count in Counter(places).items() if count > 1), None):
+def _require_distinct(destinations: Sequence[str | Path]) -> None:
+    """Raise InvalidInput if two files have the same destination, where one would overwrite the other."""
+    if duplicate := next((place for place, count in Counter(destinations).items() if count > 1), None):
         raise InvalidInput(
-            f"several of these files would become {twice}; copy them separately under different names"
+            f"several of these files would become {duplicate}; copy them separately under different names"
         )
 
 
-def _stored(stored: Sequence[Uploaded]) -> str:
+def _uploads_summary(stored: Sequence[Uploaded]) -> str:
     sent_bytes = sum(each.sent_bytes for each in stored)
     return f"{counted(len(stored), 'file')} stored, {readable_size(sent_bytes)} sent"
 
 
-def _come(come: Sequence[Downloaded]) -> str:
-    return f"{counted(len(come), 'file')}, {readable_size(sum(each.size_bytes for each in come))}"
+def _downloads_summary(downloads: Sequence[Downloaded]) -> str:
+    return f"{counted(len(downloads), 'file')}, {readable_size(sum(each.size_bytes for each in downloads))}"
 
 
 def _report(
-    run: Invocation, outcomes: Sequence[Moved | RaftosError], sentence: Callable[[Sequence[Moved]], str]
+    run: Invocation, outcomes: Sequence[Moved | RaftosError], summarize: Callable[[Sequence[Moved]], str]
 ) -> None:
-    """Print what became of the files, then the errors; the first of them decides how the command ends."""
+    """Print the successful transfers, then the errors. The first error determines the exit code."""
     errors = [outcome for outcome in outcomes if isinstance(outcome, RaftosError)]
     good = [outcome for outcome in outcomes if not isinstance(outcome, RaftosError)]
-    run.output.data({"items": good}, lambda: sentence(good))
+    run.output.data({"items": good}, lambda: summarize(good))
     _fail(run, errors)
 
 
@@ -146,7 +146,7 @@ def _fail(run: Invocation, errors: Sequence[RaftosError]) -> None:
         raise errors[0]
 
 
-def _sentence(stored: Uploaded) -> str:
+def _upload_summary(stored: Uploaded) -> str:
     sent = "" if stored.sent_bytes == stored.size_bytes else f", {readable_size(stored.sent_bytes)} sent"
     return f"{stored.path}: version {stored.version}, {readable_size(stored.size_bytes)}{sent}"
 
@@ -191,15 +191,15 @@ def get(run: Invocation, remote_: tuple[str, ...], recursive: bool, version: int
             for path, directory in folders:
                 outcomes += client.files.get_tree(path, directory, version=version, progress=progress)
     if single is None:
-        _report(run, [*outcomes, *skipped], _come)
+        _report(run, [*outcomes, *skipped], _downloads_summary)
     else:
-        run.output.data(single, lambda: _come([single]))
+        run.output.data(single, lambda: _downloads_summary([single]))
 
 
 def _destinations(
     client: Client, paths: list[str], place: Path, into: bool, recursive: bool
 ) -> tuple[list[tuple[str, Path]], list[tuple[str, Path]], list[RaftosError]]:
-    """The files and the folders with their local paths, and errors for names that cannot be stored."""
+    """Return (remote, local) pairs of files and of folders, and errors for names that are invalid locally."""
     from raftos.client.files.local_names import LocalNames
 
     files: list[tuple[str, Path]] = []
@@ -220,7 +220,7 @@ def _destinations(
             for each in client.files.tree(path)
             if each.entry.kind == "file"
         ]
-        _require_apart([*map(str, [local for _, local in files] + inner)])
+        _require_distinct([*map(str, [local for _, local in files] + inner)])
     return files, folders, skipped
 
 
@@ -301,13 +301,13 @@ def sync(
             exclude=exclude,
             dry_run=dry_run,
         )
-    run.output.data(done, lambda: _synced(done, down, dry_run))
+    run.output.data(done, lambda: _sync_summary(done, down, dry_run))
     if not done.attributes_kept:
         run.output.warn("only the files sent keep their modes and times; upgrade all members to 0.3 or later")
     _fail(run, [_skip_error(each.path, each.reason) for each in done.skipped])
 
 
-def _synced(done: Synced, down: bool, dry_run: bool) -> str:
+def _sync_summary(done: Synced, down: bool, dry_run: bool) -> str:
     size = "dry run" if dry_run else readable_size(done.sent_bytes)
     updated = f" ({done.updated} with a new mode or time)" if done.updated else ""
     summary = (

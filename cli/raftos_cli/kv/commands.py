@@ -1,8 +1,7 @@
-"""`raftos kv`: small values under keys.
+"""`raftos kv`: commands for the key-value store.
 
-Values are bytes. `get` prints them as they are and then one newline, so that a terminal and `$(...)`
-both read well; `--raw` leaves the newline out, for bytes that have to stay exactly what they are. In
-JSON a value is text, and `value_base64` where it is not UTF-8.
+Values are bytes. `get` prints them unchanged plus a newline, which suits both terminals and `$(...)`; `--raw`
+omits the newline. JSON output has `value`, or `value_base64` if the value is not UTF-8.
 """
 
 from __future__ import annotations
@@ -194,7 +193,7 @@ def ls(run: Invocation, prefix: str, keys_only: bool, limit: int | None, stale: 
 
 
 def _content(value: str | None, file: Any) -> bytes:
-    """The bytes to write: from the argument, from stdin (-) or from a file, exactly one of them."""
+    """Return the value to write, from exactly one of the argument, stdin (`-`) and the file."""
     from raftos.state.domains.kv import MAX_VALUE_BYTES
 
     if (value is None) == (file is None):

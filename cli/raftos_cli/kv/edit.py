@@ -1,4 +1,4 @@
-"""`raftos kv edit`: a value in an editor, written back only if nobody else has changed it meanwhile."""
+"""`raftos kv edit`: edits a value in an editor, and writes it back with compare-and-swap."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ def edit(run: Invocation, key: str) -> None:
     Exits 4 if another client wrote KEY in the meantime; your text is then saved to a file.
     """
     with run.client() as client:
-        item = _present(client, key)
+        item = _read_current(client, key)
         run.is_served = True
         before = b"" if item is None else item.value
-        file = _draft(key, before)
-        after = _edited(file, before)
+        file = _write_draft(key, before)
+        after = _run_editor(file, before)
         if after == before:
             file.unlink()
             run.output.say(f"{key}: unchanged")
@@ -57,8 +57,8 @@ def edit(run: Invocation, key: str) -> None:
     run.output.data(written, lambda: f"{key}: version {written['version']}, revision {written['revision']}")
 
 
-def _present(client: Client, key: str) -> Item | None:
-    """The key as it is now, None if there is none. Raises InvalidInput for what is no text."""
+def _read_current(client: Client, key: str) -> Item | None:
+    """Return the key's current item, or None if it does not exist. Raises InvalidInput if it is not text."""
     try:
         item = client.kv.get(key)
         item.value.decode()
@@ -71,18 +71,18 @@ def _present(client: Client, key: str) -> Item | None:
     return item
 
 
-def _draft(key: str, value: bytes) -> Path:
-    """A file for this user alone, whose name ends as the key does: editors know the language by it."""
+def _write_draft(key: str, value: bytes) -> Path:
+    """Write the value to a private temporary file with the key's extension, for syntax highlighting."""
     descriptor, name = tempfile.mkstemp(prefix="raftos-", suffix=PurePosixPath(key).suffix[:20])
     with os.fdopen(descriptor, "wb") as file:
         file.write(value)
     return Path(name)
 
 
-def _edited(file: Path, before: bytes) -> bytes:
-    """What the editor leaves in the file. Raises RaftosError if it fails, and then removes the file."""
+def _run_editor(file: Path, before: bytes) -> bytes:
+    """Run the editor and return the file's contents. If it fails, delete the file and raise RaftosError."""
     editor = os.environ.get("VISUAL") or os.environ.get("EDITOR") or ("notepad" if IS_WINDOWS else "vi")
-    # Ctrl-C is the editor's affair; a handler, unlike SIG_IGN, is not handed on to it.
+    # Leave Ctrl-C to the editor. Unlike SIG_IGN, a handler is not inherited by the child.
     interrupted = signal.signal(signal.SIGINT, lambda *_: None)
     try:
         command = f'{editor} "{file}"' if IS_WINDOWS else [*shlex.split(editor), str(file)]
@@ -96,17 +96,17 @@ def _edited(file: Path, before: bytes) -> bytes:
     if code != 0:
         file.unlink(missing_ok=True)
         raise RaftosError(f"the editor {editor!r} exited with {code}, so nothing was changed")
-    # Many editors end every file with a newline, which is no change of a value that had none.
+    # Many editors append a final newline; drop it if the value had none.
     return after if before.endswith(b"\n") else after.removesuffix(b"\n")
 
 
 def _write(client: Client, key: str, item: Item | None, value: bytes) -> dict[str, Any]:
-    """Write the value if the key is as it was. Raises Conflict."""
+    """Write the value if the key has not changed since `item` was read. Raises Conflict otherwise."""
     from raftos.state.domains.kv import Compare, TxnPut, TxnWritten
 
     compare = Compare(key, version=0) if item is None else Compare(key, revision=item.revision)
     left_ms = None
-    if item is not None and item.expires_ms is not None:  # A put would take the time-to-live away.
+    if item is not None and item.expires_ms is not None:  # Preserve the TTL, which a plain put would clear.
         left_ms = max(1, item.expires_ms - int(time.time() * 1000))
     done = client.kv.txn(compare=[compare], writes=[TxnPut(key, value, left_ms)])
     (written,) = done.results

@@ -2,7 +2,7 @@
 
     DIR/app.yaml, DIR/db/host   <->   PREFIXapp.yaml, PREFIXdb/host
 
-Both look at everything first. What cannot be done is named, and then nothing is done.
+Both commands validate all input first, and write nothing if any of it is invalid.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from raftos.state.domains.kv import TxnPut
 
 MAX_IMPORT_BYTES = 1 << 30
-"""An import is held in memory, so that all of it is validated before any of it is written."""
+"""Maximum size of an import, which is held in memory so that it is validated before any write."""
 USE_JSONL = "nothing was exported (--format jsonl can hold every key)"
 
 format_option = click.option(
@@ -63,9 +63,9 @@ def import_(run: Invocation, folder: Path, prefix: str, form: str) -> None:
     """
     if form == "jsonl":
         with click.open_file(folder, "rb") as stream:
-            values = _validated(jsonl.decode(stream, prefix))
+            values = _validate(jsonl.decode(stream, prefix))
     else:
-        values = _validated(_values(folder, prefix))
+        values = _validate(_values(folder, prefix))
         if not values:
             raise InvalidInput(f"there is no file in {folder}, so there is nothing to import")
         if prefix[-1:].isalnum():
@@ -78,7 +78,7 @@ def import_(run: Invocation, folder: Path, prefix: str, form: str) -> None:
         for item in client.kv.list(prefix):
             if (put := values.get(item.key)) and put.value == item.value and put.ttl_ms is None:
                 del changed[item.key]
-        for step in _steps(changed.values()):
+        for step in _batches(changed.values()):
             client.kv.txn(writes=step)
     unchanged = len(values) - len(changed)
     run.output.data(
@@ -116,7 +116,7 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
         run.output.say(f"{len(items)} exported.")
         return
     files = _files(folder, prefix, items)
-    changed = {file: value for file, value in files.items() if not _holds(file, value)}
+    changed = {file: value for file, value in files.items() if not _has_content(file, value)}
     if not overwrite and (taken := next((file for file in changed if file.exists()), None)):
         raise Conflict(f"{taken} has different content; --overwrite replaces it")
     for file, value in changed.items():
@@ -130,7 +130,7 @@ def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: boo
     if str(file) == "-":
         sys.stdout.buffer.write(content)
         return
-    if not _holds(file, content):
+    if not _has_content(file, content):
         if file.exists() and not overwrite:
             raise Conflict(f"{file} exists with different content; --overwrite replaces it")
         write_file(file, content)
@@ -138,7 +138,7 @@ def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: boo
 
 
 def _values(folder: Path, prefix: str) -> Iterator[tuple[str, TxnPut]]:
-    """The path and the write of each file. Raises InvalidInput."""
+    """Yield the path and the put of each file under `folder`. Raises InvalidInput."""
     from raftos.state.domains.kv import MAX_VALUE_BYTES, TxnPut
 
     if folder.is_file():
@@ -152,8 +152,8 @@ def _values(folder: Path, prefix: str) -> Iterator[tuple[str, TxnPut]]:
         )
 
 
-def _validated(located: Iterable[tuple[str, TxnPut]]) -> dict[str, TxnPut]:
-    """All writes by key. Raises InvalidInput with the location of the first invalid one."""
+def _validate(located: Iterable[tuple[str, TxnPut]]) -> dict[str, TxnPut]:
+    """Validate the puts and return them by key. Raises InvalidInput with the first invalid one's location."""
     from raftos.state.domains.kv import Txn
 
     puts: dict[str, TxnPut] = {}
@@ -172,7 +172,7 @@ def _validated(located: Iterable[tuple[str, TxnPut]]) -> dict[str, TxnPut]:
 
 
 def _walk(folder: Path) -> Iterator[Path]:
-    """All that is below a folder and is no folder itself, in order; links are not followed."""
+    """Yield every non-directory under `folder` in sorted order, without following links."""
     try:
         entries = sorted(folder.iterdir())
     except OSError as error:
@@ -184,8 +184,8 @@ def _walk(folder: Path) -> Iterator[Path]:
             yield entry
 
 
-def _steps(puts: Iterable[TxnPut]) -> Iterator[list[TxnPut]]:
-    """As many writes at a time as one transaction may have."""
+def _batches(puts: Iterable[TxnPut]) -> Iterator[list[TxnPut]]:
+    """Split puts into batches that each fit in one transaction."""
     from raftos.state.domains.kv import MAX_TXN_BYTES, MAX_TXN_ITEMS
 
     step: list[TxnPut] = []
@@ -201,7 +201,7 @@ def _steps(puts: Iterable[TxnPut]) -> Iterator[list[TxnPut]]:
 
 
 def _files(folder: Path, prefix: str, items: Sequence[Item]) -> dict[Path, bytes]:
-    """The file for each key. Raises InvalidInput for the first key that can be none."""
+    """Map each key's file path to its value. Raises InvalidInput if a key is not a valid file name."""
     from raftos.client.files.local_names import LocalNames
 
     local_names = LocalNames()
@@ -224,8 +224,8 @@ def _files(folder: Path, prefix: str, items: Sequence[Item]) -> dict[Path, bytes
     return {folder / name: item.value for name, item in names.items()}
 
 
-def _holds(file: Path, value: bytes) -> bool:
-    """Whether a file has this very content. Raises InvalidInput for what is no ordinary file."""
+def _has_content(file: Path, value: bytes) -> bool:
+    """Whether a file's contents equal `value`. Raises InvalidInput if it is not a regular file."""
     if file.is_symlink() or (file.exists() and not file.is_file()):
         raise InvalidInput(f"{file} is not a regular file; nothing was exported")
     return file.exists() and file.stat().st_size == len(value) and file.read_bytes() == value

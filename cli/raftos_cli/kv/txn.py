@@ -1,6 +1,6 @@
-"""`raftos kv txn`: several keys compared, then several written, all or nothing.
+"""`raftos kv txn`: compares and writes several keys atomically.
 
-Given as options, or as a JSON document for what options cannot say.
+A transaction is given as options, or as a JSON document if options cannot express it.
 """
 
 from __future__ import annotations
@@ -80,16 +80,18 @@ def txn(
     if document:
         compare, writes = _from_document(document)
     else:
-        compare, writes = _compared(versions, revisions, values), _written(puts, deletes)
+        compare, writes = _parse_compares(versions, revisions, values), _parse_writes(puts, deletes)
         compare += map(compat.parse_condition, conditions)
     compat.confirm_lock_deletion(run, (each.key for each in writes if isinstance(each, TxnDelete)), yes=yes)
     with run.client() as client:
         done = client.kv.txn(compare=compare, writes=writes)
-    run.output.data(done, lambda: "\n".join([*map(_told, done.results), f"revision {done.revision}"]))
+    run.output.data(
+        done, lambda: "\n".join([*map(_format_result, done.results), f"revision {done.revision}"])
+    )
 
 
 class DocumentPut(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="put"):
-    """A put as people write it: one of text and base64."""
+    """A put in a transaction document, with exactly one of `value` and `value_base64`."""
 
     key: str
     value: str | None = None
@@ -97,7 +99,7 @@ class DocumentPut(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_f
     ttl_ms: int | None = None
 
     def write(self) -> TxnPut:
-        """The same for the cluster. Raises InvalidInput."""
+        """Convert this put to a `TxnPut`. Raises InvalidInput."""
         from raftos.state.domains.kv import TxnPut
 
         if (self.value is None) == (self.value_base64 is None):
@@ -141,19 +143,19 @@ def _from_document(file: IO[bytes]) -> tuple[list[Compare], list[TxnPut | TxnDel
     return [each.compare() for each in document.compare], [write.write() for write in document.writes]
 
 
-def _compared(
+def _parse_compares(
     versions: tuple[str, ...], revisions: tuple[str, ...], values: tuple[str, ...]
 ) -> list[Compare]:
     from raftos.state.domains.kv import Compare
 
     return [
-        *(Compare(key, version=number) for key, number in map(_numbered, versions)),
-        *(Compare(key, revision=number) for key, number in map(_numbered, revisions)),
+        *(Compare(key, version=number) for key, number in map(_parse_key_number, versions)),
+        *(Compare(key, revision=number) for key, number in map(_parse_key_number, revisions)),
         *(Compare(key, value=os.fsencode(value)) for key, value in map(_pair, values)),
     ]
 
 
-def _written(puts: tuple[str, ...], deletes: tuple[str, ...]) -> list[TxnPut | TxnDelete]:
+def _parse_writes(puts: tuple[str, ...], deletes: tuple[str, ...]) -> list[TxnPut | TxnDelete]:
     from raftos.state.domains.kv import TxnDelete, TxnPut
 
     return [
@@ -169,8 +171,8 @@ def _pair(text: str) -> tuple[str, str]:
     return key, value
 
 
-def _numbered(text: str) -> tuple[str, int]:
-    """A key, which may hold the sign as well, and the number behind it."""
+def _parse_key_number(text: str) -> tuple[str, int]:
+    """Parse `KEY=NUMBER`. The key may itself contain `=`."""
     key, _, number = text.rpartition("=")
     if not key or not (number.isascii() and number.isdigit() and len(number) < 17):
         raise click.UsageError(
@@ -179,7 +181,7 @@ def _numbered(text: str) -> tuple[str, int]:
     return key, int(number)
 
 
-def _told(result: TxnWritten | TxnDeleted) -> str:
+def _format_result(result: TxnWritten | TxnDeleted) -> str:
     from raftos.state.domains.kv import TxnWritten
 
     if isinstance(result, TxnWritten):

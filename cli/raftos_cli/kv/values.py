@@ -1,4 +1,4 @@
-"""How values are shown: as text where they are text, on one line in tables, as base64 in JSON."""
+"""Formatting of values: one-line previews for tables, and text or base64 for JSON."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 
 PREVIEW_CHARACTERS = 40
 LINE_END = "\u23ce"
-"""Stands for a newline in a table, so that nobody takes it for damage."""
+"""The symbol that replaces a newline in a table, so that it does not look like a corrupt character."""
 
 
 def entry_value(entry: Item, *, with_value: bool = True) -> dict[str, Any]:
-    """A key with its value as JSON shows it."""
+    """Return the JSON representation of a key-value item."""
     value = text_or_base64(entry.value) if with_value else {}
     expires = {} if entry.expires_ms is None else {"expires_ms": entry.expires_ms}
     return {"key": entry.key, **value, "version": entry.version, "revision": entry.revision, **expires}
@@ -31,10 +31,10 @@ def text_or_base64(value: bytes) -> dict[str, str]:
 
 
 def preview(value: bytes) -> str:
-    """The beginning of a value on one line, or how large it is if it is no text."""
+    """Return the start of a value on one line, or its size if it is binary."""
     start = value[: 4 * PREVIEW_CHARACTERS]
     try:
-        # A character that the cut went through is left out.
+        # An incremental decoder drops a character that the slice cut in half.
         text = codecs.getincrementaldecoder("utf-8")().decode(start, final=len(start) == len(value))
     except UnicodeDecodeError:
         text = "\0"

@@ -1,9 +1,9 @@
-"""`raftos kv watch`: the changes of keys, as they happen, with the new values.
+"""`raftos kv watch`: streams changes of keys with their new values.
 
-The value of a put that was overwritten before it was told is not known any more: its line has none.
+A put that was overwritten before it was delivered has no value.
 
-With `-- CMD` a command runs for each change, one at a time, with the value on its stdin. A put without a
-value is skipped: the command runs for the newer one, so the last run is always right.
+With `-- CMD`, the command runs once per change, sequentially, with the value on stdin. A put without a value
+is skipped; the command runs for the newer change, so the last run always sees the current value.
 """
 
 from __future__ import annotations
@@ -56,8 +56,8 @@ def watch(ctx: click.Context, run: Invocation, key: str, prefix: bool, since: in
 
     words = words_of(ctx)
     with run.client() as client, client.kv.watch(key, prefix=prefix, since=since, values=True) as stream:
-        for news in told(run, stream):
-            for change in news:
+        for updates in told(run, stream):
+            for change in updates:
                 if isinstance(change, Bookmark):
                     continue
                 if words:
@@ -83,16 +83,16 @@ def _as_json(change: KeyChange) -> dict[str, Any]:
 
 
 def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
-    """Run a command for one change, unless it is a put of the past. Raises InvalidInput if it cannot run."""
+    """Run the command for one change, skipping superseded puts. Raises InvalidInput if it cannot start."""
     if change.kind == "put" and change.value is None:
         return
-    known = {
+    variables = {
         "RAFTOS_KEY": change.key,
         "RAFTOS_CHANGE": change.kind,
         "RAFTOS_REVISION": str(change.revision),
     }
     try:
-        done = subprocess.run(words, input=change.value or b"", env=os.environ | known, check=False)
+        done = subprocess.run(words, input=change.value or b"", env=os.environ | variables, check=False)
     except OSError as error:
         raise InvalidInput(f"{words[0]!r} cannot be run: {error.strerror or error}") from error
     if done.returncode != 0:

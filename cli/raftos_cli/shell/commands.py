@@ -1,9 +1,9 @@
-"""`raftos shell`: commands one after the other, without the word `raftos`.
+"""`raftos shell`: runs a sequence of commands without the `raftos` prefix.
 
-At a terminal it is a prompt with history and completion; an error never ends it, and Ctrl-C ends only
-the command that runs. Where stdin is not a terminal its lines are a script: it goes on after an error
-too, and exits with the last code that was not 0. A command that reads stdin gets the rest of the script,
-as in every shell; `exec` gets it only if the script is a file, not a pipe.
+On a terminal it is a prompt with history and completion. An error never ends it, and Ctrl-C stops only the
+current command. Otherwise stdin is a script, which continues after errors and exits with the last non-zero
+code. As in other shells, a command that reads stdin consumes the rest of the script; `exec` does so only if
+the script is a file, not a pipe.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from raftos_cli.shell.prompt import Prompt
 
 GREETING = "Enter one command per line; `help` lists commands, Tab completes, Ctrl-D exits."
-LEAVING = (["exit"], ["quit"])
+EXIT_COMMANDS = (["exit"], ["quit"])
 MAX_LINE_BYTES = 8 << 20
 BAD_USAGE = 2
 INTERRUPTED = 130
@@ -56,17 +56,17 @@ def shell(run: Invocation) -> int:
         from raftos_cli.shell.prompt import Prompt
 
         run.output.say(GREETING)
-        _converse(run, Prompt(run))
+        _run_prompt(run, Prompt(run))
         return 0
-    return _obey(run)
+    return _run_script(run)
 
 
-def _converse(run: Invocation, prompt: Prompt) -> None:
+def _run_prompt(run: Invocation, prompt: Prompt) -> None:
     code = 0
     while True:
         try:
             words = parsed(prompt.ask(code))
-            if words in LEAVING:
+            if words in EXIT_COMMANDS:
                 return
             code = execute(run, words) if words else code
         except EOFError:
@@ -74,20 +74,20 @@ def _converse(run: Invocation, prompt: Prompt) -> None:
         except KeyboardInterrupt:
             code = 0
         except ValueError as error:
-            code = _misread(run, error)
+            code = _report_parse_error(run, error)
 
 
-def _obey(run: Invocation) -> int:
-    """Do what stdin says; the last exit code that was not 0."""
+def _run_script(run: Invocation) -> int:
+    """Run the commands on stdin, and return the last non-zero exit code, or 0."""
     last = 0
-    # Line by line from the buffer: what follows is left for a command that reads stdin itself.
+    # Read one line at a time, leaving the rest for a command that reads stdin itself.
     for line in read_lines(sys.stdin.buffer, MAX_LINE_BYTES, keep_bytes=True):
         try:
             words = parsed(line)
         except ValueError as error:
-            last = _misread(run, error)
+            last = _report_parse_error(run, error)
             continue
-        if words in LEAVING:
+        if words in EXIT_COMMANDS:
             break
         last = (words and execute(run, words)) or last
         if last == INTERRUPTED:
@@ -96,20 +96,20 @@ def _obey(run: Invocation) -> int:
 
 
 def parsed(line: str) -> list[str]:
-    """The words of a line, none of a comment, without a leading `raftos`. Raises ValueError."""
+    """Split a line into words, dropping a leading `raftos`. A comment has none. Raises ValueError."""
     words = [] if line.lstrip().startswith("#") else shlex.split(line)
     return words[1:] if words[:1] == ["raftos"] else words
 
 
 def execute(run: Invocation, words: list[str]) -> int:
-    """Run one command with the options of this shell; its exit code."""
+    """Run one command with this shell's options, and return its exit code."""
     from raftos_cli.main import root
 
     with _own_signals():
         return root.run(words, run)
 
 
-def _misread(run: Invocation, error: ValueError) -> int:
+def _report_parse_error(run: Invocation, error: ValueError) -> int:
     body = ErrorBody("invalid", f"cannot parse this line: {str(error).lower()}")
     report_error(body, as_json=run.output.as_json, hint="close the quote, or put a backslash before it")
     return BAD_USAGE
@@ -117,11 +117,11 @@ def _misread(run: Invocation, error: ValueError) -> int:
 
 @contextmanager
 def _own_signals() -> Iterator[None]:
-    """Let a command treat signals as it likes; afterwards they are the shell's again."""
+    """Restore the shell's signal handlers after a command that may have changed them."""
     kept = {number: signal.getsignal(number) for number in available_signals("SIGINT", "SIGTERM", "SIGHUP")}
     try:
         yield
     finally:
         for number, handler in kept.items():
-            with suppress(TypeError):  # A handler that Python did not set cannot be set again.
+            with suppress(TypeError):  # A handler installed outside Python cannot be restored.
                 signal.signal(number, handler)

@@ -1,6 +1,6 @@
-"""The prompt of `raftos shell`: which cluster, how the last command ended, history and completion.
+"""The prompt of `raftos shell`, with the context name, the last exit code, history and completion.
 
-The only file that imports prompt_toolkit.
+This is the only module that imports prompt_toolkit.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ STYLE = Style.from_dict({"cluster": "ansicyan bold", "code": "ansired"})
 
 
 class Prompt:
-    """Asks for one line after the other."""
+    """Reads command lines interactively."""
 
     def __init__(self, run: Invocation) -> None:
         self._run = run
         self._has_colour = coloured(sys.stdout)
         self._session: PromptSession[str] = PromptSession(
             history=_history(),
-            completer=Offers(run),
+            completer=ShellCompleter(run),
             complete_while_typing=False,
             complete_in_thread=True,
             style=STYLE if self._has_colour else None,
@@ -50,7 +50,7 @@ class Prompt:
         )
 
     def ask(self, code: int) -> str:
-        """A line; `code` is how the last one ended. Raises EOFError, KeyboardInterrupt."""
+        """Read a line, showing the last exit code in the prompt. Raises EOFError, KeyboardInterrupt."""
         return self._session.prompt(self._text(code))
 
     def _text(self, code: int) -> StyleAndTextTuples:
@@ -58,7 +58,9 @@ class Prompt:
         return [("class:cluster", self._cluster()), *ended, ("", "> ")]
 
     def _cluster(self) -> str:
-        """The context, asked anew each time: `dev start` and `context use` change it."""
+        """Return the cluster's label. It is reloaded each time, as `dev start` and `context use` change
+        it.
+        """
         if self._run.endpoints:
             return self._run.endpoints[0]
         if self._run.context:
@@ -69,8 +71,8 @@ class Prompt:
             return "no cluster"
 
 
-class Offers(Completer):
-    """What the command line would complete, and the few words that only a shell has."""
+class ShellCompleter(Completer):
+    """Completes CLI commands and the shell's built-in words."""
 
     def __init__(self, run: Invocation) -> None:
         self._run = run
@@ -84,7 +86,7 @@ class Offers(Completer):
             del typed.words[0]
         for item in offers(root, Invocation(self._run), typed):
             if item.type == "plain":
-                # The space ends the word, so that the next one can be typed at once, as in bash.
+                # Append a space, as bash does, so that the user can type the next word.
                 word = f"{shlex.quote(str(item.value))} "
                 yield Completion(word, start, item.value, display_meta=item.help)
             else:
@@ -98,7 +100,7 @@ def _paths(word: str, event: CompleteEvent, *, only_directories: bool) -> Iterab
 
 
 class PrivateHistory(FileHistory):
-    """What was typed, for this user alone; a line that begins with a space is not kept."""
+    """A history file that skips lines starting with a space, and ignores write errors."""
 
     def store_string(self, string: str) -> None:
         # A full disk must not end the shell.
@@ -108,7 +110,7 @@ class PrivateHistory(FileHistory):
 
 
 def _history() -> History:
-    """The lines of earlier shells, or, where nothing can be kept, those of this one."""
+    """Return a history in a file private to this user, or in memory if the file cannot be opened."""
     file: Path = home() / HISTORY
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -1,7 +1,7 @@
-"""The terminal chat on textual: keys go to the session, and what the session learns goes on the screen.
+"""The Textual app of the terminal chat: it passes input to the session and renders the model.
 
-All of it runs on one event loop. Nothing here waits for the cluster but in a worker, so keys are heard and
-text is shown whatever the cluster does.
+Everything runs on one event loop. Only workers wait for the cluster, so the UI stays responsive while the
+cluster is slow or down.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from raftos_cli.chat.tui.session import Session
 from raftos_cli.chat.tui.widgets import Composer, Line, Messages, People, Rooms
 
 TICK_S = 0.25
-NEWS_S = 8.0
-"""How long the footer says that the member has changed."""
+FAILOVER_NOTICE_S = 8.0
+"""Seconds for which the footer reports a failover to another member."""
 HINTS = "F1 help  Ctrl-Q quit"
 _PARTS = "#name, Rooms, People, #title, Messages, #context, Composer, #footer"
 
-# What terminals without the newer keyboard protocol send for Alt-Enter. Textual would take it for Enter, and
-# a message would be on its way that its author meant to go on with.
+# Terminals without the newer keyboard protocol send this sequence for Alt-Enter. Textual would read it as
+# Enter and send an unfinished message.
 cast("dict[str, Any]", ANSI_SEQUENCES_KEYS).setdefault("\x1b\r", (Keys.ControlJ,))
 
 THEME = Theme(
@@ -55,7 +55,7 @@ THEME = Theme(
 
 
 class Chat(App[Exception]):
-    """`raftos chat tui`. It returns the error that ended it, or None."""
+    """The app behind `raftos chat tui`. Its return value is the fatal error, or None."""
 
     CSS_PATH = "chat.tcss"
     TITLE = "raftos chat"
@@ -78,17 +78,17 @@ class Chat(App[Exception]):
         self.client = client
         self.session = Session(client, user, self._schedule)
         self.model = self.session.model
-        self._wanted = room
+        self._initial_room = room
         self._scheduled = False
         self._paging: set[int] = set()
-        self._answers: Message | None = None
-        self._edits: Message | None = None
-        self._writes_for = ""
-        """The room that what is being written is for."""
+        self._reply_to: Message | None = None
+        self._editing: Message | None = None
+        self._draft_room = ""
+        """The room that the composer's text belongs to."""
         self._drafts: dict[str, str] = {}
-        """What was being written in the rooms that were left."""
+        """Unsent composer text of the other rooms, by room name."""
         self._aside = ""
-        """What was being written when an edit came between."""
+        """The draft that was in the composer when the user started to edit a message."""
         self._notice = Text()
 
     def compose(self) -> ComposeResult:
@@ -117,18 +117,18 @@ class Chat(App[Exception]):
     async def run_session(self) -> None:
         try:
             await self.session.run(self._begin)
-        except Exception as error:  # noqa: BLE001 - Whoever runs this reports it; textual would show secrets.
+        except Exception as error:  # noqa: BLE001 - the caller reports it; Textual's traceback shows secrets
             self.exit(error)
 
     async def _begin(self) -> None:
-        """The rooms are known: open the one that was asked for, or the one to begin with."""
-        wanted = self._wanted or self.model.first_choice()
-        if wanted is None:
+        """Open the requested room or a default one; offer to create the room if it does not exist."""
+        room = self._initial_room or self.model.first_choice()
+        if room is None:
             await self._ask_for_room("", "There is no room yet.")
-        elif wanted not in self.model.rooms:
-            await self._ask_for_room(wanted, "There is no such room yet.")
+        elif room not in self.model.rooms:
+            await self._ask_for_room(room, "There is no such room yet.")
         else:
-            await self._open(wanted)
+            await self._open(room)
 
     def on_app_focus(self) -> None:
         self.model.looking = True
@@ -136,11 +136,11 @@ class Chat(App[Exception]):
     def on_app_blur(self) -> None:
         self.model.looking = False
 
-    # Showing.
+    # Rendering.
 
     @property
-    def _stands(self) -> bool:
-        """Whether there is a whole screen: while the chat ends, its parts go one by one."""
+    def _has_widgets(self) -> bool:
+        """Whether all widgets are mounted. They are removed one by one during shutdown."""
         return bool(self.screen_stack) and len(self.query(_PARTS)) == len(_PARTS.split(","))
 
     @property
@@ -152,26 +152,26 @@ class Chat(App[Exception]):
         return self.query_one(Messages)
 
     def _schedule(self) -> None:
-        """Show the model soon: once, however much happens until then."""
+        """Schedule a redraw. Calls made before it runs are coalesced."""
         if not self._scheduled and self.is_running:
             self._scheduled = True
             self.call_later(self._show)
 
     def _show(self, *, jump_to: int | None = None) -> None:
         self._scheduled = False
-        if not self._stands:
+        if not self._has_widgets:
             return
         self.query_one(Rooms).update()
         self.query_one(People).update()
         self.messages.update(jump_to=jump_to)
         room = self.model.room
         self.composer.read_only = room is None or room.archived
-        self.composer.placeholder = Content(_invitation(room))
+        self.composer.placeholder = Content(_placeholder(room))
         self._tick()
 
     def _tick(self) -> None:
-        """The lines that change with time."""
-        if not self._stands:
+        """Refresh the title, the status line and the footer, which also change with time."""
+        if not self._has_widgets:
             return
         self.query_one("#title", Line).left, self.query_one("#title", Line).right = self._title()
         context, footer = self.query_one("#context", Line), self.query_one("#footer", Line)
@@ -189,11 +189,11 @@ class Chat(App[Exception]):
         return title, Text(f"{kept:,} message{'s' * (kept != 1)}".replace(",", " "), style=looks.FAINT)
 
     def _above_composer(self) -> Text:
-        if self._edits is not None:
-            return Text(f"editing message {self._edits.sequence}; Escape cancels", looks.ACCENT)
-        if self._answers is not None:
-            answered = f"{looks.one_line(self._answers.sender)}: {looks.one_line(self._answers.text)}"
-            return Text(f"answering {answered}", looks.ACCENT)
+        if self._editing is not None:
+            return Text(f"editing message {self._editing.sequence}; Escape cancels", looks.ACCENT)
+        if self._reply_to is not None:
+            answered = f"{looks.one_line(self._reply_to.sender)}: {looks.one_line(self._reply_to.text)}"
+            return Text(f"replying to {answered}", looks.ACCENT)
         if self._notice:
             return self._notice
         room = self.model.room
@@ -209,14 +209,14 @@ class Chat(App[Exception]):
         link, behind_s = self.model.link, self.session.behind_s
         now = time.monotonic()
         if link.member is None:
-            return self._unlinked(now)
-        if link.lost is not None and link.lost != link.member and now - link.since_s < NEWS_S:
+            return self._disconnected_footer(now)
+        if link.lost is not None and link.lost != link.member and now - link.since_s < FAILOVER_NOTICE_S:
             words = f"{link.lost} {link.reason}; following {link.member}"
             return Text.assemble(("\u25cf ", looks.WARNING), (words, looks.DIM))
         behind = "" if behind_s is None else f", {behind_s:.1f} s behind"
         return Text.assemble(("\u25cf ", looks.ACCENT), (f"following {link.member}{behind}", looks.DIM))
 
-    def _unlinked(self, now: float) -> Text:
+    def _disconnected_footer(self, now: float) -> Text:
         link = self.model.link
         if link.lost is None:
             return Text("\u25cb connecting ...", style=looks.DIM)
@@ -224,22 +224,22 @@ class Chat(App[Exception]):
         return Text.assemble(("\u25cb ", looks.DANGER), (words, looks.DIM))
 
     def notice(self, words: str) -> None:
-        """Say something until the next key that is part of a message."""
+        """Show an error above the composer until the user types again."""
         self._notice = Text(words, style=looks.DANGER)
         self._tick()
 
-    # What takes time.
+    # Background work.
 
-    def attempt(self, doing: Coroutine[Any, Any, None]) -> None:
-        """Do something that may fail with a sentence for the user."""
-        self.run_worker(self._attempt(doing))
+    def attempt(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine in a worker, and show a RaftosError from it as a notice."""
+        self.run_worker(self._attempt(coroutine))
 
-    async def _attempt(self, doing: Coroutine[Any, Any, None]) -> None:
+    async def _attempt(self, coroutine: Coroutine[Any, Any, None]) -> None:
         try:
-            await doing
+            await coroutine
         except RaftosError as error:
             self.notice(error.message)
-        except Exception as error:  # noqa: BLE001 - As above: a bug.
+        except Exception as error:  # noqa: BLE001 - a bug; Textual's traceback would show secrets
             self.exit(error)
 
     def open(self, room: str, *, around: int | None = None) -> None:
@@ -250,10 +250,10 @@ class Chat(App[Exception]):
         if not await self.session.open(room, around=around):
             return
         self._notice = Text()
-        if self._writes_for != room:
-            self._drafts[self._writes_for] = self.composer.text if self._edits is None else self._aside
+        if self._draft_room != room:
+            self._drafts[self._draft_room] = self.composer.text if self._editing is None else self._aside
             self._write(self._drafts.get(room, ""))
-            self._writes_for, self._answers, self._edits = room, None, None
+            self._draft_room, self._reply_to, self._editing = room, None, None
         (self.composer if around is None else self.messages).focus()
         self._show(jump_to=around)
 
@@ -269,30 +269,30 @@ class Chat(App[Exception]):
         finally:
             self._paging.discard(side)
 
-    # Writing.
+    # Composing.
 
     @on(TextArea.Changed)
     def typed(self) -> None:
         self._notice = Text()
-        if self.composer.text and not self._edits:
+        if self.composer.text and not self._editing:
             self.session.typed()
 
     @on(Composer.Sent)
     def send(self, sent: Composer.Sent) -> None:
-        if self._edits is not None:
-            self.session.send(sent.text, edits=self._edits.sequence)
+        if self._editing is not None:
+            self.session.send(sent.text, edits=self._editing.sequence)
             self._write(self._aside + self.composer.text)
         else:
-            self.session.send(sent.text, reply_to=self._answers.sequence if self._answers else None)
-        self._answers = self._edits = None
+            self.session.send(sent.text, reply_to=self._reply_to.sequence if self._reply_to else None)
+        self._reply_to = self._editing = None
         self.to_newest()
 
     @on(Composer.Cancelled)
     def cancel(self) -> None:
-        """Neither answer nor edit a message any more."""
-        if self._edits is not None:
+        """Cancel the reply or edit in progress."""
+        if self._editing is not None:
             self._write(self._aside)
-        self._answers = self._edits = None
+        self._reply_to = self._editing = None
         self._tick()
 
     def _write(self, text: str) -> None:
@@ -315,7 +315,7 @@ class Chat(App[Exception]):
         else:
             self.messages.scroll_end(animate=False, immediate=True, force=True)
 
-    # What is done to a message.
+    # Actions on the selected message.
 
     @on(Messages.Acted)
     async def act(self, acted: Messages.Acted) -> None:
@@ -328,7 +328,7 @@ class Chat(App[Exception]):
         if message is None:
             return
         if acted.what == "reply":
-            self._answer(message)
+            self._reply(message)
         elif message.sender != self.model.user:
             self.notice("you can change only your own messages; Enter replies")
         elif message.redacted:
@@ -336,7 +336,7 @@ class Chat(App[Exception]):
         elif acted.what == "edit":
             self._edit(message)
         elif acted.what == "drop":
-            await self._take_back(message)
+            await self._confirm_redact(message)
 
     def _act_on_outgoing(self, what: str, outgoing: Outgoing) -> None:
         if not outgoing.stuck:
@@ -347,10 +347,10 @@ class Chat(App[Exception]):
             self.model.drop(outgoing)
             self._show()
         elif what == "edit":
-            self._take_up(outgoing)
+            self._resume_draft(outgoing)
 
-    def _take_up(self, outgoing: Outgoing) -> None:
-        """Go on writing what was not sent."""
+    def _resume_draft(self, outgoing: Outgoing) -> None:
+        """Move an unsent message back into the composer."""
         edited = self.model.window.message(outgoing.edits) if self.model.window and outgoing.edits else None
         if self.composer.text:
             self.notice("send or clear your draft first")
@@ -362,19 +362,19 @@ class Chat(App[Exception]):
         self.composer.focus()
         self._show()
 
-    def _answer(self, message: Message) -> None:
-        self._answers, self._edits = message, None
+    def _reply(self, message: Message) -> None:
+        self._reply_to, self._editing = message, None
         self.composer.focus()
         self._tick()
 
     def _edit(self, message: Message) -> None:
-        self._aside = self.composer.text if self._edits is None else self._aside
-        self._answers, self._edits = None, message
+        self._aside = self.composer.text if self._editing is None else self._aside
+        self._reply_to, self._editing = None, message
         self._write(message.text)
         self.composer.focus()
         self._tick()
 
-    async def _take_back(self, message: Message) -> None:
+    async def _confirm_redact(self, message: Message) -> None:
         def answered(yes: bool | None) -> None:
             if yes:
                 self.attempt(self.session.redact(message.sequence))
@@ -422,13 +422,13 @@ class Chat(App[Exception]):
         await self.push_screen(Help())
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """A dialog is dealt with before anything else is begun."""
+        """Disable the global shortcuts while a dialog is open."""
         own = {"help", "search", "new_room", "step", "swap"}
         return not (action in own and len(self.screen_stack) > 1)
 
 
-def _invitation(room: Room | None) -> str:
-    """What stands where nothing is written yet."""
+def _placeholder(room: Room | None) -> str:
+    """Return the placeholder text of the empty composer."""
     if room is None:
         return "Ctrl-N creates a room"
     return "archived" if room.archived else f"send a message to {looks.one_line(room.name)}"

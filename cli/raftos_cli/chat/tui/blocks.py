@@ -1,14 +1,13 @@
-"""How messages look: each is a block of lines, wrapped to a width.
+"""Message layout: each message becomes a block of lines, wrapped to a width.
 
     Saturday, 21 November ----------------------
     ada  10:41
-    The text of a message, wrapped, and at the                12
-    right its sequence, discreetly.
-    | grace: The text that is answered
-    A message soon after by the same sender has no head.      13
+    The text of a message, wrapped, with its sequence         12
+    number in the right margin.
+    | grace: A quotation of the message replied to
+    A quick follow-up by the same sender has no header.       13
 
-What a block depends on is in its arguments, so it is made once and kept: of thousands of messages only the
-new ones are laid out, however often the screen is drawn.
+A block depends only on its arguments and is cached, so a redraw lays out only the new messages.
 """
 
 from __future__ import annotations
@@ -25,16 +24,16 @@ from raftos.state.domains.chat import Message
 from raftos_cli.chat.tui import text as looks
 from raftos_cli.chat.tui.model import Model, Outgoing, Window
 
-SAME_TURN = timedelta(minutes=5)
-MOST_LINES = 200
-"""Of one message; whoever wants more reads it elsewhere."""
+GROUPING_INTERVAL = timedelta(minutes=5)
+MAX_LINES = 200
+"""Maximum lines displayed of one message; the rest is truncated."""
 _CONSOLE = Console(width=80, color_system=None, legacy_windows=False)
 
 
 class Block(msgspec.Struct, frozen=True):
-    """Some lines that belong together.
+    """The rendered lines of one message or separator.
 
-    `key` is the sequence of a message, or the key of something outgoing; None: nothing to select.
+    `key` is a message's sequence number, an outgoing message's key, or None if the block cannot be selected.
     """
 
     key: int | None
@@ -42,7 +41,7 @@ class Block(msgspec.Struct, frozen=True):
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """Where a message stands: `margin` cells at the right are for its sequence."""
+    """Layout options of one message. `margin` cells on the right are reserved for its sequence number."""
 
     width: int
     margin: int
@@ -51,40 +50,40 @@ class Setting(msgspec.Struct, frozen=True):
 
 
 def blocks(model: Model, width: int) -> list[Block]:
-    """The open room from top to bottom."""
+    """Lay out the open room from top to bottom."""
     window = model.window
     if window is None:
         return []
     margin = len(str(max(window.high, 1))) + 2
-    laid: list[Block] = [_beginning(model, width)]
+    result: list[Block] = [_beginning(model, width)]
     before: Message | None = None
     for message in window.messages:
         if before is None or looks.local(before.sent_at).date() != looks.local(message.sent_at).date():
-            laid.append(_day(looks.local(message.sent_at).date(), width))
+            result.append(_day(looks.local(message.sent_at).date(), width))
             before = None
         if message.sequence == window.unread_from and message is not window.messages[0]:
-            laid.append(_rule("new", width, looks.ACCENT))
+            result.append(_rule("new", width, looks.ACCENT))
             before = None
         headed = before is None or not _continues(before, message)
         setting = Setting(width, margin, headed, spaced=headed and before is not None)
-        laid.append(_message(message, _quoted(window, message), setting))
+        result.append(_message(message, _quoted(window, message), setting))
         before = message
-    return laid + [_outgoing(each, model.user, width) for each in model.outgoing_here()]
+    return result + [_outgoing(each, model.user, width) for each in model.outgoing_here()]
 
 
 def _continues(before: Message, message: Message) -> bool:
     elapsed = looks.local(message.sent_at) - looks.local(before.sent_at)
-    return (before.sender, before.login) == (message.sender, message.login) and elapsed < SAME_TURN
+    return (before.sender, before.login) == (message.sender, message.login) and elapsed < GROUPING_INTERVAL
 
 
 def _quoted(window: Window, message: Message) -> tuple[str, str] | None:
-    """Sender and text of what a message answers."""
+    """Return the sender and text of the message that `message` replies to, or None."""
     if message.reply_to is None:
         return None
-    answered = window.message(message.reply_to)
-    if answered is None:
+    original = window.message(message.reply_to)
+    if original is None:
         return ("", f"message {message.reply_to}")
-    return (answered.sender, "(taken back)" if answered.redacted else answered.text[:400])
+    return (original.sender, "(redacted)" if original.redacted else original.text[:400])
 
 
 # Blocks.
@@ -126,14 +125,14 @@ def _quotation(sender: str, text: str, width: int) -> Text:
 
 
 def _outgoing(outgoing: Outgoing, user: str, width: int) -> Block:
-    """Something on its way, below the messages."""
+    """Lay out an outgoing message with its delivery status."""
     title = "" if outgoing.edits is None else f"  message {outgoing.edits} becomes"
     head = looks.clipped(Text.assemble(looks.sender_text(user), (title, looks.FAINT)), width)
     body = wrapped(Text(looks.clean(outgoing.text), style=looks.DIM), width - 2)
-    return Block(outgoing.key, (Text(), head, *body, *_fate(outgoing, width)))
+    return Block(outgoing.key, (Text(), head, *body, *_delivery_status(outgoing, width)))
 
 
-def _fate(outgoing: Outgoing, width: int) -> list[Text]:
+def _delivery_status(outgoing: Outgoing, width: int) -> list[Text]:
     what = "not sent" if outgoing.edits is None else "not edited"
     match outgoing.state:
         case "failed":
@@ -176,11 +175,11 @@ def _rule(title: str, width: int, colour: str) -> Block:
 
 
 def wrapped(text: Text, width: int) -> list[Text]:
-    """The lines of a text; at least one."""
+    """Wrap text to `width` cells, and return between one line and MAX_LINES plus a truncation note."""
     lines = list(text.wrap(_CONSOLE, max(width, 8), overflow="fold"))
-    if len(lines) > MOST_LINES:
-        left_out = len(lines) - MOST_LINES
-        lines[MOST_LINES:] = [Text(f"({left_out} more lines)", style=f"italic {looks.FAINT}")]
+    if len(lines) > MAX_LINES:
+        left_out = len(lines) - MAX_LINES
+        lines[MAX_LINES:] = [Text(f"({left_out} more lines)", style=f"italic {looks.FAINT}")]
     return lines or [Text()]
 
 

@@ -1,4 +1,4 @@
-"""What is asked or shown on top of the terminal chat: help, a new room, a search, and one question."""
+"""Modal dialogs of the terminal chat: help, confirmation, new room and search."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ Result = TypeVar("Result")
 
 
 class Dialog(ModalScreen[Result]):
-    """Something on top of the chat, until it is `finish`ed with a result."""
+    """A modal dialog that stays open until `finish` is called with its result."""
 
     def finish(self, result: Result) -> None:
-        # Nobody can wait for the end from within; who opened the dialog is told.
+        # A screen cannot await its own dismissal; the opener's callback receives the result.
         _ = self.dismiss(result)
 
 
 class Help(Dialog[None]):
-    """All keys."""
+    """A dialog that lists the keyboard shortcuts."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,f1,enter,q,question_mark", "leave", show=False)]
 
@@ -68,7 +68,7 @@ class Help(Dialog[None]):
 
 
 class Question(Dialog[bool]):
-    """Yes or no."""
+    """A yes/no confirmation dialog."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("y,enter", "answer(True)", show=False),
@@ -89,7 +89,7 @@ class Question(Dialog[bool]):
 
 
 class NewRoom(Dialog[str | None]):
-    """Asks for the name of a room, and makes it; its result is that name."""
+    """A dialog that prompts for a name and creates the room. Its result is the name."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape", "leave", show=False)]
 
@@ -122,7 +122,7 @@ class NewRoom(Dialog[str | None]):
 
 
 class Search(Dialog[Found | None]):
-    """Finds messages in all rooms; its result is the one that was chosen."""
+    """A dialog that searches all rooms. Its result is the selected message."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape", "leave", show=False),

@@ -1,19 +1,19 @@
-"""What the terminal chat knows, without a terminal and without a network.
+"""The state of the terminal chat, without terminal or network I/O.
 
-Of one room at a time it holds a *window*: messages `low` to `high`, without a gap. A window that `follows`
-reaches to the newest message and is kept so; one that does not (after a jump to something old, or after
-paging back very far) grows only when somebody pages. It never holds more than `MOST_HELD` messages.
+The model caches a *window* of the open room: messages `low` to `high`, without gaps, at most `MAX_CACHED` of
+them. A window that `follows` is kept up to date with the newest message. After a jump to an old message, or
+after paging far back, it stops following and grows only when the user pages.
 
-What this user sends is *outgoing* until the room shows it:
+A message from this user is *outgoing* until it appears in the window:
 
-| an outgoing message that is | when                        | is                                             |
-|-----------------------------|-----------------------------|------------------------------------------------|
-| waiting                     | those before it are done    | sending, and goes when the window shows it     |
-| sending                     | the cluster acknowledged it | sent, and goes when the window shows it        |
-| sending                     | it certainly was not done   | failed: text and reason stay                   |
-| sending                     | nobody knows                | unknown, and goes when the window shows it     |
-| failed or unknown           | its user sends it again     | waiting                                        |
-| failed or unknown           | its user drops it           | gone                                           |
+| state             | event                       | next state                              |
+|-------------------|-----------------------------|-----------------------------------------|
+| waiting           | earlier messages are done   | sending; removed once in the window     |
+| sending           | the cluster acknowledges it | sent; removed once in the window        |
+| sending           | it definitely failed        | failed; the text and reason are kept    |
+| sending           | the outcome is unknown      | unknown; removed once in the window     |
+| failed or unknown | the user retries it         | waiting                                 |
+| failed or unknown | the user discards it        | removed                                 |
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ HERE = "here"
 
 
 class Room(msgspec.Struct):
-    """A room: it holds `first` to `last`, of which this user has read up to `read`, once that is known."""
+    """A room with messages `first` to `last`. `read` is this user's read marker, or None until loaded."""
 
     name: str
     first: int = 1
@@ -48,10 +48,10 @@ class Room(msgspec.Struct):
 
 
 class Outgoing(msgspec.Struct, eq=False):
-    """A post, or the edit of message `edits`, that the window does not show yet.
+    """A new message, or an edit of message `edits`, that is not in the window yet.
 
-    `after` was the room's last message when it was written: what came before cannot be this one. Where
-    messages are known by their sequence, this one is known by its `key`, a number below 0.
+    `after` is the room's last sequence number at the time of writing, so only later messages can match this
+    one. `key` is a negative number that identifies it in place of a sequence number.
     """
 
     key: int
@@ -66,12 +66,12 @@ class Outgoing(msgspec.Struct, eq=False):
 
     @property
     def stuck(self) -> bool:
-        """Whether it is this user's turn to do something about it."""
+        """Whether sending failed or has an unknown outcome, so the user must retry or discard the message."""
         return self.state in {"failed", "unknown"}
 
 
 class Window(msgspec.Struct):
-    """The messages of a room that are held; where `high` is less than `low` there is none."""
+    """The cached messages `low` to `high` of a room; empty if `high` is less than `low`."""
 
     room: str
     messages: list[Message]
@@ -79,9 +79,9 @@ class Window(msgspec.Struct):
     high: int
     follows: bool
     unread_from: int | None = None
-    """The first message that was new when the room was opened."""
+    """The sequence number of the first message that was unread when the room was opened."""
     quoted: dict[int, Message | None] = msgspec.field(default_factory=dict)
-    """Messages that were answered and are not in the window; None for one that is not kept any more."""
+    """Messages outside the window that are quoted by replies; None for one that is no longer retained."""
 
     def message(self, sequence: int) -> Message | None:
         if self.low <= sequence <= self.high:
@@ -90,7 +90,10 @@ class Window(msgspec.Struct):
 
 
 class Link(msgspec.Struct, frozen=True):
-    """The member this chat listens to, or whom it lost and why; `since_s` says since when, of a clock."""
+    """The connection status: the current member, and the last one lost with the reason.
+
+    `since_s` is the monotonic time of the last change.
+    """
 
     member: str | None = None
     lost: str | None = None
@@ -99,7 +102,7 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class Model:
-    """Everything that is shown, but for what is being typed."""
+    """All displayed state except the text in the composer."""
 
     def __init__(self, user: str) -> None:
         self.user = user
@@ -109,24 +112,24 @@ class Model:
         self.people: list[Beacon] = []
         self.link = Link()
         self.at_bottom = True
-        """Whether the end of the window is in view."""
+        """Whether the view is scrolled to the end of the window."""
         self.looking = True
-        """Whether anybody looks: the terminal has the focus, as far as it says so."""
+        """Whether the terminal has focus; true if the terminal does not report focus."""
         self.stale: set[int] = set()
-        """Messages held that have changed, and have to be fetched again."""
+        """Sequence numbers of cached messages that have changed and must be fetched again."""
         self._numbers = count(1)
         self._own: set[tuple[str, int]] = set()
-        """Room and sequence of what this chat sent: no other outgoing message can have become these."""
+        """(room, sequence) of messages that this client sent, so no other outgoing message matches them."""
 
     # Rooms.
 
     @property
     def room(self) -> Room | None:
-        """The room that is open."""
+        """The open room, or None."""
         return self.rooms.get(self.window.room) if self.window else None
 
     def list_rooms(self, infos: Iterable[RoomInfo]) -> None:
-        """All rooms as they are now; what is known of their readers stays."""
+        """Replace the list of rooms, keeping the known read markers."""
         listed = {}
         for info in infos:
             known = self.rooms.get(info.room)
@@ -140,25 +143,25 @@ class Model:
             known.read = sequence
 
     def listed(self) -> list[Room]:
-        """The rooms in the order in which they are shown: by name, archived ones last."""
+        """Return the rooms in display order: by name, with archived rooms last."""
         return sorted(self.rooms.values(), key=lambda room: (room.archived, room.name))
 
     def neighbour(self, step: int) -> str | None:
-        """The room so many places below the open one in the list, around its end."""
+        """Return the name of the room `step` places below the open one, wrapping around."""
         rooms = self.listed()
         if self.room not in rooms:
             return rooms[0].name if rooms else None
         return rooms[(rooms.index(self.room) + step) % len(rooms)].name
 
     def first_choice(self) -> str | None:
-        """The room to begin with: one with something new, else the first in the list."""
+        """Return the room to open at startup: the first with unread messages, otherwise the first."""
         ranked = sorted(self.listed(), key=lambda room: (room.archived, not room.unread))
         return ranked[0].name if ranked else None
 
-    # What happens.
+    # Events.
 
     def happened(self, event: Event) -> None:
-        """An event of the chat; the same one twice is as good as once."""
+        """Apply a chat event. Idempotent."""
         fields = event.fields
         if event.type == "chat.created":
             self.rooms.setdefault(fields["room"], Room(fields["room"], read=0))
@@ -169,21 +172,21 @@ class Model:
             case "chat.posted":
                 room.last = max(room.last, fields["sequence"])
             case "chat.edited" | "chat.redacted":
-                self._changed(room, fields["sequence"])
+                self._invalidate(room, fields["sequence"])
             case "chat.marked" if fields["reader"] == self.user:
                 room.read = fields["sequence"]
             case "chat.archived":
                 room.archived = True
             case "chat.trimmed":
-                self._trimmed(room, fields["first"])
+                self._trim(room, fields["first"])
             case _:
                 pass
 
-    def _changed(self, room: Room, sequence: int) -> None:
+    def _invalidate(self, room: Room, sequence: int) -> None:
         if self.window is not None and self.window.room == room.name and self.window.message(sequence):
             self.stale.add(sequence)
 
-    def _trimmed(self, room: Room, first: int) -> None:
+    def _trim(self, room: Room, first: int) -> None:
         room.first = max(room.first, first)
         window = self.window
         if window is not None and window.room == room.name and window.low < first:
@@ -194,7 +197,7 @@ class Model:
     # The window.
 
     def show(self, room: str, messages: Sequence[Message], first: int, last: int) -> None:
-        """Look at these messages of a room, which holds `first` to `last`."""
+        """Replace the window with `messages` of `room`, which retains messages `first` to `last`."""
         known = self.rooms.setdefault(room, Room(room))
         known.first, known.last = first, max(known.last, last)
         low = messages[0].sequence if messages else last + 1
@@ -204,10 +207,10 @@ class Model:
             self.window.unread_from = max(known.read + 1, first)
         self.stale.clear()
         self.at_bottom = self.window.follows
-        self._settle()
+        self._remove_delivered()
 
     def append(self, messages: Sequence[Message], last: int) -> None:
-        """What follows the window."""
+        """Add messages to the end of the window; ignore them unless they directly follow it."""
         window = self.window
         if window is None or not messages or messages[0].sequence != window.high + 1:
             return
@@ -221,10 +224,10 @@ class Model:
             window.low += surplus
         elif surplus > 0:
             window.follows = False
-        self._settle()
+        self._remove_delivered()
 
     def prepend(self, messages: Sequence[Message]) -> None:
-        """What comes before the window."""
+        """Add messages to the start of the window; ignore them unless they directly precede it."""
         window = self.window
         if window is None or not messages or messages[-1].sequence != window.low - 1:
             return
@@ -236,26 +239,26 @@ class Model:
             window.follows = False
 
     def replace(self, message: Message) -> None:
-        """A message as it is now."""
+        """Store the current version of a message, in the window or as a quotation."""
         window = self.window
         if window is None:
             return
         self.stale.discard(message.sequence)
         if window.low <= message.sequence <= window.high:
             window.messages[message.sequence - window.low] = message
-            self._settle()
+            self._remove_delivered()
         else:
             window.quoted[message.sequence] = message
 
     def gone(self, sequence: int) -> None:
-        """A message that is not kept any more, where it was asked for."""
+        """Record that a requested message is no longer retained."""
         self.stale.discard(sequence)
         if self.window is not None:
             self.window.quoted[sequence] = None
 
     @property
     def misses_newer(self) -> bool:
-        """Whether something has to be fetched for the window to reach to the newest message."""
+        """Whether the window follows the room and is missing its newest messages."""
         room = self.room
         return bool(self.window and room and self.window.follows and self.window.high < room.last)
 
@@ -268,15 +271,15 @@ class Model:
         return bool(self.window and self.room and self.window.high < self.room.last)
 
     def unknown_quotes(self) -> list[int]:
-        """Messages that are answered in the window, and were never seen."""
+        """Return the sequence numbers of messages that are quoted in the window but not fetched yet."""
         if self.window is None:
             return []
-        wanted = {message.reply_to for message in self.window.messages if message.reply_to is not None}
+        quoted = {message.reply_to for message in self.window.messages if message.reply_to is not None}
         held = range(self.window.low, self.window.high + 1)
-        return sorted(each for each in wanted if each not in held and each not in self.window.quoted)
+        return sorted(each for each in quoted if each not in held and each not in self.window.quoted)
 
     def to_mark(self) -> int | None:
-        """Up to which message the open room has just been read, where that is news."""
+        """Return the new read marker for the open room, or None if it should not advance."""
         room = self.room
         if self.window is None or room is None or room.read is None:
             return None
@@ -284,10 +287,10 @@ class Model:
             return None
         return self.window.high if self.window.high > room.read else None
 
-    # What this user sends.
+    # Outgoing messages.
 
     def write(self, text: str, *, reply_to: int | None = None, edits: int | None = None) -> Outgoing:
-        """Something to be sent to the open room."""
+        """Queue a message or an edit for the open room."""
         assert self.window is not None
         after = max(self.window.high, self.rooms[self.window.room].last)
         outgoing = Outgoing(-next(self._numbers), self.window.room, text, reply_to, edits, after)
@@ -302,61 +305,61 @@ class Model:
             self._remove(outgoing)
         elif self.window is not None and self.window.room == outgoing.room:
             self._learn_last(sequence)
-            self._settle()
+            self._remove_delivered()
         else:
             self._remove(outgoing)
 
     def refused(self, outgoing: Outgoing, reason: str) -> None:
-        """It certainly was not done: what the window showed, if it did, was somebody else's."""
+        """Mark a message as failed. If it was matched to one in the window, that was another client's."""
         outgoing.state, outgoing.reason, outgoing.sequence = "failed", reason, None
         if outgoing not in self.outgoing:
             self.outgoing.append(outgoing)
 
     def doubted(self, outgoing: Outgoing, reason: str) -> None:
-        """Nobody knows whether it was done."""
+        """Record that the outcome of sending a message is unknown."""
         outgoing.state, outgoing.reason = "unknown", reason
-        self._settle()
+        self._remove_delivered()
 
     def drop(self, outgoing: Outgoing) -> None:
         self._remove(outgoing)
 
     def next_to_send(self) -> Outgoing | None:
-        """The oldest that waits: one at a time, so that they arrive in the order they were written in."""
+        """Return the oldest waiting message. Messages are sent one at a time to preserve their order."""
         return next((each for each in self.outgoing if each.state == "waiting"), None)
 
     def outgoing_here(self) -> list[Outgoing]:
-        """What the window has to show besides its messages."""
+        """Return the outgoing messages to display below the window."""
         window = self.window
         return [each for each in self.outgoing if window and window.follows and each.room == window.room]
 
     def outgoing_of(self, key: int) -> Outgoing | None:
         return next((each for each in self.outgoing if each.key == key), None)
 
-    # Who is there.
+    # Presence.
 
     def typing(self) -> list[str]:
-        """The others who are typing in the open room."""
+        """Return the names of the other users who are typing in the open room."""
         return [each.name for each in self.people if each.state == TYPING and each.name != self.user]
 
-    # Inside.
+    # Helpers.
 
     def _learn_last(self, last: int) -> None:
         if self.room is not None:
             self.room.last = max(self.room.last, last)
 
-    def _settle(self) -> None:
-        """Let go of what was outgoing and is in the window now."""
+    def _remove_delivered(self) -> None:
+        """Remove the outgoing messages that now appear in the window."""
         window = self.window
         if window is None:
             return
         for outgoing in [each for each in self.outgoing if each.room == window.room]:
             if outgoing.state in {"sending", "unknown"}:
-                outgoing.sequence = self._found(outgoing, window)
+                outgoing.sequence = self._find_match(outgoing, window)
             if outgoing.sequence is not None and (outgoing.sequence <= window.high or not window.follows):
                 self._remove(outgoing)
 
-    def _found(self, outgoing: Outgoing, window: Window) -> int | None:
-        """The message that an outgoing one became, before anybody said so, if the window shows it."""
+    def _find_match(self, outgoing: Outgoing, window: Window) -> int | None:
+        """Return the sequence number of the window's message that matches an unacknowledged one, or None."""
         for message in window.messages:
             if message.sender != self.user or message.text != outgoing.text:
                 continue

@@ -1,15 +1,15 @@
-"""The terminal chat between its model and the cluster: everything that waits for an answer.
+"""The network side of the terminal chat: keeps the model in sync with the cluster.
 
-Four things go on at once, for as long as the chat is open:
+Four loops run concurrently while the chat is open:
 
-* *following*: one stream of events tells what happens in all rooms, and whom we hear it from;
-* *fetching*: events say that there is something, history by sequence says what. So the window has no gap
-  and nothing twice, whatever becomes of the stream;
-* *sending*: one message at a time, in the order they were written in;
-* *minding*: who is there, that this user is, and how far they have read.
+* *follow*: one event stream reports changes in all rooms, and which member serves it.
+* *fetch*: events only signal changes; messages are fetched from history by sequence number. The window
+  therefore has no gaps or duplicates, even if the stream breaks.
+* *send*: messages are sent one at a time, in order.
+* *presence*: announces this user, lists the others and advances the read marker.
 
-The client finds another member by itself. What it gives up on is tried again as long as it changes nothing;
-what was to be sent is left to the user, with the reason. An error that no waiting would mend ends the chat.
+The client fails over to another member automatically. If it gives up, reads are retried, while a failed send
+is shown to the user with its reason. A permanent error ends the chat.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ LOOK_S = 2.0
 HERE_AGAIN_S, HERE_TTL_S = 20.0, 45.0
 TYPING_AGAIN_S, TYPING_TTL_S = 3.0, 6.0
 TYPING_FOR_S = 4.0
-"""How long after the last key somebody is said to be typing."""
+"""Seconds after the last keystroke for which the user is reported as typing."""
 GONE_TTL_S = 0.001
 FAREWELL_S = 0.5
 QUIET_S = 3.0
-"""A member says something every 2 s; after that, what it said grows old."""
+"""Seconds without a bookmark after which the stream counts as stalled. Members send one every 2 s."""
 
 
 class Session:
@@ -62,34 +62,34 @@ class Session:
         self._stream: AsyncFollowing[Event] | None = None
         self._age_ms: int | None = None
         self._opening: object = None
-        """What `open` was last called for: of several at once, the last one counts."""
+        """A marker of the latest `open` call. Of concurrent calls, only the latest takes effect."""
         self._typed_at = float("-inf")
         self._announced: tuple[str, str] | None = None
         self._announced_at = 0.0
-        self._looked_at = float("-inf")
+        self._polled_at = float("-inf")
 
     async def run(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Until it is cancelled; `ready` is awaited once the rooms are known.
+        """Run the session until cancelled. `ready` is awaited once the rooms are loaded.
 
-        Raises the error that ended it: NoQuorum and Unreachable only where there was nobody at the start.
+        Raises the fatal RaftosError. NoQuorum and Unreachable are fatal only at startup.
         """
         try:
             async with self._group:
-                for part in (self._follow(ready), self._fetch(), self._send_all(), self._mind()):
+                for part in (self._follow(ready), self._fetch(), self._send_all(), self._maintain_presence()):
                     self._group.create_task(part)
         except* RaftosError as errors:
             raise _first(errors) from None
         finally:
             with suppress(RaftosError, TimeoutError):
                 async with asyncio.timeout(FAREWELL_S):
-                    await self._parting()
+                    await self._leave_room()
 
-    # What the user wants. Each raises RaftosError where it cannot be had.
+    # User actions. Each raises RaftosError on failure.
 
     async def open(self, room: str, *, around: int | None = None) -> bool:
-        """Look at a room: at its newest messages, or at those around one of them.
+        """Open a room at its newest messages, or around the message `around`.
 
-        False if meanwhile another room was to be opened.
+        Returns False if a later call superseded this one.
         """
         self._opening = opening = object()
         before = None if around is None else around + PAGE // 2
@@ -97,10 +97,10 @@ class Session:
         if self._opening is not opening:
             return False
         if self.model.window is not None and self.model.window.room != room:
-            self._group.create_task(self._parting())
+            self._group.create_task(self._leave_room())
             self.model.people = []
         self.model.show(room, page.items, page.first, page.last)
-        self._looked_at = float("-inf")
+        self._polled_at = float("-inf")
         self._to_fetch.set()
         self._changed()
         return True
@@ -110,7 +110,7 @@ class Session:
         await self._client.chat.redact(self.model.window.room, sequence, sender=self.model.user)
 
     async def older(self) -> None:
-        """One more page before the window."""
+        """Fetch the page of messages before the window."""
         window = self.model.window
         if window is None or not self.model.has_older:
             return
@@ -120,7 +120,7 @@ class Session:
             self._fetch_soon()
 
     async def newer(self) -> None:
-        """One more page after the window."""
+        """Fetch the page of messages after the window."""
         window = self.model.window
         if window is None or not self.model.has_newer:
             return
@@ -130,7 +130,7 @@ class Session:
             self._fetch_soon()
 
     def send(self, text: str, *, reply_to: int | None = None, edits: int | None = None) -> Outgoing:
-        """Post to the open room, or edit a message in it; the model says what became of it."""
+        """Queue a message or an edit for the open room. The result's `state` tracks its delivery."""
         outgoing = self.model.write(text, reply_to=reply_to, edits=edits)
         self._typed_at = float("-inf")
         self._send_soon()
@@ -141,14 +141,14 @@ class Session:
         self._send_soon()
 
     def typed(self) -> None:
-        """The user pressed a key that is part of a message."""
+        """Record a keystroke in the composer, for the typing indicator."""
         self._typed_at = time.monotonic()
 
-    # Where the stream is.
+    # Stream status.
 
     @property
     def behind_s(self) -> float | None:
-        """How long ago what is shown was certainly complete, by the last word of the member followed."""
+        """How many seconds the display may lag behind the cluster, by the last bookmark; None if unknown."""
         stream = self._stream
         if stream is None or stream.age_ms is None or self._age_ms is None:
             return None
@@ -160,54 +160,54 @@ class Session:
     async def _follow(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
         await self._follow_once(ready)
         while True:
-            # The events since were forgotten by the cluster: begin anew, from what there is now.
+            # The next events were compacted, so reload the current state and follow from there.
             with suppress(Unavailable):
-                await self._follow_once(self._look_again)
+                await self._follow_once(self._reload_room)
             await asyncio.sleep(PAUSE_S)
 
     async def _follow_once(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Until the cluster has forgotten what comes next."""
+        """Load the rooms and follow events. Return if the next events have been compacted."""
         with suppress(Compacted):
             async with self._client.events(["chat"]) as self._stream:
-                # From here on every event is seen, so what is read now cannot go out of date unnoticed.
+                # The stream is open first, so no change made after these reads is missed.
                 await self._list_rooms()
                 await ready()
-                while news := await self._stream.news():
-                    self._hear(news)
+                while updates := await self._stream.news():
+                    self._apply_updates(updates)
 
-    async def _look_again(self) -> None:
+    async def _reload_room(self) -> None:
         if self.model.window is not None:
             await self.open(self.model.window.room)
 
     async def _list_rooms(self) -> None:
         self.model.list_rooms(await self._client.chat.rooms())
         unknown = [name for name, room in self.model.rooms.items() if room.read is None]
-        await asyncio.gather(*map(self._learn_read, unknown))
+        await asyncio.gather(*map(self._load_read_marker, unknown))
         self._changed()
 
-    async def _learn_read(self, name: str) -> None:
+    async def _load_read_marker(self, name: str) -> None:
         readers = await self._client.chat.readers(name)
         mine = [marker.sequence for marker in readers.items if marker.reader == self.model.user]
         self.model.read_up_to(name, mine[0] if mine else 0)
 
-    def _hear(self, news: list[News[Event]]) -> None:
-        for item in news:
+    def _apply_updates(self, updates: list[News[Event]]) -> None:
+        for item in updates:
             if isinstance(item, Event):
                 self.model.happened(item)
             elif isinstance(item, Interruption):
-                self._lost(item)
+                self._on_interruption(item)
             else:
-                self._found(item)
+                self._on_bookmark(item)
         self._age_ms = self._stream.age_ms if self._stream else None
         self._fetch_soon()
 
-    def _lost(self, interruption: Interruption) -> None:
+    def _on_interruption(self, interruption: Interruption) -> None:
         before = self.model.link
         reason = "lost touch" if isinstance(interruption.error, NotReady) else "is gone"
         lost = interruption.member or before.member or before.lost
         self.model.link = Link(lost=lost, reason=reason, since_s=time.monotonic())
 
-    def _found(self, bookmark: Bookmark) -> None:
+    def _on_bookmark(self, bookmark: Bookmark) -> None:
         before = self.model.link
         if before.member != bookmark.member:
             self.model.link = Link(bookmark.member, before.lost, before.reason, time.monotonic())
@@ -225,7 +225,7 @@ class Session:
             try:
                 await self._fetch_missing()
             except NotFound:
-                continue  # The room, of which there is nothing any more.
+                continue  # The room no longer exists.
             except Unavailable:
                 await asyncio.sleep(PAUSE_S)
                 self._to_fetch.set()
@@ -266,7 +266,7 @@ class Session:
     async def _send_one(self, outgoing: Outgoing) -> None:
         outgoing.state = "sending"
         try:
-            sequence = await self._said(outgoing)
+            sequence = await self._submit(outgoing)
         except OutcomeUnknown as error:
             self.model.doubted(outgoing, error.message)
         except RaftosError as error:
@@ -274,7 +274,7 @@ class Session:
         else:
             self.model.acknowledged(outgoing, sequence)
 
-    async def _said(self, outgoing: Outgoing) -> int:
+    async def _submit(self, outgoing: Outgoing) -> int:
         chat, user = self._client.chat, self.model.user
         if outgoing.edits is not None:
             done = await chat.edit(outgoing.room, outgoing.edits, outgoing.text, sender=user)
@@ -282,17 +282,17 @@ class Session:
             done = await chat.send(outgoing.room, outgoing.text, sender=user, reply_to=outgoing.reply_to)
         return done.sequence
 
-    # Minding.
+    # Presence and read markers.
 
-    async def _mind(self) -> None:
+    async def _maintain_presence(self) -> None:
         while True:
             try:
                 await self._announce()
-                await self._look_around()
+                await self._poll_room()
             except Unauthorized:
                 raise
             except RaftosError:
-                # Such as a full state: a chat without presence is still one, and the footer says what it can.
+                # For example, the state is full. The chat still works without presence.
                 await asyncio.sleep(LOOK_S)
             await asyncio.sleep(MIND_S)
 
@@ -302,30 +302,32 @@ class Session:
         now = time.monotonic()
         state = TYPING if now - self._typed_at < TYPING_FOR_S else HERE
         again_s, ttl_s = (TYPING_AGAIN_S, TYPING_TTL_S) if state == TYPING else (HERE_AGAIN_S, HERE_TTL_S)
-        said = (self.model.window.room, state)
-        if said == self._announced and now - self._announced_at < again_s:
+        presence = (self.model.window.room, state)
+        if presence == self._announced and now - self._announced_at < again_s:
             return
-        await self._client.beacons.announce(_topic(said[0]), self.model.user, state, ttl_s=ttl_s)
-        self._announced, self._announced_at = said, now
+        await self._client.beacons.announce(_topic(presence[0]), self.model.user, state, ttl_s=ttl_s)
+        self._announced, self._announced_at = presence, now
 
-    def _parting(self) -> Coroutine[Any, Any, None]:
-        """What there is to do about the room that is left: be seen there no more, keep what was read."""
-        said, self._announced = self._announced, None
+    def _leave_room(self) -> Coroutine[Any, Any, None]:
+        """Return a coroutine that withdraws presence from the open room and saves its read marker."""
+        presence, self._announced = self._announced, None
         room, sequence = self.model.room, self.model.to_mark()
-        return self._part(said, room, sequence)
+        return self._send_leave(presence, room, sequence)
 
-    async def _part(self, said: tuple[str, str] | None, room: Room | None, sequence: int | None) -> None:
-        with suppress(RaftosError):  # The beacon goes out by itself, and what is not marked stays unread.
-            if said is not None:
-                await self._client.beacons.announce(_topic(said[0]), self.model.user, ttl_s=GONE_TTL_S)
+    async def _send_leave(
+        self, presence: tuple[str, str] | None, room: Room | None, sequence: int | None
+    ) -> None:
+        with suppress(RaftosError):  # Harmless: the beacon expires, and the messages stay unread.
+            if presence is not None:
+                await self._client.beacons.announce(_topic(presence[0]), self.model.user, ttl_s=GONE_TTL_S)
             if room is not None and sequence is not None:
                 await self._mark(room, sequence)
 
-    async def _look_around(self) -> None:
+    async def _poll_room(self) -> None:
         window, now = self.model.window, time.monotonic()
-        if window is None or now - self._looked_at < LOOK_S:
+        if window is None or now - self._polled_at < LOOK_S:
             return
-        self._looked_at = now
+        self._polled_at = now
         room, sequence = self.model.room, self.model.to_mark()
         if room is not None and sequence is not None:
             await self._mark(room, sequence)

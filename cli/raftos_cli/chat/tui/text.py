@@ -1,7 +1,7 @@
-"""Text of others on a terminal: nothing in it can do anything but be read.
+"""Sanitizing and styling of untrusted text for the terminal chat.
 
-Control characters would command the terminal, characters of direction and of no width would make a text look
-like another one. Nothing here is ever parsed as markup: rich's `Text` takes it as it is.
+Control characters could send commands to the terminal, and bidirectional or zero-width characters could
+disguise a text, so both are removed. Text is never parsed as markup: Rich's `Text` takes it literally.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftos_cli.common.sanitizer import REPLACEMENT, is_safe
 
 TAB = "    "
 
-# The colours of the terminal chat, on a dark ground. Under NO_COLOR only bold, dim and italic are left.
+# The palette, for a dark background. With NO_COLOR only bold, dim and italic remain.
 GROUND = "#11151c"
 PANEL = "#171c25"
 RAISED = "#232b38"
@@ -43,14 +43,14 @@ SENDERS = (
 
 
 def clean(text: str) -> str:
-    """A text of several lines without anything that a terminal acts upon."""
+    """Replace or remove control and format characters, keeping line breaks."""
     if text.isascii() and text.replace("\n", "").isprintable():
         return text
     return "".join(map(_shown, text))
 
 
 def one_line(text: str) -> str:
-    """The same on one line, as names and quotations are shown."""
+    """Sanitize text and collapse its whitespace to one line, for names and quotations."""
     return " ".join(clean(text).split())
 
 
@@ -70,7 +70,7 @@ def _shown(character: str) -> str:
 
 
 def sender_colour(name: str) -> str:
-    """The colour of a sender: always the same for a name."""
+    """Return a sender's colour, which depends only on the name."""
     return SENDERS[zlib.crc32(name.encode(errors="replace")) % len(SENDERS)]
 
 
@@ -80,19 +80,19 @@ def sender_text(name: str) -> Text:
 
 @lru_cache(maxsize=8192)
 def local(sent_at: str) -> datetime:
-    """An RFC 3339 time of a message as the time of this machine's zone."""
+    """Parse an RFC 3339 time and convert it to the local time zone."""
     return datetime.fromisoformat(sent_at).astimezone()
 
 
 def clipped(text: Text, width: int) -> Text:
-    """At most `width` cells of a text, with an ellipsis where some is left out."""
+    """Truncate text to `width` cells, ending with an ellipsis if it was cut."""
     text = text.copy()
     text.truncate(max(width, 1), overflow="ellipsis")
     return text
 
 
 def sendable(text: str) -> str:
-    """What was typed or pasted, as the cluster takes it: of control characters, tab and line feed only."""
+    """Normalize input for sending: remove surrogates and all control characters but tab and newline."""
     lines = text.replace("\r\n", "\n").replace("\r", "\n").strip("\n")
     kept = "".join(each for each in lines if each in "\n\t" or unicodedata.category(each) not in {"Cc", "Cs"})
     return kept if kept.strip() else ""

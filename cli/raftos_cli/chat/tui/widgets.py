@@ -1,4 +1,4 @@
-"""The parts of the terminal chat's screen: each shows the model, and says which key was meant for it."""
+"""Widgets of the terminal chat. Each renders part of the model and turns key presses into messages."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from raftos_cli.chat.tui.model import TYPING, Model, Room
 GUTTER = 2
 NEW_LINE = {"ctrl+j", "alt+enter", "shift+enter"}
 NEAR_LINES = 3
-"""So close to an end of what is held, more is asked for."""
+"""Scrolling to within this many lines of either end of the window fetches another page."""
 
 
 class Messages(ScrollView, can_focus=True):
-    """The open room. With the focus one message is selected; what it shows stays put as others come."""
+    """The open room's message list. It has a selection while focused, and keeps its scroll position."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up,k", "move(-1)", show=False),
@@ -48,14 +48,14 @@ class Messages(ScrollView, can_focus=True):
     ]
 
     class Edge(Signal):
-        """An end of what is held is in sight: -1 for the beginning, 1 for the end."""
+        """Posted when the view nears an end of the window. `side` is -1 for the start, 1 for the end."""
 
         def __init__(self, side: int) -> None:
             super().__init__()
             self.side = side
 
     class Acted(Signal):
-        """Something is to be done to the selected message."""
+        """Posted when the user requests an action on the selected message."""
 
         def __init__(self, what: str, key: int) -> None:
             super().__init__()
@@ -63,7 +63,7 @@ class Messages(ScrollView, can_focus=True):
             self.key = key
 
     class Left(Signal):
-        """The user is done with selecting."""
+        """Posted when the user leaves the message list."""
 
     selected: reactive[int | None] = reactive(None)
 
@@ -74,10 +74,12 @@ class Messages(ScrollView, can_focus=True):
         self._tops: Sequence[int] = ()
         self._height = 0
 
-    # What is shown.
+    # Rendering.
 
     def update(self, *, jump_to: int | None = None) -> None:
-        """Show the model as it is now. The end stays in view if it was; else the line at the top does."""
+        """Redraw from the model. Stay at the bottom if already there; otherwise keep the top line in
+        place.
+        """
         was_at_end, place = self._model.at_bottom, self._place()
         self._lay_out()
         if jump_to is not None:
@@ -103,7 +105,7 @@ class Messages(ScrollView, can_focus=True):
         return self.scroll_offset.y >= self.max_scroll_y
 
     def _place(self) -> tuple[int, int] | None:
-        """The first block in view that can be recognised, and how far it is below the top."""
+        """Return the key of the first visible message and its offset in lines from the top of the view."""
         first = bisect_right(self._tops, self.scroll_offset.y) - 1
         for number, block in enumerate(self._blocks[max(first, 0) :], max(first, 0)):
             if block.key is not None:
@@ -128,12 +130,12 @@ class Messages(ScrollView, can_focus=True):
             base += _RAISED
         style = base + self.app.console.get_style(
             text.style
-        )  # Which rich leaves out where it is all there is.
+        )  # Rich omits the base style of a text that has no spans.
         segments = [_GUTTERS[chosen], *text.render(self.app.console)]
         strip = Strip(Segment.apply_style(segments, style), GUTTER + text.cell_len)
         return strip.adjust_cell_length(width, base)
 
-    # Where one is.
+    # Scrolling.
 
     def on_resize(self, _event: events.Resize) -> None:
         self.update()
@@ -147,7 +149,7 @@ class Messages(ScrollView, can_focus=True):
             self.post_message(self.Edge(1))
 
     def page(self, step: int) -> None:
-        """Move by a page, without selecting anything."""
+        """Scroll by `step` pages without changing the selection."""
         lines = max(self.scrollable_content_region.height - 2, 1)
         self.scroll_to(y=self.scroll_offset.y + step * lines, animate=False, immediate=True, force=True)
         if self.scroll_offset.y <= NEAR_LINES and step < 0:
@@ -169,7 +171,7 @@ class Messages(ScrollView, can_focus=True):
         return [block.key for block in self._blocks if block.key is not None]
 
     def _select_end(self) -> None:
-        """The last one in view."""
+        """Select the last visible message."""
         bottom = self.scroll_offset.y + self.scrollable_content_region.height
         seen = [
             block.key
@@ -221,7 +223,7 @@ _RAISED = Style.parse(f"on {looks.RAISED}")
 
 
 class Rooms(OptionList):
-    """All rooms: what is new in them, and which are archived."""
+    """The room list, with unread counts and archived rooms marked."""
 
     def __init__(self, model: Model) -> None:
         super().__init__(id="rooms", compact=True)
@@ -271,7 +273,7 @@ def _count(unread: int) -> str:
 
 
 class People(Widget):
-    """Who is in the open room."""
+    """The list of users present in the open room."""
 
     def __init__(self, model: Model) -> None:
         super().__init__(id="people")
@@ -292,7 +294,7 @@ class People(Widget):
 
 
 class Composer(TextArea):
-    """Where a message is written. Enter sends it; a line more is Ctrl-J or Alt-Enter."""
+    """The message input field. Enter sends; Ctrl-J or Alt-Enter inserts a newline."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("up", "up_or_select", show=False),
@@ -302,30 +304,30 @@ class Composer(TextArea):
     ]
 
     class Sent(Signal):
-        """A text is to be sent; it stands here no more."""
+        """Posted when the user submits a text. The composer has already been cleared."""
 
         def __init__(self, text: str) -> None:
             super().__init__()
             self.text = text
 
     class Paged(Signal):
-        """Look at what is above, or below."""
+        """Posted to scroll the message list by `step` pages."""
 
         def __init__(self, step: int) -> None:
             super().__init__()
             self.step = step
 
     class Selecting(Signal):
-        """The user wants to choose a message."""
+        """Posted when the user moves up from the composer to select a message."""
 
     class Cancelled(Signal):
-        """No reply and no edit after all."""
+        """Posted when the user cancels a reply or an edit."""
 
     def __init__(self) -> None:
         super().__init__(id="composer", compact=True, highlight_cursor_line=False)
 
     async def _on_key(self, event: events.Key) -> None:
-        # Not as bindings: those are looked at later, when the keys that follow may be text already.
+        # Bindings are handled later, possibly after the following keys were inserted as text.
         if event.key == "enter":
             self._send()
         elif event.key in NEW_LINE:
@@ -364,7 +366,7 @@ class Composer(TextArea):
 
 
 class Field(Input):
-    """One line of input, which is only text, wherever it was copied from."""
+    """A single-line input that sanitizes pasted text."""
 
     def _on_paste(self, event: events.Paste) -> None:
         event.prevent_default()
@@ -373,7 +375,7 @@ class Field(Input):
 
 
 class Line(Widget):
-    """One line of text at the left, and one at the right as long as there is room for it."""
+    """A status line with left-aligned text, and right-aligned text if it fits."""
 
     left: reactive[Text] = reactive(Text(), layout=False)
     right: reactive[Text] = reactive(Text(), layout=False)
