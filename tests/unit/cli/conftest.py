@@ -1,4 +1,4 @@
-"""The command line as scripts see it: arguments in, two streams and an exit code out."""
+"""Fixtures that run the CLI in-process and capture stdout, stderr and the exit code."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Raftos = Callable[..., Result]
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A RAFTOS_HOME of this test alone, and no cluster from outside."""
+    """An isolated RAFTOS_HOME, with the environment variables that select a cluster unset."""
     monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "home"))
     for variable in ("RAFTOS_ENDPOINTS", "RAFTOS_TOKEN", "RAFTOS_TOKEN_FILE", "RAFTOS_CONTEXT"):
         monkeypatch.delenv(variable, raising=False)
@@ -28,7 +28,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def raftos(home: Path) -> Raftos:
-    """`raftos("kv", "get", "a")` runs that command line in this process."""
+    """Return a function that runs the CLI in this process, such as `raftos("kv", "get", "a")`."""
     runner = CliRunner()
 
     def run(*arguments: str, stdin: bytes | None = None) -> Result:
@@ -39,7 +39,7 @@ def raftos(home: Path) -> Raftos:
 
 @pytest.fixture
 def dead_context(home: Path) -> str:
-    """A current context whose only member does not listen; returns its endpoint."""
+    """Create a current context whose only endpoint refuses connections, and return that endpoint."""
     endpoint = "http://127.0.0.1:9"
     contexts.put("gone", contexts.Context((endpoint,), "ab" * 32, "lost"))
     return endpoint

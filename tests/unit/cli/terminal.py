@@ -1,4 +1,4 @@
-"""A real terminal of 80 columns for a program: what is typed goes in, what a person would see comes out."""
+"""Runs a program in an 80-column pseudo-terminal, sends it keys and reads the rendered screen."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ COLUMNS, LINES = 80, 24
 
 
 class _Screen(pyte.Screen):
-    """A screen that answers when a program asks where the cursor is."""
+    """An emulated screen that responds to cursor position queries."""
 
     def __init__(self, answer: Callable[[bytes], Any]) -> None:
         super().__init__(COLUMNS, LINES)
@@ -36,7 +36,7 @@ class _Screen(pyte.Screen):
 
 
 class Terminal:
-    """A program in a terminal of its own. A context manager; it ends the program."""
+    """A program running in its own pseudo-terminal. Leaving the context manager kills it."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Terminal:
         termios.tcsetwinsize(slave, (LINES, COLUMNS))
         kept = {name: value for name, value in os.environ.items() if name not in {"NO_COLOR", "COLUMNS"}}
         self._process = subprocess.Popen(
-            # A session with this terminal as its own, so that Ctrl-C reaches the program alone.
+            # Start a new session with this controlling terminal, so that Ctrl-C reaches only the program.
             [sys.executable, "-c", _LEADER, *command],
             env={**kept, "TERM": "xterm-256color", **(environment or {})},
             cwd=directory,
@@ -66,7 +66,7 @@ class Terminal:
         return self
 
     def __exit__(self, *_: object) -> None:
-        # All of its session: what a shell has begun outlives the shell, and zsh's then never rests.
+        # Kill the whole session: a shell's children outlive it, and zsh's then spin forever.
         while running := _of_session(self._process.pid):
             for process in running:
                 with suppress(psutil.NoSuchProcess):
@@ -77,7 +77,7 @@ class Terminal:
 
     @property
     def seen(self) -> str:
-        """The screen as it is now, without the blanks at the ends of lines."""
+        """The current screen contents, without trailing whitespace."""
         return "\n".join(line.rstrip() for line in self._screen.display).rstrip()
 
     def type(self, keys: str) -> None:
@@ -87,15 +87,17 @@ class Terminal:
         self._process.send_signal(number)
 
     def wait_for(self, text: str, count: int = 1) -> str:
-        """The screen, once `text` is to be seen `count` times. Raises AssertionError."""
+        """Wait until `text` appears `count` times, and return the screen. Raises AssertionError on
+        timeout.
+        """
         return self.wait_until(lambda seen: seen.count(text) >= count, f"{count} times {text!r}")
 
     def wait_for_end(self, text: str) -> str:
-        """The screen, once `text` is the last that is to be seen. Raises AssertionError."""
+        """Wait until the screen ends with `text`, and return it. Raises AssertionError on timeout."""
         return self.wait_until(lambda seen: seen.endswith(text), f"{text!r} at the end")
 
     def press_until_end(self, key: str, text: str) -> None:
-        """Press a key, as a person would again if nothing happens, until `text` is the last to be seen."""
+        """Press a key, up to three times, until the screen ends with `text`."""
         for _ in range(3):
             self.type(key)
             with suppress(AssertionError):
@@ -104,7 +106,7 @@ class Terminal:
         self.wait_for_end(text)
 
     def wait_until(self, holds: Callable[[str], bool], what: str = "it", within_s: float = PATIENCE_S) -> str:
-        """The screen, once it `holds`. Raises AssertionError."""
+        """Wait until the screen satisfies `holds`, and return it. Raises AssertionError on timeout."""
         deadline_s = time.monotonic() + within_s
         while not holds(self.seen):
             assert time.monotonic() < deadline_s, f"no {what} in:\n{self.seen}\n{self.raw!r}"
@@ -112,14 +114,14 @@ class Terminal:
         return self.seen
 
     def end(self) -> int:
-        """Read to the end of the program and return its exit code. Raises AssertionError."""
+        """Read output until the program exits, and return its exit code. Raises AssertionError on timeout."""
         deadline_s = time.monotonic() + PATIENCE_S
         while self._read(0.1) or self._process.poll() is None:
-            assert time.monotonic() < deadline_s, f"it goes on:\n{self.seen}"
+            assert time.monotonic() < deadline_s, f"the program is still running:\n{self.seen}"
         return self._process.wait()
 
     def _read(self, wait_s: float) -> bool:
-        """Take in what the program writes, if it does within the time."""
+        """Feed the program's output to the screen. Return False if none arrives within `wait_s`."""
         if not select.select([self._master], [], [], wait_s)[0]:
             return False
         with suppress(OSError):  # EIO: the program has closed the terminal.
@@ -147,7 +149,7 @@ os.execvp(sys.argv[1], sys.argv[1:])
 
 
 def shown(command: Sequence[str], environment: Mapping[str, str] | None = None) -> Terminal:
-    """Run a program to its end in a terminal; what it left there."""
+    """Run a program to completion, and return its terminal for inspection."""
     with Terminal(command, environment) as terminal:
         terminal.end()
     return terminal

@@ -1,4 +1,4 @@
-"""Tokens, users and logins on the command line, against the real API of three members."""
+"""Tests of the token, user and login commands against the real API of three members."""
 
 from __future__ import annotations
 
@@ -13,15 +13,14 @@ from tests.unit.cli.conftest import Raftos
 pytestmark = [pytest.mark.timeout(60)]
 
 
-def test_a_token_is_made_used_and_revoked(
+def test_token_grants_its_role_until_revoked(
     raftos: Raftos, cluster: list[str], home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another user logs in with it, does what its role may, and nothing once it is revoked."""
     made = json.loads(raftos("token", "create", "--role", "viewer", "--name", "board", "-o", "json").stdout)
     assert made.keys() == {"id", "token", "role", "expires_ms"}
     monkeypatch.setenv("RAFTOS_HOME", str(home / "another"))
-    said = raftos("login", cluster[0], "--token-file", "-", "-o", "json", stdin=made["token"].encode())
-    assert json.loads(said.stdout) == {
+    result = raftos("login", cluster[0], "--token-file", "-", "-o", "json", stdin=made["token"].encode())
+    assert json.loads(result.stdout) == {
         "name": "board",
         "role": "viewer",
         "cluster": "test",
@@ -43,12 +42,11 @@ def test_a_token_is_made_used_and_revoked(
     assert raftos("whoami", "--endpoint", cluster[0]).exit_code == 6
 
 
-def test_each_login_has_keys_for_s3(raftos: Raftos, cluster: list[str]) -> None:
-    """The same each time, and of its own token alone."""
+def test_each_token_has_its_own_stable_s3_keys(raftos: Raftos, cluster: list[str]) -> None:
     own, made = raftos("token", "show", "--s3"), raftos("token", "create", "--role", "user", "--s3")
     assert own.stdout == raftos("token", "show", "--s3").stdout
-    for said in (own, made):
-        names = [line.partition("=")[0].removeprefix("export ") for line in said.stdout.splitlines()]
+    for result in (own, made):
+        names = [line.partition("=")[0].removeprefix("export ") for line in result.stdout.splitlines()]
         assert names[:2] == ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
     listed = json.loads(raftos("token", "ls", "-o", "json").stdout)["items"]
     assert f"RAFTOS{listed[0]['id'].upper()}" in made.stdout
@@ -56,8 +54,8 @@ def test_each_login_has_keys_for_s3(raftos: Raftos, cluster: list[str]) -> None:
     assert raftos("token", "create", "--role", "member", "--s3").exit_code == 2
 
 
-def test_a_person_logs_in_with_a_password_and_out_again(raftos: Raftos, cluster: list[str]) -> None:
-    """The context goes with the login; the password shows nowhere."""
+def test_password_login_creates_a_context_and_logout_removes_it(raftos: Raftos, cluster: list[str]) -> None:
+    """The password must not appear in the output."""
     assert raftos("user", "put", "ann", "--role", "operator", stdin=b"correct horse\n").exit_code == 0
     wrong = raftos("login", cluster[0], "--user", "ann", "--as", "mine", stdin=b"wrong\n")
     assert (wrong.exit_code, contexts.load().current) == (6, "test")
@@ -73,8 +71,7 @@ def test_a_person_logs_in_with_a_password_and_out_again(raftos: Raftos, cluster:
 
 
 @pytest.mark.parametrize("words", [(), ("--token", "x"), ("--token", "x", "--token-file", "-")])
-def test_without_a_token_nobody_joins_or_logs_in(raftos: Raftos, words: tuple[str, ...]) -> None:
-    """Said before anybody is asked, and without repeating it."""
+def test_join_and_login_require_a_valid_token(raftos: Raftos, words: tuple[str, ...]) -> None:
     for command in ("join", "login"):
         refused = raftos(command, "127.0.0.1", *words)
         assert (refused.exit_code, refused.stdout) == (6, "")

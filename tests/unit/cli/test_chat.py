@@ -1,4 +1,4 @@
-"""How chat looks at a terminal and in a pipe, and what is refused before any member is asked."""
+"""Tests of `raftos chat` output on terminals and in pipes, and of its client-side validation."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TODAY = datetime.now(UTC).replace(hour=12, minute=3, second=4, microsecond=5_000
 
 @pytest.fixture(autouse=True)
 def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The time zone here is UTC."""
+    """Set the local time zone to UTC."""
     monkeypatch.setenv("TZ", "UTC")
     time.tzset()
     yield
@@ -42,13 +42,12 @@ def sent_at(moment: datetime = TODAY) -> str:
         (Message(1, "a", "one\ntwo\n\nthree", sent_at()), "#1 12:03 a: one\n    two\n    \n    three"),
     ],
 )
-def test_a_message_is_one_line_with_what_there_is_to_say(message: Message, line: str) -> None:
-    """Further lines of its text are indented, so that none looks like another message."""
+def test_message_format(message: Message, line: str) -> None:
+    """Continuation lines are indented, so that they cannot be mistaken for another message."""
     assert chat.line_of(message) == line
 
 
-def test_a_message_of_another_day_has_its_date() -> None:
-    """The time alone would be taken for today's."""
+def test_message_from_another_day_shows_its_date() -> None:
     yesterday = TODAY - timedelta(days=1)
     assert chat.line_of(Message(1, "ann", "hello", sent_at(yesterday))).startswith(
         f"#1 {yesterday:%Y-%m-%d} 12:03 ann"
@@ -58,8 +57,7 @@ def test_a_message_of_another_day_has_its_date() -> None:
 @pytest.mark.parametrize(
     "evil", ["\x1b[31m", "\x9b31m", "\x1b]0;title\x07", "\r#1 12:03 bob: ", "\u202e", "\b\b"]
 )
-def test_what_others_wrote_never_reaches_the_terminal_as_commands(evil: str) -> None:
-    """Neither in a text nor in a name, though the API would not have taken it."""
+def test_control_characters_in_names_and_texts_are_replaced(evil: str) -> None:
     line = chat.line_of(Message(1, f"ann{evil}", f"hello{evil}\nworld{evil}", sent_at()))
     assert all(part.isprintable() for part in line.split("\n"))
     assert "\ufffd" in line
@@ -69,10 +67,9 @@ def test_what_others_wrote_never_reaches_the_terminal_as_commands(evil: str) -> 
     "text", ["word " * 100, "x" * 500, "  two  spaces  kept  " * 20, "wörter über " * 30]
 )
 @pytest.mark.parametrize("columns", [40, 80])
-def test_long_lines_are_wrapped_at_a_terminal_and_nowhere_else(
+def test_long_lines_are_wrapped_losslessly_and_only_on_a_terminal(
     monkeypatch: pytest.MonkeyPatch, text: str, columns: int
 ) -> None:
-    """Nothing is lost by it: the pieces are the line."""
     line = chat.line_of(Message(1, "ann", text, sent_at(), login="ann"))
     assert "\n" not in line
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
@@ -92,8 +89,7 @@ def test_long_lines_are_wrapped_at_a_terminal_and_nowhere_else(
         ("1969-12-31", 0),
     ],
 )
-def test_a_time_is_read_as_people_write_it(written: str, time_ms: int) -> None:
-    """In the time zone here, unless it names another."""
+def test_time_is_parsed_as_local_unless_it_has_an_offset(written: str, time_ms: int) -> None:
     assert chat.Moment().convert(written, None, None) == time_ms
 
 
@@ -113,15 +109,15 @@ def test_a_time_is_read_as_people_write_it(written: str, time_ms: int) -> None:
         ["create", "r", "--keep-messages", "0"],
     ],
 )
-def test_what_cannot_be_meant_is_bad_usage(raftos: Raftos, dead_context: str, arguments: list[str]) -> None:
-    """Said before any member is asked."""
+def test_invalid_arguments_are_usage_errors(raftos: Raftos, dead_context: str, arguments: list[str]) -> None:
     refused = raftos("chat", *arguments)
     assert (refused.exit_code, refused.stdout) == (2, "")
 
 
 @pytest.mark.parametrize("content", [b"\xff\xfe", b"", b"\x1b[31m", b"x" * 65_537])
-def test_text_from_stdin_is_held_to_the_limits(raftos: Raftos, dead_context: str, content: bytes) -> None:
-    """Before it is sent anywhere."""
+def test_text_from_stdin_is_validated_before_sending(
+    raftos: Raftos, dead_context: str, content: bytes
+) -> None:
     refused = raftos("chat", "send", "r", "-", stdin=content)
     assert (refused.exit_code, refused.stdout) == (2, "")
 
@@ -130,10 +126,9 @@ def test_text_from_stdin_is_held_to_the_limits(raftos: Raftos, dead_context: str
     "arguments",
     [["rooms"], ["send", "r", "text"], ["history", "r"], ["follow", "r"], ["search", "word"], ["read", "r"]],
 )
-def test_a_cluster_that_is_not_there_ends_them_all(
+def test_unreachable_cluster_exits_5_with_empty_stdout(
     raftos: Raftos, dead_context: str, arguments: list[str]
 ) -> None:
-    """With 5, and nothing on stdout; JSON too stays empty rather than half a list."""
     ended = raftos("chat", *arguments, "--timeout", "0.3", "-o", "json")
     assert (ended.exit_code, ended.stdout) == (5, "")
 

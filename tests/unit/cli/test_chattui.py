@@ -1,4 +1,4 @@
-"""The terminal chat as its user sees it: keys go in, a screen of 80 columns comes out, over the real API."""
+"""End-to-end tests of the terminal chat: key presses in, an 80-column screen out, over the real API."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SIZE = (80, 24)
 
 
 class Screen:
-    """The chat of one user, and another user's client beside it."""
+    """Drives one user's chat app, and holds a second client that acts as other users."""
 
     def __init__(self, pilot: Pilot[Exception], chat: AsyncChat, client: AsyncClient) -> None:
         self.pilot = pilot
@@ -51,7 +51,7 @@ class Screen:
             assert asyncio.get_running_loop().time() < deadline, f"no {what} in:\n{self.text}"
             assert self.app.is_running, self.app.return_value
             await self.pilot.pause(0.02)
-        # What is drawn may not have the focus yet.
+        # A widget can be drawn before it receives focus.
         await self.pilot.pause()
         return self.text
 
@@ -69,7 +69,7 @@ class Screen:
             await self.pilot.press({" ": "space", "\n": "ctrl+j"}.get(character, character))
 
     async def settled(self, holds: Callable[[], Awaitable[bool]]) -> None:
-        """Until something is so in the cluster."""
+        """Keep the app running until the async predicate `holds` returns true."""
         async with asyncio.timeout(LIMIT_S):
             while not await holds():
                 await self.pilot.pause(0.02)
@@ -97,8 +97,8 @@ async def opened(
             raise app.return_value
 
 
-def chatting(scenario: Scenario, *, room: str | None = "general", timeout_s: float = 10.0) -> None:
-    """Run a scenario in `general`, where bob has said hello."""
+def run_scenario(scenario: Scenario, *, room: str | None = "general", timeout_s: float = 10.0) -> None:
+    """Run a scenario after creating the room `general` with one message from bob."""
 
     async def whole() -> None:
         async with AsyncClient() as client:
@@ -112,14 +112,13 @@ def chatting(scenario: Scenario, *, room: str | None = "general", timeout_s: flo
 
 @pytest.fixture(autouse=True)
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody waits for the next look around."""
+    """Shorten the session's polling intervals to speed up the tests."""
     monkeypatch.setattr(session, "LOOK_S", 0.1)
     monkeypatch.setattr(session, "MIND_S", 0.05)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_what_is_said_appears_as_it_is_said() -> None:
-    """By others and by this user, once each, in the order of the room; an edit and a redaction too."""
+def test_messages_edits_and_redactions_appear_once_and_in_order() -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("general", "bob", "hello, all", "following n")
@@ -136,12 +135,11 @@ def test_what_is_said_appears_as_it_is_said() -> None:
         assert "and again" not in shown
         assert shown.count("hello bob") == 1
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_rooms_show_what_is_unread() -> None:
-    """Until they are opened and read, by any key that leads there."""
+def test_room_shows_unread_count_until_opened() -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
@@ -158,18 +156,18 @@ def test_rooms_show_what_is_unread() -> None:
         await screen.shows("hello, all")
         assert not any(line.split()[:2] == ["ops", "12"] for line in screen.text.split("\n"))
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_messages_are_answered_edited_and_taken_back() -> None:
-    """By selecting them; those of others can only be answered, and what was being written is kept."""
+def test_reply_edit_and_redact() -> None:
+    """Other users' messages allow only replies, and an edit preserves the draft."""
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
         await screen.type("draft")
         await screen.press("up", "enter")
-        await screen.shows("answering bob: hello, all")
+        await screen.shows("replying to bob: hello, all")
         await screen.press("enter")
         await screen.shows("\u258f bob  hello, all")
         await screen.type("half a sentence")
@@ -191,12 +189,12 @@ def test_messages_are_answered_edited_and_taken_back() -> None:
         (answer,) = [message async for message in screen.chat.history("general", since=1)]
         assert answer.reply_to == 1
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_scrolling_back_leads_to_the_first_message() -> None:
-    """Page by page; End jumps back to the newest, and what comes meanwhile does not move the text."""
+def test_paging_up_reaches_the_first_message() -> None:
+    """A new message does not move the view, and End jumps to it."""
 
     async def scenario(screen: Screen) -> None:
         await asyncio.gather(
@@ -213,13 +211,13 @@ def test_scrolling_back_leads_to_the_first_message() -> None:
         await screen.press("up", "end")
         await screen.shows("news")
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("part", ["#footer", "Composer", "Rooms", "#title"])
-def test_time_that_passes_while_the_chat_ends_is_no_error(part: str) -> None:
-    """Its parts go one by one, in no order to count on; what is left is not written to any more."""
+def test_redraw_during_shutdown_does_not_fail(part: str) -> None:
+    """Textual removes widgets one by one, in no fixed order."""
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
@@ -227,12 +225,11 @@ def test_time_that_passes_while_the_chat_ends_is_no_error(part: str) -> None:
         screen.app._tick()
         screen.app._show()
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_a_search_leads_to_the_message() -> None:
-    """In any room, however long ago; Escape leads nowhere."""
+def test_search_jumps_to_an_old_message_in_another_room() -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.chat.create("archive")
@@ -256,12 +253,11 @@ def test_a_search_leads_to_the_message() -> None:
         await screen.press("ctrl+f", "escape")
         await screen.hides("Search all rooms")
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_others_see_who_is_there_and_who_is_typing() -> None:
-    """In both directions, and no more once the room is left."""
+def test_presence_and_typing_are_exchanged_until_the_room_is_left() -> None:
 
     async def until_seen(screen: Screen, seen: dict[str, str]) -> None:
         async def is_seen() -> bool:
@@ -285,12 +281,11 @@ def test_others_see_who_is_there_and_who_is_typing() -> None:
         await screen.press("alt+down")
         await until_seen(screen, {})
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_what_could_not_be_sent_is_kept_and_sent_again(agreement: MemoryCluster) -> None:
-    """With the reason; a key sends it, and nothing blocks meanwhile."""
+def test_failed_message_is_kept_and_can_be_retried(agreement: MemoryCluster) -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
@@ -306,12 +301,11 @@ def test_what_could_not_be_sent_is_kept_and_sent_again(agreement: MemoryCluster)
         assert (await screen.texts())[1:] == ["are you there?"]
         await screen.shows("still typing")
 
-    chatting(scenario, timeout_s=0.5)
+    run_scenario(scenario, timeout_s=0.5)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_an_unknown_outcome_is_shown_until_the_room_shows_the_message(agreement: MemoryCluster) -> None:
-    """Nobody is told that something failed that may have happened."""
+def test_unknown_outcome_is_resolved_when_the_message_appears(agreement: MemoryCluster) -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
@@ -319,7 +313,7 @@ def test_an_unknown_outcome_is_shown_until_the_room_shows_the_message(agreement:
         agreement.outcome_unknown = True
         await screen.type("once")
         await screen.press("enter")
-        # It was applied, and its event shows it: the doubt ends by itself.
+        # The write was applied, so its event resolves the unknown outcome.
         await screen.shows("2 messages", "once")
         await screen.hides("\u2026 sending")
         await screen.pilot.pause(1.0)
@@ -332,12 +326,11 @@ def test_an_unknown_outcome_is_shown_until_the_room_shows_the_message(agreement:
         await screen.press("enter")
         await screen.shows("message 2 becomes", "\u2717 not edited:")
 
-    chatting(scenario, timeout_s=0.5)
+    run_scenario(scenario, timeout_s=0.5)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_the_footer_says_whom_it_follows(agreement: MemoryCluster) -> None:
-    """A member that lost touch is left for another; without any, it says that it looks for one."""
+def test_footer_shows_member_failover_and_reconnection(agreement: MemoryCluster) -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all", "following n", "s behind")
@@ -356,12 +349,11 @@ def test_the_footer_says_whom_it_follows(agreement: MemoryCluster) -> None:
         await screen.chat.send("general", "afterwards", sender="bob")
         await screen.shows("afterwards")
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_nothing_in_a_text_is_more_than_text() -> None:
-    """Markup of any kind stands there as it was written, in names of rooms and people too."""
+def test_markup_in_names_and_texts_is_shown_literally() -> None:
     markup = "[red]x[/] [@click=app.quit]y[/]"
 
     async def scenario(screen: Screen) -> None:
@@ -374,12 +366,11 @@ def test_nothing_in_a_text_is_more_than_text() -> None:
         shown = await screen.shows(f"{markup} evil", f"{markup} is typing ...", f"send a message to {markup}")
         assert "\u202e" not in shown
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_nothing_that_is_pasted_is_more_than_text() -> None:
-    """Neither in a message nor in a dialog, wherever it was copied from."""
+def test_pasted_text_is_sanitized_in_composer_and_dialogs() -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
@@ -391,12 +382,11 @@ def test_nothing_that_is_pasted_is_more_than_text() -> None:
         screen.app.screen.query_one(Input).post_message(events.Paste("c\x1b[31m\nd"))
         await screen.shows("c\ufffd[31m d")
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_a_room_that_is_not_there_can_be_made() -> None:
-    """When it is asked for, and by a key; what the cluster says against it is shown."""
+def test_new_room_dialog_creates_rooms_and_shows_errors() -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("New room", "nowhere", "There is no such room yet.")
@@ -411,12 +401,11 @@ def test_a_room_that_is_not_there_can_be_made() -> None:
         await screen.shows("send a message to general2")
         assert [room.room for room in await screen.chat.rooms()] == ["general", "general2", "nowhere"]
 
-    chatting(scenario, room="nowhere")
+    run_scenario(scenario, room="nowhere")
 
 
 @pytest.mark.usefixtures("cluster")
-def test_an_archived_room_can_only_be_read() -> None:
-    """From the moment on in which it is archived."""
+def test_open_room_becomes_read_only_when_archived() -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all")
@@ -426,12 +415,11 @@ def test_an_archived_room_can_only_be_read() -> None:
         await screen.press("enter")
         assert await screen.texts() == ["hello, all"]
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_the_keys_are_explained() -> None:
-    """By F1 anywhere, and by ? where it is no text; the help fits the screen."""
+def test_help_opens_with_f1_or_question_mark_outside_the_composer() -> None:
 
     async def scenario(screen: Screen) -> None:
         await screen.shows("hello, all", "F1 help")
@@ -442,12 +430,11 @@ def test_the_keys_are_explained() -> None:
         await screen.press("backspace", "up", "?")
         await screen.shows("Ctrl-J, Alt-Enter")
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("cluster")
-def test_without_colour_there_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    """NO_COLOR leaves the terminal's own, and what is selected is still to be seen."""
+def test_no_color_disables_colours_but_keeps_the_selection_visible(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NO_COLOR", "1")
 
     async def scenario(screen: Screen) -> None:
@@ -461,11 +448,10 @@ def test_without_colour_there_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
                 colours = () if segment.style is None else (segment.style.color, segment.style.bgcolor)
                 assert all(colour is None or colour.is_default for colour in colours)
 
-    chatting(scenario)
+    run_scenario(scenario)
 
 
-def test_the_chat_ends_with_the_error_of_a_cluster_that_is_not_there(dead_context: str) -> None:
-    """As every other command does."""
+def test_chat_exits_with_an_error_if_the_cluster_is_unreachable(dead_context: str) -> None:
 
     async def whole() -> None:
         async with opened(timeout_s=0.3) as screen:
@@ -479,8 +465,7 @@ def test_the_chat_ends_with_the_error_of_a_cluster_that_is_not_there(dead_contex
         asyncio.run(whole())
 
 
-def test_it_needs_textual_and_a_terminal(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And says what to do without them."""
+def test_chat_requires_textual_and_a_terminal(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
     refused = raftos("chat", "tui")
     assert (refused.exit_code, refused.stdout) == (2, "")
     assert "raftos chat follow" in refused.stderr

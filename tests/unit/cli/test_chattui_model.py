@@ -1,4 +1,4 @@
-"""Claims about what the terminal chat knows and how messages look, without a terminal or a cluster."""
+"""Tests of the terminal chat's model and message layout, without a terminal or a cluster."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ROOM = "general"
 
 @pytest.fixture(autouse=True)
 def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The time zone here is UTC."""
+    """Set the local time zone to UTC."""
     monkeypatch.setenv("TZ", "UTC")
     time.tzset()
     yield
@@ -47,7 +47,7 @@ def happened(kind: str, **fields: Any) -> Event:
 
 
 def looking(first: int, last: int, *, read: int | None = None, low: int | None = None) -> Model:
-    """Ada's chat with one room that holds `first` to `last`, of which `low` to `last` are in the window."""
+    """Return ada's model with one room of messages `first` to `last`, and a window from `low` to `last`."""
     model = Model("ada")
     model.list_rooms([RoomInfo(ROOM, first, last, archived=False)])
     model.read_up_to(ROOM, last if read is None else read)
@@ -77,8 +77,7 @@ def sequences(model: Model) -> list[int]:
         ([happened("archived")], 2),
     ],
 )
-def test_unread_is_what_came_after_the_marker_and_is_kept(events: Sequence[Event], unread: int) -> None:
-    """Whatever happened, and however often it was told."""
+def test_unread_counts_retained_messages_after_the_marker(events: Sequence[Event], unread: int) -> None:
     model = Model("ada")
     model.list_rooms([RoomInfo(ROOM, 1, 10, archived=False)])
     assert model.rooms[ROOM].unread == 0, "not known yet"
@@ -88,8 +87,7 @@ def test_unread_is_what_came_after_the_marker_and_is_kept(events: Sequence[Event
     assert model.rooms[ROOM].unread == unread
 
 
-def test_rooms_come_and_are_archived() -> None:
-    """A new room is read as far as it goes; an event of a room that is not known says nothing."""
+def test_events_create_and_archive_rooms_and_ignore_unknown_ones() -> None:
     model = Model("ada")
     model.happened(happened("posted", sequence=1, sender="bob"))
     assert not model.rooms
@@ -102,8 +100,9 @@ def test_rooms_come_and_are_archived() -> None:
     ("unread", "archived", "chosen"),
     [(set(), set(), "a"), ({"c"}, set(), "c"), ({"c"}, {"c"}, "a"), (set(), {"a", "b"}, "c")],
 )
-def test_one_begins_where_something_is_new(unread: set[str], archived: set[str], chosen: str) -> None:
-    """Else in the first room that is open."""
+def test_initial_room_prefers_unread_and_unarchived(
+    unread: set[str], archived: set[str], chosen: str
+) -> None:
     model = Model("ada")
     model.list_rooms([RoomInfo(name, 1, 5, archived=name in archived) for name in "abc"])
     for name in "abc":
@@ -111,8 +110,7 @@ def test_one_begins_where_something_is_new(unread: set[str], archived: set[str],
     assert model.first_choice() == chosen
 
 
-def test_neighbours_go_around() -> None:
-    """From any room to any other by steps."""
+def test_room_navigation_wraps_around() -> None:
     model = Model("ada")
     assert (model.neighbour(1), model.first_choice()) == (None, None)
     model.list_rooms([RoomInfo(name, 1, 0, archived=False) for name in "abc"])
@@ -124,8 +122,7 @@ def test_neighbours_go_around() -> None:
 # The window.
 
 
-def test_a_window_that_follows_asks_for_what_is_new() -> None:
-    """And has no gap and nothing twice, whatever it is handed."""
+def test_append_rejects_gaps_and_duplicates() -> None:
     model = looking(1, 10)
     model.happened(happened("posted", sequence=12, sender="bob"))
     model.append(several(12, 12), 12)
@@ -137,8 +134,7 @@ def test_a_window_that_follows_asks_for_what_is_new() -> None:
     assert not model.misses_newer
 
 
-def test_older_messages_come_in_front() -> None:
-    """Until the first that is kept."""
+def test_prepend_extends_the_window_to_the_first_retained_message() -> None:
     model = looking(3, 10, low=8)
     assert model.has_older
     model.prepend(several(3, 6))
@@ -149,8 +145,9 @@ def test_older_messages_come_in_front() -> None:
 
 
 @pytest.mark.parametrize("at_bottom", [True, False])
-def test_a_window_never_holds_everything(monkeypatch: pytest.MonkeyPatch, at_bottom: bool) -> None:
-    """Who looks at the end loses the beginning; who looks elsewhere keeps it, and follows no more."""
+def test_full_window_evicts_old_messages_at_the_bottom_and_otherwise_stops_following(
+    monkeypatch: pytest.MonkeyPatch, at_bottom: bool
+) -> None:
     monkeypatch.setattr(models, "MOST_HELD", 10)
     model = looking(1, 10)
     model.at_bottom = at_bottom
@@ -160,8 +157,7 @@ def test_a_window_never_holds_everything(monkeypatch: pytest.MonkeyPatch, at_bot
     assert sequences(model) == list(range(4 if at_bottom else 1, 14))
 
 
-def test_paging_far_back_lets_go_of_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is new is not fetched then, until somebody pages forward again."""
+def test_paging_far_back_evicts_new_messages_and_stops_following(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(models, "MOST_HELD", 10)
     model = looking(1, 20, low=11)
     model.prepend(several(6, 10))
@@ -175,8 +171,7 @@ def test_paging_far_back_lets_go_of_the_end(monkeypatch: pytest.MonkeyPatch) -> 
     assert model.window.follows
 
 
-def test_retention_takes_from_the_front_of_the_window() -> None:
-    """All of it, if it comes to that."""
+def test_retention_trims_the_start_of_the_window() -> None:
     model = looking(1, 10)
     model.happened(happened("trimmed", first=8))
     assert (sequences(model), model.has_older) == ([8, 9, 10], False)
@@ -187,8 +182,7 @@ def test_retention_takes_from_the_front_of_the_window() -> None:
     assert sequences(model) == [11]
 
 
-def test_what_changed_is_fetched_again() -> None:
-    """Only what is held; an answered message outside of the window counts."""
+def test_edits_invalidate_only_cached_and_quoted_messages() -> None:
     model = looking(1, 10, low=5)
     assert model.window is not None
     model.append([said(11, reply_to=2), said(12, reply_to=6)], 12)
@@ -209,18 +203,18 @@ def test_what_changed_is_fetched_again() -> None:
     ("read", "at_bottom", "looks_on", "marked"),
     [(8, True, True, 10), (8, False, True, None), (8, True, False, None), (10, True, True, None)],
 )
-def test_read_is_what_was_in_view(read: int, at_bottom: bool, looks_on: bool, marked: int | None) -> None:
-    """At the end of the room, by somebody whose terminal has the focus."""
+def test_read_marker_advances_only_at_the_bottom_with_focus(
+    read: int, at_bottom: bool, looks_on: bool, marked: int | None
+) -> None:
     model = looking(1, 10, read=read)
     model.at_bottom, model.looking = at_bottom, looks_on
     assert model.to_mark() == marked
 
 
-# What this user sends.
+# Outgoing messages.
 
 
-def test_an_acknowledged_message_goes_when_the_window_shows_it() -> None:
-    """So it is to be seen all the time, and never twice."""
+def test_acknowledged_message_stays_outgoing_until_it_is_in_the_window() -> None:
     model = looking(1, 10)
     outgoing = model.write("hello")
     assert model.next_to_send() is outgoing
@@ -230,8 +224,7 @@ def test_an_acknowledged_message_goes_when_the_window_shows_it() -> None:
     assert model.outgoing_here() == []
 
 
-def test_messages_leave_in_the_order_they_were_written_in() -> None:
-    """One that is stuck does not hold up those after it."""
+def test_messages_are_sent_in_order_and_failed_ones_are_skipped() -> None:
     model = looking(1, 10)
     first, second = model.write("one"), model.write("two", reply_to=3)
     assert (first.key, second.key) == (-1, -2)
@@ -251,16 +244,14 @@ def test_messages_leave_in_the_order_they_were_written_in() -> None:
         (said(11, "hello", sender="ada", reply_to=3), False),
     ],
 )
-def test_an_unknown_outcome_becomes_known_by_what_the_room_shows(shown: Message, settled: bool) -> None:
-    """Sender, text and what it answers have to be the same."""
+def test_unknown_outcome_is_resolved_by_matching_sender_text_and_reply(shown: Message, settled: bool) -> None:
     model = looking(1, 10)
     model.write("hello").state = "unknown"
     model.append([shown], 11)
     assert (model.outgoing == []) is settled
 
 
-def test_one_message_settles_one_unknown_outcome() -> None:
-    """Of several that are alike; and none that was acknowledged settles another."""
+def test_each_message_resolves_at_most_one_outgoing_message() -> None:
     model = looking(1, 10)
     unknown, known, again = (model.write("hello") for _ in range(3))
     unknown.state = again.state = "unknown"
@@ -271,8 +262,7 @@ def test_one_message_settles_one_unknown_outcome() -> None:
     assert model.outgoing == [again]
 
 
-def test_an_unknown_edit_is_settled_by_the_message_itself() -> None:
-    """Whichever way its new text came to be known."""
+def test_unknown_edit_is_resolved_when_the_new_text_arrives() -> None:
     model = looking(1, 10)
     model.write("new", edits=4).state = "unknown"
     model.replace(said(4, "other", sender="ada"))
@@ -281,23 +271,21 @@ def test_an_unknown_edit_is_settled_by_the_message_itself() -> None:
     assert not model.outgoing
 
 
-def test_the_others_who_are_typing() -> None:
-    """Without this user, and without those who are only here."""
+def test_typing_lists_only_other_users_who_are_typing() -> None:
     model = looking(1, 10)
     states = {"ada": "typing", "bob": "typing", "eve": "here"}
     model.people = [Beacon("chat/general", name, state, "n1", 0, 6000) for name, state in states.items()]
     assert model.typing() == ["bob"]
 
 
-# How it looks.
+# Layout.
 
 
 def lines(model: Model, width: int = 60) -> list[str]:
     return [line.plain.rstrip() for block in blocks(model, width) for line in block.lines]
 
 
-def test_messages_of_one_turn_have_one_head() -> None:
-    """Days and what is new are set apart; the sequence is at the right."""
+def test_consecutive_messages_of_a_sender_share_a_header() -> None:
     model = Model("ada")
     model.list_rooms([RoomInfo(ROOM, 1, 4, archived=False)])
     model.read_up_to(ROOM, 3)
@@ -318,8 +306,7 @@ def test_messages_of_one_turn_have_one_head() -> None:
     assert "Saturday, 21 November 2026" in "".join(lines(model))
 
 
-def test_marks_and_fates_are_to_be_seen() -> None:
-    """Edited, taken back, no longer kept; on its way, failed, unknown."""
+def test_edit_redaction_retention_and_delivery_states_are_shown() -> None:
     model = looking(3, 3)
     edited, redacted = said(4, "new", edited_at="2026-11-21T10:00:00Z"), said(5, redacted=True)
     model.append([edited, redacted, said(6, reply_to=1)], 6)
@@ -347,15 +334,13 @@ def test_marks_and_fates_are_to_be_seen() -> None:
         ("日本語 👍 é", "日本語 👍 é"),
     ],
 )
-def test_text_of_others_is_only_read(text: str, shown: str) -> None:
-    """No control character, no change of direction, no markup."""
+def test_untrusted_text_is_sanitized(text: str, shown: str) -> None:
     assert looks.clean(text) == shown
     assert wrapped(Text(looks.clean(text)), 200)[0].plain == shown.split("\n", maxsplit=1)[0]
 
 
 @given(st.text(max_size=300), st.integers(20, 80))
-def test_every_line_fits_whatever_the_text(text: str, width: int) -> None:
-    """Of any message and any name, in cells of the terminal; and nothing but what can be printed."""
+def test_every_line_is_printable_and_fits_the_width(text: str, width: int) -> None:
     model = looking(1, 1)
     model.append([said(2, text or "x", sender=text[:128] or "y", reply_to=1), said(3, reply_to=2)], 3)
     for block in blocks(model, width):
@@ -374,6 +359,5 @@ def test_every_line_fits_whatever_the_text(text: str, width: int) -> None:
         ("a\x1b[31m\x00\tb", "a[31m\tb"),
     ],
 )
-def test_what_is_pasted_becomes_a_message_the_cluster_takes(typed: str, sent: str) -> None:
-    """Control characters are left out, and what is only space is nothing."""
+def test_sendable_strips_control_characters_and_blank_input(typed: str, sent: str) -> None:
     assert looks.sendable(typed) == sent

@@ -1,4 +1,4 @@
-"""`raftos completion`: really run in bash, and in zsh and fish where they are installed."""
+"""Tests of `raftos completion` in a real bash, and in zsh and fish if they are installed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ INSTALL = {
     "fish": "function fish_prompt; end; raftos completion fish | source",
 }
 EXTRA_S = 1.5
-"""How much longer than for a healthy cluster a person may have to wait, on a busy machine."""
+"""The extra seconds that completion may take with an unresponsive cluster, allowing for a busy host."""
 
 shells = pytest.mark.parametrize(
     "shell",
@@ -52,7 +52,7 @@ shells = pytest.mark.parametrize(
 
 @pytest.fixture
 def names(cluster: list[str]) -> None:
-    """Keys and contexts to be completed."""
+    """Create keys and contexts for the tests to complete."""
     with Client() as client:
         client.kv.put("user:1:name", "1")
         client.kv.put("it is", "2")
@@ -62,7 +62,7 @@ def names(cluster: list[str]) -> None:
 
 @pytest.fixture
 def environment(home: Path, tmp_path: Path) -> dict[str, str]:
-    """One with a program named `raftos` and nothing of this user's shells."""
+    """Return an environment with `raftos` on the PATH and none of the user's shell configuration."""
     program = tmp_path / "bin" / "raftos"
     program.parent.mkdir()
     words = " ".join(f"'{word}'" for word in RAFTOS)
@@ -74,7 +74,7 @@ def environment(home: Path, tmp_path: Path) -> dict[str, str]:
 
 @contextmanager
 def completing(shell: str, environment: dict[str, str], directory: Path) -> Iterator[Terminal]:
-    """That shell in a terminal, with the completion installed as the help says."""
+    """Start a shell in a terminal, and install completion as the help describes."""
     with Terminal(START[shell], environment, directory) as terminal:
         terminal.type(f"{INSTALL[shell]}; clear; echo rea''dy\r")
         terminal.wait_until(lambda seen: "ready" in seen.split(), "ready")
@@ -94,17 +94,16 @@ TYPED = {
 
 
 @shells
-def test_a_shell_completes_commands_options_keys_contexts_and_files(
+def test_shell_completes_commands_options_keys_contexts_and_files(
     names: None, environment: dict[str, str], tmp_path: Path, shell: str
 ) -> None:
-    """As a person sees it: Tab finishes the word, with its colons, and with its spaces quoted."""
     (tmp_path / "photograph.jpg").touch()
     with completing(shell, environment, tmp_path) as terminal:
         for typed, completed in TYPED.items():
             terminal.type(typed)
             terminal.press_until_end(TAB, completed)
             terminal.type(CTRL_U)
-            # Above it may stand what was typed before the shell was there to take it.
+            # Check only the end: input typed before the shell started may be echoed above.
             terminal.wait_until(lambda seen, word=completed: not seen.endswith(word), "empty line")  # type: ignore[misc]
 
 
@@ -125,18 +124,17 @@ def test_a_shell_completes_commands_options_keys_contexts_and_files(
         ("raftos completion ", ["bash", "zsh", "fish"]),
     ],
 )
-def test_what_bash_is_told(names: None, line: str, offered: list[str]) -> None:
-    """Names of every kind, each as what follows the last end of a word that bash sees."""
-    assert told_in_the_end(line) == [f"plain,{name}" for name in offered]
+def test_bash_completions_start_after_the_last_word_break(names: None, line: str, offered: list[str]) -> None:
+    assert complete_with_retries(line) == [f"plain,{name}" for name in offered]
 
 
-def told_in_the_end(line: str) -> list[str]:
-    """The answer to bash when Tab is pressed again: a cluster that was too late offered nothing."""
+def complete_with_retries(line: str) -> list[str]:
+    """Return the completions of a line, retrying twice because a slow cluster yields none."""
     return told(line) or told(line) or told(line)
 
 
 def told(line: str, **environment: str) -> list[str]:
-    """The answer to bash, whose stderr has to stay silent."""
+    """Return the completions that bash receives for a line, and assert that stderr is empty."""
     asked = {"_RAFTOS_COMPLETE": "bash_complete", "COMP_LINE": line, "COMP_WORDBREAKS": " \t\n\"'@><=;|&(:"}
     done = subprocess.run(
         RAFTOS, env={**os.environ, **asked, **environment}, check=False, capture_output=True, text=True
@@ -154,13 +152,11 @@ def taken_s(line: str) -> float:
 @pytest.mark.parametrize(
     "options", ["--endpoint http://127.0.0.1:9", "--context nowhere", "--endpoint nonsense"]
 )
-def test_where_nothing_is_known_nothing_is_offered_and_nothing_said(names: None, options: str) -> None:
-    """Neither an error nor a wrong name."""
+def test_completion_is_empty_and_silent_without_a_cluster(names: None, options: str) -> None:
     assert told(f"raftos {options} kv get ") == []
 
 
-def test_damaged_contexts_are_no_news_for_who_presses_tab(home: Path) -> None:
-    """Commands are completed all the same."""
+def test_corrupt_contexts_file_does_not_break_completion(home: Path) -> None:
     home.mkdir()
     (home / "contexts.json").write_text("{")
     assert told("raftos kv get ") == []
@@ -168,16 +164,14 @@ def test_damaged_contexts_are_no_news_for_who_presses_tab(home: Path) -> None:
     assert told("raftos kv ge") == ["plain,get"]
 
 
-def test_a_silent_cluster_keeps_nobody_waiting(names: None, cluster: list[str]) -> None:
-    """A member that accepts the connection and says nothing costs a moment, not a command's timeout."""
+def test_unresponsive_member_delays_completion_only_briefly(names: None, cluster: list[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         member = f"http://127.0.0.1:{silent.getsockname()[1]}"
         usual_s = min(taken_s("raftos kv get ") for _ in range(3))
         assert min(taken_s(f"raftos --endpoint {member} kv get ") for _ in range(3)) < usual_s + EXTRA_S
 
 
-def test_a_script_is_printed_for_each_shell(raftos: Raftos) -> None:
-    """Nothing else stands on stdout, so that it can be evaluated."""
+def test_completion_script_is_printed_for_each_shell(raftos: Raftos) -> None:
     for shell in SHELLS:
         shown = raftos("completion", shell)
         assert shown.exit_code == 0
@@ -186,8 +180,7 @@ def test_a_script_is_printed_for_each_shell(raftos: Raftos) -> None:
     assert raftos("completion", "tcsh").exit_code == 2
 
 
-def test_the_numbers_of_a_dev_cluster_are_completed(home: Path) -> None:
-    """From its record, whether it runs or not."""
+def test_member_numbers_of_a_stopped_dev_cluster_are_completed(home: Path) -> None:
     assert told("raftos dev kill ") == []
     DevCluster.create(home / "dev" / "data", 3)
     (home / "dev" / "current").write_text(str(home / "dev" / "data"))

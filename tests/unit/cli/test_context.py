@@ -1,4 +1,4 @@
-"""`raftos context`: how somebody who did not start the cluster gets in."""
+"""Tests of `raftos context`: connecting to a cluster that another user started."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from tests.unit.client.conftest import SECRET
 TOKEN = f"{administrator(SECRET)}\n".encode()
 
 
-def test_whoever_has_address_and_token_gets_in(
+def test_add_discovers_the_cluster_name_and_endpoints(
     raftos: Raftos, cluster: list[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """From another home, as another user has it; name and other members are found out."""
     monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "other"))
     added = raftos("context", "add", "prod", "--endpoint", cluster[0], "--token-file", "-", stdin=TOKEN)
     assert added.exit_code == 0, added.stderr
@@ -28,8 +27,7 @@ def test_whoever_has_address_and_token_gets_in(
     assert listed == {"name": "prod", "cluster": "test", "endpoints": endpoints, "current": True}
 
 
-def test_a_context_takes_the_place_of_no_other(raftos: Raftos, cluster: list[str]) -> None:
-    """Neither its name nor that of being the current one; forgotten, its name is free."""
+def test_add_neither_overwrites_nor_switches_contexts(raftos: Raftos, cluster: list[str]) -> None:
     given = ("--endpoint", cluster[0], "--token-file", "-")
     taken = raftos("context", "add", "test", *given, stdin=TOKEN)
     assert (taken.exit_code, "context rm test" in taken.stderr) == (4, True)
@@ -43,8 +41,9 @@ def test_a_context_takes_the_place_of_no_other(raftos: Raftos, cluster: list[str
     assert raftos("context", "rm", "test").exit_code == 3
 
 
-def test_a_wrong_token_is_no_context(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
-    """It is tried out; without any member that answers it is believed."""
+def test_add_rejects_a_wrong_token_unless_the_cluster_is_unreachable(
+    raftos: Raftos, cluster: list[str], tmp_path: Path
+) -> None:
     wrong = tmp_path / "token"
     wrong.write_text("ab" * 32)
     add = ("context", "add", "b", "--token-file", str(wrong), "--endpoint")
@@ -55,10 +54,9 @@ def test_a_wrong_token_is_no_context(raftos: Raftos, cluster: list[str], tmp_pat
     assert raftos("context", "add", "c", "--endpoint", cluster[0]).exit_code == 2
 
 
-def test_an_exported_context_is_an_environment(
+def test_exported_variables_work_without_a_home_directory(
     raftos: Raftos, cluster: list[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """As `env`, containers and services read it; no home is needed with it."""
     exported = raftos("context", "export").stdout
     monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "nothing"))
     for line in exported.splitlines():

@@ -1,4 +1,4 @@
-"""The way of a browser through `raftos dashboard` to a cluster with TLS."""
+"""Tests of the local proxy that `raftos dashboard` runs for a cluster with TLS."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from raftos_cli.dashboard import Relay
         ([], b"403"),
     ],
 )
-async def test_a_page_that_made_its_name_lead_here_gets_nowhere(hosts: list[str], status: bytes) -> None:
-    """Only what names this port is passed on, here to nobody."""
+async def test_proxy_rejects_foreign_host_headers(hosts: list[str], status: bytes) -> None:
+    """An accepted request gets 502, because the proxy has no members here."""
     server = await asyncio.start_server(Relay([], Trust()).serve, "127.0.0.1", 0)
     async with server:
         port = server.sockets[0].getsockname()[1]

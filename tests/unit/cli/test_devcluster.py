@@ -1,4 +1,4 @@
-"""The record, the ports and, above all, never touching a process that is not ours."""
+"""Tests of a dev cluster's record and ports, and that it never signals an unrelated process."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def cluster(tmp_path: Path) -> DevCluster:
 
 @pytest.fixture
 def stranger() -> Iterator[psutil.Process]:
-    """A living process that no dev cluster has started."""
+    """A running process that no dev cluster started."""
     with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"]) as child:
         try:
             yield psutil.Process(child.pid)
@@ -40,25 +40,22 @@ def stranger() -> Iterator[psutil.Process]:
             child.kill()
 
 
-def test_a_cluster_is_found_again_as_it_was_recorded(cluster: DevCluster) -> None:
-    """Ids, ports and secret survive; ids are minted, each its own."""
+def test_record_and_secret_survive_reopening(cluster: DevCluster) -> None:
     again = DevCluster.open(cluster.directory)
     assert again.record == cluster.record
     assert len({member.id for member in again.members}) == 3
     assert len(again.secret()) == 32
 
 
-def test_only_the_user_can_read_the_secret_and_the_record(cluster: DevCluster) -> None:
-    """The secret opens everything."""
+def test_secret_and_record_are_private(cluster: DevCluster) -> None:
     assert cluster.secret_file.stat().st_mode & 0o777 == 0o600
     assert (cluster.directory / "cluster.json").stat().st_mode & 0o777 == 0o600
     assert cluster.directory.stat().st_mode & 0o777 == 0o700
 
 
-def test_the_record_the_secret_and_the_configurations_survive_a_power_cut(
+def test_record_secret_and_configurations_are_fsynced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without them nobody could start what the members keep so carefully."""
     synced: set[int] = set()
     fsync = os.fsync
 
@@ -78,8 +75,7 @@ def test_the_record_the_secret_and_the_configurations_survive_a_power_cut(
     assert [each for each in (*files, *folders) if each.stat().st_ino not in synced] == []
 
 
-def test_every_member_gets_a_configuration_the_daemon_accepts(cluster: DevCluster) -> None:
-    """Three members, six different ports, one list of voters."""
+def test_every_member_gets_a_valid_configuration(cluster: DevCluster) -> None:
     configs = [load(cluster.home(member).config_file) for member in cluster.members]
     assert [config.name for config in configs] == ["n1", "n2", "n3"]
     assert len({config.voters for config in configs}) == 1
@@ -87,7 +83,6 @@ def test_every_member_gets_a_configuration_the_daemon_accepts(cluster: DevCluste
 
 
 def test_ports_are_kept_while_they_are_free(cluster: DevCluster) -> None:
-    """A second start uses the same addresses, unless somebody has taken one meanwhile."""
     before = [(member.api_port, member.peer_port) for member in cluster.members]
     cluster.assign_ports(None)
     assert [(member.api_port, member.peer_port) for member in cluster.members] == before
@@ -97,14 +92,13 @@ def test_ports_are_kept_while_they_are_free(cluster: DevCluster) -> None:
     assert cluster.members[1].api_port == before[1][0]
 
 
-def test_a_chosen_port_that_is_in_use_is_refused(cluster: DevCluster) -> None:
-    """The user said which, so no other is taken in its place."""
+def test_requested_port_in_use_is_rejected(cluster: DevCluster) -> None:
     with socket.create_server((LOOPBACK, 0)) as taken, pytest.raises(StartupError, match="in use"):
         cluster.assign_ports(taken.getsockname()[1])
 
 
-def test_fresh_ports_lie_below_those_of_outgoing_connections() -> None:
-    """A connection to a dead member can never meet itself."""
+def test_new_ports_are_below_the_ephemeral_range() -> None:
+    """A peer dialling a dead member on an ephemeral port could connect to itself."""
     lowest = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     with contextlib.ExitStack() as held:
         ports = [hold_port(held, 0, None) for _ in range(20)]
@@ -112,8 +106,8 @@ def test_fresh_ports_lie_below_those_of_outgoing_connections() -> None:
     assert all(port in PORTS and port < lowest for port in ports)
 
 
-def test_a_recycled_pid_is_never_signalled(cluster: DevCluster, stranger: psutil.Process) -> None:
-    """A process with the recorded pid but another start time, or another command line, is left alone."""
+def test_reused_pid_is_never_signalled(cluster: DevCluster, stranger: psutil.Process) -> None:
+    """The process has the recorded pid, but a different start time or command line."""
     member = cluster.members[0]
     for started_s in (stranger.create_time() - 3600, stranger.create_time()):
         member.pid, member.started_s = stranger.pid, started_s
@@ -127,22 +121,20 @@ def test_a_recycled_pid_is_never_signalled(cluster: DevCluster, stranger: psutil
 
 
 @pytest.mark.parametrize("number", [0, 4, 10**18])
-def test_a_member_that_does_not_exist_is_bad_input(cluster: DevCluster, number: int) -> None:
-    """The sentence says which there are."""
+def test_unknown_member_number_is_invalid_input(cluster: DevCluster, number: int) -> None:
     with pytest.raises(InvalidInput, match="members 1 to 3"):
         cluster.member(number)
 
 
 def grown(cluster: DevCluster) -> Member:
-    """A fourth member, on record and with a configuration, as if it had joined."""
+    """Add a fourth member to the record, with a pending join plan."""
     plan = Home(cluster.directory / "n4", cluster.secret_file).begin("n4", "voter")
     member = Member(plan.id, "n4", plan.api_port, plan.peer_port, joined=True)
     cluster.enter(member)
     return member
 
 
-def test_a_member_that_has_not_joined_is_no_part_of_a_start(cluster: DevCluster) -> None:
-    """It has no configuration yet; a restart of it alone says how it gets one."""
+def test_member_with_a_pending_join_is_not_started(cluster: DevCluster) -> None:
     member = grown(cluster)
     assert [each.name for each in cluster.members] == ["n1", "n2", "n3", "n4"]
     assert [each.name for each in cluster.active] == ["n1", "n2", "n3"]
@@ -152,8 +144,7 @@ def test_a_member_that_has_not_joined_is_no_part_of_a_start(cluster: DevCluster)
         cluster.refuse_to_start(member)
 
 
-def test_a_member_that_joined_knows_the_others_and_is_no_initial_voter(cluster: DevCluster) -> None:
-    """The configurations of a second start: the first three begin with each other, the fourth finds them."""
+def test_joined_member_is_not_an_initial_voter(cluster: DevCluster) -> None:
     member = grown(cluster)
     cluster.home(member).settle()
     cluster.assign_ports(None)
@@ -164,8 +155,7 @@ def test_a_member_that_joined_knows_the_others_and_is_no_initial_voter(cluster: 
     assert DevCluster.open(cluster.directory).record == cluster.record
 
 
-def test_a_removed_member_is_shown_so_and_is_not_started(cluster: DevCluster) -> None:
-    """Its daemon wrote down what it was told; the sentence names what brings it back."""
+def test_removed_member_is_reported_and_not_started(cluster: DevCluster) -> None:
     first, second, _ = cluster.members
     cluster.home(first).data.mkdir(parents=True)
     (cluster.home(first).data / "removed.json").write_text("{}")
@@ -176,8 +166,8 @@ def test_a_removed_member_is_shown_so_and_is_not_started(cluster: DevCluster) ->
         cluster.refuse_to_start(first)
 
 
-def test_a_member_that_has_lost_its_data_is_not_started(cluster: DevCluster) -> None:
-    """Empty, under its old id, it would have forgotten its votes and what it acknowledged."""
+def test_member_that_lost_its_data_is_not_started(cluster: DevCluster) -> None:
+    """Under its old id it would have forgotten its votes and acknowledged entries."""
     first, second, _ = cluster.members
     cluster.home(second).data.mkdir()
     identity = cluster.home(second).data / "identity.json"
@@ -192,8 +182,7 @@ def test_a_member_that_has_lost_its_data_is_not_started(cluster: DevCluster) -> 
         again.refuse_to_start(again.members[1])
 
 
-def test_a_record_that_knows_of_no_beginning_is_believed(cluster: DevCluster) -> None:
-    """Those of earlier versions: such a member counts as one that has not begun."""
+def test_record_without_the_begun_field_is_accepted(cluster: DevCluster) -> None:
     file = cluster.directory / "cluster.json"
     file.write_text(re.sub(r',\s*"begun": false', "", file.read_text()))
     assert "begun" not in file.read_text()
@@ -202,8 +191,7 @@ def test_a_record_that_knows_of_no_beginning_is_believed(cluster: DevCluster) ->
     again.refuse_to_start(again.members[0])
 
 
-def test_a_member_without_its_configuration_is_not_started(cluster: DevCluster) -> None:
-    """The sentence names what brings it back; a start of all is the gentler way."""
+def test_member_without_a_configuration_is_not_started(cluster: DevCluster) -> None:
     member = cluster.members[1]
     cluster.home(member).config_file.unlink()
     with pytest.raises(Conflict, match="raftos dev rejoin 2"):
@@ -213,8 +201,7 @@ def test_a_member_without_its_configuration_is_not_started(cluster: DevCluster) 
 
 
 @pytest.mark.parametrize("purge", [False, True])
-def test_a_member_that_left_makes_room_for_its_name(cluster: DevCluster, purge: bool) -> None:
-    """Its folder is kept under another name, or deleted; purging the cluster takes that too."""
+def test_leaving_frees_the_member_name_and_directory(cluster: DevCluster, purge: bool) -> None:
     member = cluster.members[1]
     cluster.leave(member, purge=purge)
     again = DevCluster.open(cluster.directory)
@@ -228,16 +215,14 @@ def test_a_member_that_left_makes_room_for_its_name(cluster: DevCluster, purge: 
     assert not again.directory.exists()
 
 
-def test_a_directory_with_other_files_is_not_taken_over(tmp_path: Path) -> None:
-    """Nothing that raftos did not write is ever mixed with a cluster."""
+def test_non_empty_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("mine")
     with pytest.raises(InvalidInput, match="not empty"):
         DevCluster.create(tmp_path, 3)
 
 
 @pytest.mark.parametrize("name", ["secret", "secret.new"])
-def test_a_secret_of_somebody_elses_is_not_replaced(tmp_path: Path, name: str) -> None:
-    """Only what an interrupted creation can have written is taken for its rest."""
+def test_unrelated_secret_file_is_not_overwritten(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_text("the treasure is under the oak")
     with pytest.raises(InvalidInput, match="not empty"):
         DevCluster.create(tmp_path, 3)
@@ -246,8 +231,7 @@ def test_a_secret_of_somebody_elses_is_not_replaced(tmp_path: Path, name: str) -
 @pytest.mark.parametrize(
     "left", [{"secret.new": ""}, {"secret.new": "0f" * 9}, {"secret": "0f" * 32, "cluster.json.new": "{"}]
 )
-def test_a_creation_that_was_struck_down_is_begun_again(tmp_path: Path, left: dict[str, str]) -> None:
-    """Whatever stood on disk at that moment, between any two lines; the new cluster is whole."""
+def test_create_succeeds_after_a_crashed_create(tmp_path: Path, left: dict[str, str]) -> None:
     for name, text in left.items():
         (tmp_path / name).write_text(text)
     made = DevCluster.create(tmp_path, 3)
@@ -258,44 +242,39 @@ def test_a_creation_that_was_struck_down_is_begun_again(tmp_path: Path, left: di
 
 
 @pytest.mark.parametrize("room_bytes", [0, 200], ids=["no secret", "no record"])
-def test_a_creation_that_fails_leaves_nothing(tmp_path: Path, room_bytes: int) -> None:
-    """Here at the limit of what a file may hold, which fails as a full disk does; with room it succeeds."""
+def test_failed_create_leaves_no_files(tmp_path: Path, room_bytes: int) -> None:
+    """A file size limit simulates a full disk."""
     with hardly_any_room(room_bytes), pytest.raises(OSError, match="too large"):
         DevCluster.create(tmp_path / "data", 3)
     assert not (tmp_path / "data").exists()
     assert len(DevCluster.create(tmp_path / "data", 3).members) == 3
 
 
-def test_purging_deletes_only_what_the_cluster_wrote(cluster: DevCluster) -> None:
-    """A file that somebody put beside it survives, and so does its directory."""
+def test_purge_keeps_unrelated_files(cluster: DevCluster) -> None:
     (cluster.directory / "thesis.txt").write_text("mine")
     cluster.purge()
     assert [file.name for file in cluster.directory.iterdir()] == ["thesis.txt"]
 
 
 @pytest.mark.parametrize("record", [b"", b"{", b'{"cluster": 1}', b"\xff"])
-def test_a_damaged_record_is_one_sentence(cluster: DevCluster, record: bytes) -> None:
-    """It names the file."""
+def test_corrupt_record_error_names_the_file(cluster: DevCluster, record: bytes) -> None:
     (cluster.directory / "cluster.json").write_bytes(record)
     with pytest.raises(InvalidInput, match=r"cluster\.json"):
         DevCluster.open(cluster.directory)
 
 
-def test_a_missing_record_is_not_found(tmp_path: Path) -> None:
-    """It is no error of the user's that there is no cluster yet."""
+def test_missing_record_raises_not_found(tmp_path: Path) -> None:
     with pytest.raises(NotFound):
         DevCluster.open(tmp_path)
 
 
-def test_a_daemon_that_cannot_be_started_is_one_sentence(cluster: DevCluster) -> None:
-    """Here: its log cannot be opened."""
+def test_spawn_raises_startup_error_if_the_log_cannot_be_opened(cluster: DevCluster) -> None:
     cluster.home(cluster.members[0]).log_file.mkdir()
     with pytest.raises(StartupError, match="cannot start n1"):
         cluster.spawn(cluster.members[0])
 
 
-def test_ctrl_c_waits_until_a_daemon_is_on_record(cluster: DevCluster) -> None:
-    """And is not lost by waiting; so the one who was interrupted finds what it has to end."""
+def test_ctrl_c_is_deferred_until_the_block_ends(cluster: DevCluster) -> None:
     done: list[bool] = []
     with pytest.raises(KeyboardInterrupt):
         interrupt_within(done)
@@ -310,8 +289,8 @@ def interrupt_within(done: list[bool]) -> None:
         done.append(True)
 
 
-def test_a_daemon_is_known_from_its_first_moment(cluster: DevCluster) -> None:
-    """The system shows its command line a moment after its start; until then it must not seem dead."""
+def test_daemon_is_running_immediately_after_spawn(cluster: DevCluster) -> None:
+    """A new process briefly has no command line, and must not be reported as dead meanwhile."""
     member = cluster.members[0]
     try:
         for _ in range(20):

@@ -1,4 +1,4 @@
-"""Reading logs from their end, and following them."""
+"""Tests of tailing, following and formatting dev cluster logs."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from raftos_cli.dev.logs import BLOCK_BYTES, Follower, alarm, last_lines, last_w
 
 
 @pytest.mark.parametrize("count", [0, 1, 5, 1_000])
-def test_the_last_lines_are_those_of_the_whole_file(tmp_path: Path, count: int) -> None:
-    """Reading blocks from the end finds the same as reading everything."""
+def test_last_lines_matches_reading_the_whole_file(tmp_path: Path, count: int) -> None:
     file = tmp_path / "log"
     lines = [f"line {number} " + "x" * (number % 977) for number in range(800)]
     file.write_text("\n".join(lines) + "\n")
@@ -19,14 +18,12 @@ def test_the_last_lines_are_those_of_the_whole_file(tmp_path: Path, count: int) 
     assert last_lines(file, count) == (lines[-count:] if count else [])
 
 
-def test_a_log_that_does_not_exist_has_no_lines(tmp_path: Path) -> None:
-    """A member that never started is no error."""
+def test_missing_log_has_no_lines(tmp_path: Path) -> None:
     assert last_lines(tmp_path / "none", 10) == []
     assert Follower(tmp_path / "none").fresh() == []
 
 
-def test_a_follower_gives_whole_lines_once(tmp_path: Path) -> None:
-    """Half a line waits for its other half; a file that begins anew is read from its beginning."""
+def test_follower_returns_complete_lines_once_and_handles_truncation(tmp_path: Path) -> None:
     file = tmp_path / "log"
     file.write_text("before\n")
     follower = Follower(file)
@@ -53,13 +50,11 @@ def test_a_follower_gives_whole_lines_once(tmp_path: Path) -> None:
         ('{"event": "started"}', "info     started"),
     ],
 )
-def test_a_line_is_shown_readably(line: str, shown: str) -> None:
-    """Time, level, event and the rest; what is no structured line stays as it is."""
+def test_json_lines_are_formatted_and_others_are_unchanged(line: str, shown: str) -> None:
     assert readable(line) == shown
 
 
-def test_only_errors_and_worse_are_an_alarm() -> None:
-    """What `raftos dev start` reports while it stays in the foreground."""
+def test_only_errors_are_reported_as_alarms() -> None:
     assert alarm('{"level": "error", "event": "disk full", "member": "n1", "free": 0}') == "disk full  free=0"
     assert alarm('{"level": "warning", "event": "x"}') is None
     assert alarm("free text") is None
@@ -73,8 +68,7 @@ def test_only_errors_and_worse_are_an_alarm() -> None:
         ('{"event": "port 4001 is in use", "level": "error"}\n', "port 4001 is in use"),
     ],
 )
-def test_the_last_words_of_a_daemon_say_why_it_ended(tmp_path: Path, log: str, words: str) -> None:
-    """They become part of the error of the start that failed."""
+def test_exit_reason_is_the_last_log_message(tmp_path: Path, log: str, words: str) -> None:
     file = tmp_path / "log"
     file.write_text(log)
     assert last_words(file) == words

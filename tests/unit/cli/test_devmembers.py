@@ -1,6 +1,6 @@
-"""`raftos dev add | remove | rejoin | recover` where they are refused before anything happens.
+"""Tests of the error paths of `raftos dev add | remove | rejoin | recover`.
 
-What they do is tested with real daemons: tests/cluster/consensus/test_membership.py.
+Their normal operation is tested with real daemons in tests/cluster/consensus/test_membership.py.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.unit.filling import hardly_any_room
 
 @pytest.fixture
 def stopped(home: Path) -> DevCluster:
-    """A cluster of three that does not run."""
+    """A stopped three-member dev cluster, registered as the current one."""
     cluster = DevCluster.create(home / "dev" / "data", 3)
     cluster.assign_ports(None)
     (home / "dev" / "current").write_text(f"{cluster.directory}\n")
@@ -42,16 +42,16 @@ VERBS = [
 
 
 @pytest.mark.parametrize("verb", VERBS, ids=" ".join)
-def test_without_a_cluster_there_is_nothing_to_do(raftos: Raftos, home: Path, verb: list[str]) -> None:
-    """Not found, with the command that makes one."""
+def test_commands_exit_3_without_a_dev_cluster(raftos: Raftos, home: Path, verb: list[str]) -> None:
     done = raftos("dev", *verb)
     assert done.exit_code == 3
     assert "dev start" in done.stderr
 
 
 @pytest.mark.parametrize("verb", VERBS[:-1], ids=" ".join)
-def test_nobody_agrees_while_nobody_runs(raftos: Raftos, stopped: DevCluster, verb: list[str]) -> None:
-    """Nothing is put on record, nothing is moved."""
+def test_membership_commands_change_nothing_on_a_stopped_cluster(
+    raftos: Raftos, stopped: DevCluster, verb: list[str]
+) -> None:
     before = (stopped.directory / "cluster.json").read_bytes()
     done = raftos("dev", *verb)
     assert done.exit_code == 5
@@ -61,8 +61,8 @@ def test_nobody_agrees_while_nobody_runs(raftos: Raftos, stopped: DevCluster, ve
     assert not (stopped.directory / "n4").exists()
 
 
-def test_a_cluster_that_is_half_restored_is_not_started(raftos: Raftos, home: Path, tmp_path: Path) -> None:
-    """Some members would begin with the state, others without; restoring again, or --fresh, begins anew."""
+def test_partially_restored_cluster_is_not_started(raftos: Raftos, home: Path, tmp_path: Path) -> None:
+    """Only some members would have the state. Another restore or --fresh starts over."""
     directory = home / "dev" / "data"
     half = DevCluster.create(directory, 3, restoring=True)
     half.assign_ports(None)
@@ -74,10 +74,9 @@ def test_a_cluster_that_is_half_restored_is_not_started(raftos: Raftos, home: Pa
     assert prepare("dev", directory, None, fresh=True).record.restoring is False
 
 
-def test_a_half_restored_cluster_that_was_the_present_one_is_no_dead_end(
+def test_partially_restored_current_cluster_can_be_restored_again_or_purged(
     raftos: Raftos, home: Path, tmp_path: Path
 ) -> None:
-    """Its folder was deleted before, and the pointer to it stayed."""
     directory = home / "dev" / "data"
     for command in (["snapshot", "restore", str(tmp_path / "missing")], ["dev", "stop", "--purge"]):
         DevCluster.create(directory, 3, restoring=True)
@@ -88,14 +87,12 @@ def test_a_half_restored_cluster_that_was_the_present_one_is_no_dead_end(
         assert not directory.exists()
 
 
-def test_a_member_that_does_not_exist_is_bad_input(raftos: Raftos, stopped: DevCluster) -> None:
-    """For each of the verbs that take a number."""
+def test_unknown_member_number_is_invalid_input(raftos: Raftos, stopped: DevCluster) -> None:
     for verb in ("remove", "rejoin", "recover"):
         assert raftos("dev", verb, "7").exit_code == 2
 
 
-def test_giving_something_up_needs_the_name_of_the_cluster(raftos: Raftos, stopped: DevCluster) -> None:
-    """A script has to say it; nobody is asked where nobody could answer."""
+def test_recover_without_a_terminal_requires_the_cluster_name(raftos: Raftos, stopped: DevCluster) -> None:
     file = str(stopped.home(stopped.members[0]).config_file)
     for command in (["dev", "recover", "1"], ["recover", "--config", file]):
         done = raftos(*command)
@@ -106,8 +103,7 @@ def test_giving_something_up_needs_the_name_of_the_cluster(raftos: Raftos, stopp
     assert "nothing to recover" in done.stderr
 
 
-def test_a_configuration_that_is_not_there_is_bad_input(raftos: Raftos, home: Path, tmp_path: Path) -> None:
-    """For both commands that take one."""
+def test_missing_configuration_file_is_invalid_input(raftos: Raftos, home: Path, tmp_path: Path) -> None:
     missing = str(tmp_path / "none.json")
     for command in (["recover", "--yes", "dev"], ["snapshot", "restore", str(tmp_path / "backup")]):
         done = raftos(*command, "--config", missing)
@@ -119,7 +115,7 @@ def test_a_configuration_that_is_not_there_is_bad_input(raftos: Raftos, home: Pa
     ("others", "running", "them"),
     [([1], "n2 still runs;", "stop it"), ([1, 2], "n2 and n3 still run;", "stop them")],
 )
-def test_whoever_else_runs_is_named_in_a_whole_sentence(
+def test_recover_names_the_members_that_still_run(
     raftos: Raftos,
     stopped: DevCluster,
     monkeypatch: pytest.MonkeyPatch,
@@ -127,7 +123,6 @@ def test_whoever_else_runs_is_named_in_a_whole_sentence(
     running: str,
     them: str,
 ) -> None:
-    """One runs, two run."""
     monkeypatch.setattr(DevCluster, "living", lambda self: [self.members[other] for other in others])
     refused = raftos("dev", "recover", "1", "--yes", "dev")
     assert refused.exit_code == 4
@@ -137,17 +132,16 @@ def test_whoever_else_runs_is_named_in_a_whole_sentence(
 
 @contextmanager
 def locked(home: Path) -> Iterator[IO[str]]:
-    """As if another `raftos dev` command were at work, until the file is closed."""
+    """Hold the dev cluster's lock, as another command would, until the yielded file is closed."""
     with (home / "dev" / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield lock
 
 
 @pytest.mark.timeout(30)
-def test_a_wrong_name_is_refused_before_anything_is_held_or_stopped(
+def test_recover_rejects_a_wrong_name_before_taking_the_lock(
     raftos: Raftos, home: Path, stopped: DevCluster
 ) -> None:
-    """Given or typed: another command may hold the lock meanwhile, and none waits for an answer."""
     with locked(home):
         done = raftos("dev", "recover", "1", "--yes", "wrong")
         assert (done.exit_code, "'wrong' is not the name" in done.stderr) == (2, True)
@@ -159,8 +153,7 @@ def test_a_wrong_name_is_refused_before_anything_is_held_or_stopped(
 
 
 @pytest.mark.timeout(30)
-def test_a_command_that_waits_for_another_says_so(home: Path, stopped: DevCluster) -> None:
-    """It goes on by itself once the other has ended."""
+def test_command_prints_a_notice_and_waits_for_the_lock(home: Path, stopped: DevCluster) -> None:
     command = [*RAFTOS, "dev", "kill", "1"]
     with locked(home) as lock, subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as waiting:
         try:
@@ -174,8 +167,7 @@ def test_a_command_that_waits_for_another_says_so(home: Path, stopped: DevCluste
     assert waiting.returncode == 0
 
 
-def test_purging_frees_a_full_disk(raftos: Raftos, stopped: DevCluster) -> None:
-    """Nothing has to be written before the data is deleted."""
+def test_purge_works_on_a_full_disk(raftos: Raftos, stopped: DevCluster) -> None:
     with hardly_any_room(200):
         done = raftos("dev", "stop", "--purge")
     assert done.exit_code == 0, done.stderr
@@ -183,8 +175,7 @@ def test_purging_frees_a_full_disk(raftos: Raftos, stopped: DevCluster) -> None:
     assert raftos("dev", "status").exit_code == 3
 
 
-def test_a_full_disk_does_not_keep_a_cluster_running(raftos: Raftos, stopped: DevCluster) -> None:
-    """It is stopped; what could not be recorded is said, and the old record is whole."""
+def test_stop_works_on_a_full_disk_and_keeps_the_old_record(raftos: Raftos, stopped: DevCluster) -> None:
     before = (stopped.directory / "cluster.json").read_bytes()
     with hardly_any_room():
         done = raftos("dev", "stop")
@@ -193,8 +184,7 @@ def test_a_full_disk_does_not_keep_a_cluster_running(raftos: Raftos, stopped: De
     assert (stopped.directory / "cluster.json").read_bytes() == before
 
 
-def test_a_removed_member_is_not_restarted(raftos: Raftos, stopped: DevCluster) -> None:
-    """A conflict that names what brings it back; status shows it for what it is."""
+def test_removed_member_is_not_restarted(raftos: Raftos, stopped: DevCluster) -> None:
     data = stopped.home(stopped.members[1]).data
     data.mkdir(parents=True)
     (data / "removed.json").write_text("{}")
@@ -204,8 +194,7 @@ def test_a_removed_member_is_not_restarted(raftos: Raftos, stopped: DevCluster) 
     assert "removed" in raftos("dev", "status").stdout
 
 
-def test_a_file_that_is_no_snapshot_is_one_sentence(raftos: Raftos, home: Path, tmp_path: Path) -> None:
-    """By the program that reads it, handed on with its exit code."""
+def test_unreadable_snapshot_is_invalid_input(raftos: Raftos, home: Path, tmp_path: Path) -> None:
     for command in (["inspect"], ["restore", "--nodes", "1"]):
         done = raftos("snapshot", *command[:1], str(tmp_path / "missing"), *command[1:])
         assert done.exit_code == 2, done.stderr
@@ -213,10 +202,9 @@ def test_a_file_that_is_no_snapshot_is_one_sentence(raftos: Raftos, home: Path, 
     assert not (home / "dev" / "data").exists()
 
 
-def test_a_snapshot_is_not_restored_over_something(
+def test_restore_rejects_non_empty_directories_and_conflicting_options(
     raftos: Raftos, stopped: DevCluster, tmp_path: Path
 ) -> None:
-    """A folder that holds a cluster, and options that contradict each other."""
     done = raftos("snapshot", "restore", str(tmp_path / "missing"))
     assert done.exit_code == 2
     assert "not empty" in done.stderr
@@ -231,10 +219,9 @@ def test_a_snapshot_is_not_restored_over_something(
 
 
 @pytest.mark.parametrize("command", [["dev", "start"], ["snapshot", "restore", "backup"]], ids=" ".join)
-def test_a_new_cluster_takes_over_no_other_context(
+def test_new_cluster_does_not_overwrite_an_existing_context(
     raftos: Raftos, home: Path, stopped: DevCluster, tmp_path: Path, command: list[str]
 ) -> None:
-    """Neither that of a dev cluster in another directory, nor one that was added by hand."""
     contexts.put("prod", contexts.Context(("http://127.0.0.1:9",), "ab" * 32, "shop"))
     before = contexts.load()
     elsewhere = ["--data-dir", str(tmp_path / "new"), "--detach"]
@@ -246,15 +233,15 @@ def test_a_new_cluster_takes_over_no_other_context(
 
 
 @pytest.mark.parametrize("ending", [InvalidInput("refused"), KeyboardInterrupt(), None], ids=repr)
-def test_the_others_are_removed_on_record_before_one_goes_on_alone(
+def test_recover_records_other_members_as_removed_first(
     raftos: Raftos, stopped: DevCluster, monkeypatch: pytest.MonkeyPatch, ending: BaseException | None
 ) -> None:
-    """Whatever stops it half-way, who does not know is not started; where it is refused nothing changes."""
+    """A rejected recovery restores the record; a crash or an interrupt leaves them removed."""
     recorded = []
 
     def recovered(*_: object) -> None:
         recorded.append(removed(stopped))
-        raise ending or AssertionError("struck down")
+        raise ending or AssertionError("simulated crash")
 
     monkeypatch.setattr("raftos_cli.recover.recovered", recovered)
     raftos("dev", "recover", "1", "--yes", "dev")

@@ -1,4 +1,4 @@
-"""What stands before the first command: output that arrives whole."""
+"""Tests that the CLI's entry point writes its output completely."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import time
 from raftos_cli.entry import Whole
 
 
-def test_output_is_whole_though_a_signal_interrupts_it() -> None:
-    """A pipe takes 64 KiB; a signal ends a write that waits for more room, after a part of it."""
+def test_write_completes_after_a_signal_interrupts_it() -> None:
+    """A pipe holds 64 KiB, and a signal makes a blocked write return after writing only part."""
     read, write = os.pipe()
     received: list[bytes] = []
 

@@ -1,4 +1,4 @@
-"""`raftos fs` as people type it: into folders, by pattern, from pipes, and what its exit codes say."""
+"""Tests of `raftos fs`: destinations, patterns, pipes, sync and exit codes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("shelves")
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The working folder, with some files."""
+    """Create a directory with some files, and make it the working directory."""
     made = tmp_path / "here"
     (made / "site" / "img").mkdir(parents=True)
     for name in ("a.md", "b.md", "site/index.html", "site/img/logo"):
@@ -31,8 +31,7 @@ def names(raftos: Raftos, *arguments: str) -> list[str]:
     return raftos("fs", "ls", *arguments, "-o", "name").stdout.splitlines()
 
 
-def test_files_go_where_cp_would_put_them(raftos: Raftos, folder: Path) -> None:
-    """To a name, into a folder that is there or ends in a slash, and folders whole."""
+def test_put_and_get_resolve_destinations_like_cp(raftos: Raftos, folder: Path) -> None:
     assert raftos("fs", "put", "a.md", "/x.md").exit_code == 0
     assert raftos("fs", "put", "a.md", "b.md", "docs").exit_code == 0
     assert raftos("fs", "put", "b.md", "/docs").exit_code == 0
@@ -47,8 +46,7 @@ def test_files_go_where_cp_would_put_them(raftos: Raftos, folder: Path) -> None:
     assert sorted(each.name for each in (folder / "both").iterdir()) == ["a.md", "b.md"]
 
 
-def test_two_files_of_one_name_do_not_go_to_one_place(raftos: Raftos, folder: Path) -> None:
-    """One of them would be gone, and both be counted."""
+def test_two_files_with_the_same_destination_are_rejected(raftos: Raftos, folder: Path) -> None:
     (folder / "site" / "a.md").write_text("another")
     put = raftos("fs", "put", "a.md", "site/a.md", "/docs/")
     assert (put.exit_code, "a.md" in put.stderr) == (2, True)
@@ -58,8 +56,7 @@ def test_two_files_of_one_name_do_not_go_to_one_place(raftos: Raftos, folder: Pa
     assert (get.exit_code, "a.md" in get.stderr) == (2, True)
 
 
-def test_pipes_history_and_what_scripts_are_told(raftos: Raftos, folder: Path) -> None:
-    """The shapes and exit codes that scripts rely on."""
+def test_pipes_versions_json_output_and_exit_codes(raftos: Raftos, folder: Path) -> None:
     put = raftos("fs", "put", "-", "/n/a", "-o", "json", stdin=b"one")
     assert json.loads(put.stdout).keys() == {"path", "version", "size_bytes", "sha256", "sent_bytes"}
     assert raftos("fs", "put", "-", "/n/a", stdin=b"two").exit_code == 0
@@ -76,8 +73,7 @@ def test_pipes_history_and_what_scripts_are_told(raftos: Raftos, folder: Path) -
     assert len(known["replicas"]) >= 2, "a majority has it, and the third fetches it"
 
 
-def test_a_quota_is_set_in_units_people_use(raftos: Raftos, folder: Path) -> None:
-    """And refuses what would exceed it, with the words to raise it."""
+def test_quota_accepts_units_and_is_enforced(raftos: Raftos, folder: Path) -> None:
     assert raftos("fs", "mkdir", "/q").exit_code == 0
     known = raftos("fs", "set", "/q", "--quota", "1KB", "--keep", "30d", "--copies", "2", "-o", "json")
     assert json.loads(known.stdout)["quota_bytes"] == 1_000

@@ -1,4 +1,4 @@
-"""Every error a user meets says what to do next, in one dim line that programs never see."""
+"""Tests of the hints that suggest a next command under an error."""
 
 from __future__ import annotations
 
@@ -14,24 +14,22 @@ from raftos_cli.main import root
 from tests.unit.cli.conftest import Raftos
 
 UNEXPECTED = {"failed", "fault"}
-"""The only codes without a hint of their own: what happened to the machine, and bugs."""
+"""The only error codes without a hint: local OS errors and bugs."""
 
 
 def named(text: str) -> list[str]:
-    """The commands a sentence names in backquotes, without their arguments."""
+    """Return the raftos commands that a text names in backticks, without their arguments."""
     return [found.removeprefix("raftos ") for found in re.findall("`(raftos [a-z ]*[a-z])", text)]
 
 
 @pytest.mark.parametrize("code", sorted(set(BY_CODE) - UNEXPECTED))
-def test_every_error_has_a_hint_somewhere(code: str) -> None:
-    """Perhaps that of its kind."""
+def test_every_error_code_has_a_hint(code: str) -> None:
     error = error_for(code, "something was wrong")
     assert any(hint_for(error, f"raftos {name} x") for name in root.files)
 
 
 @pytest.mark.parametrize("hint", sorted({hint for each in HINTS.values() for hint in each.values()}))
-def test_a_hint_names_commands_that_exist(hint: str) -> None:
-    """A typing mistake in the table is found out here."""
+def test_hints_name_existing_commands(hint: str) -> None:
     if "{command}" in hint:
         return
     words = [command.split() for command in named(hint)]
@@ -46,13 +44,11 @@ def test_a_hint_names_commands_that_exist(hint: str) -> None:
 
 
 @pytest.mark.parametrize("command", sorted({command for each in HINTS.values() for command in each}))
-def test_a_hint_belongs_to_a_command_that_exists(command: str) -> None:
-    """The left side of the table is as true as the right one."""
+def test_hints_are_keyed_by_existing_commands(command: str) -> None:
     assert command == "raftos" or command.split()[1] in root.files
 
 
-def test_the_most_particular_hint_wins() -> None:
-    """Of one command, then of its group, then of all; other groups do not matter."""
+def test_most_specific_hint_wins() -> None:
     failed = error_for("outcome_unknown", "nobody answered")
     everywhere = HINTS["outcome_unknown"]["raftos"]
     assert hint_for(failed, "raftos kv put") == HINTS["outcome_unknown"]["raftos kv"]
@@ -63,21 +59,18 @@ def test_the_most_particular_hint_wins() -> None:
     assert hint_for(reached, "raftos chat send") is None
 
 
-def test_a_hint_speaks_of_the_command_at_hand() -> None:
-    """Bad input leads to the help of the very command."""
+def test_invalid_input_hint_names_the_failed_command() -> None:
     hint = hint_for(InvalidInput("the key is empty"), "raftos kv get")
     assert hint is not None
     assert "`raftos kv get --help`" in hint
 
 
-def test_a_message_that_names_a_command_needs_no_hint() -> None:
-    """One way out is enough."""
+def test_message_that_names_a_command_gets_no_hint() -> None:
     assert hint_for(NotFound("there is none; `raftos dev start` starts one"), "raftos kv get") is None
     assert hint_for(Unauthorized("send the secret"), "raftos kv get") is not None
 
 
-def test_without_a_leader_only_what_has_a_stale_read_is_told_of_it() -> None:
-    """And each of those takes the option."""
+def test_only_commands_with_stale_reads_suggest_them() -> None:
     alone = error_for("no_quorum", "no leader could be confirmed in time; a stale read still works")
     for name in STALE_READERS:
         assert f"`{name} --stale`" in str(hint_for(alone, name))
@@ -90,10 +83,7 @@ def test_without_a_leader_only_what_has_a_stale_read_is_told_of_it() -> None:
         assert "--stale" not in str(hint_for(alone, name))
 
 
-def test_what_keeps_a_command_from_running_under_a_lock_has_its_hint(
-    raftos: Raftos, cluster: list[str]
-) -> None:
-    """Though it exits in its own way; with JSON the error stands alone, as everywhere."""
+def test_lock_acquire_with_a_command_prints_a_hint(raftos: Raftos, cluster: list[str]) -> None:
     assert raftos("lock", "acquire", "backup").exit_code == 0
     refused = raftos("lock", "acquire", "backup", "--wait", "0", "--", "true")
     assert refused.exit_code == 125
@@ -119,27 +109,24 @@ def test_what_keeps_a_command_from_running_under_a_lock_has_its_hint(
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_an_error_ends_with_the_next_command(
+def test_error_is_followed_by_a_hint(
     raftos: Raftos, cluster: list[str], arguments: list[str], code: int, hint: str
 ) -> None:
-    """On stderr, under the sentence that says what happened."""
     refused = raftos(*arguments)
-    said = refused.stderr.splitlines()
+    lines = refused.stderr.splitlines()
     assert refused.exit_code == code
-    assert said[-2].startswith("Error: ")
-    assert said[-1].startswith("Hint: ")
-    assert f"`{hint}" in said[-1]
+    assert lines[-2].startswith("Error: ")
+    assert lines[-1].startswith("Hint: ")
+    assert f"`{hint}" in lines[-1]
 
 
-def test_a_hint_is_for_people_only(raftos: Raftos, cluster: list[str]) -> None:
-    """With JSON, stderr stays the one object of the API."""
+def test_json_errors_have_no_hint(raftos: Raftos, cluster: list[str]) -> None:
     error = json.loads(raftos("kv", "get", "nothing", "-o", "json").stderr)
     assert set(error) == {"error"}
     assert set(error["error"]) == {"code", "message", "retryable", "leader"}
 
 
-def test_a_foreign_credential_leads_to_the_contexts(raftos: Raftos, cluster: list[str]) -> None:
-    """Most often the endpoint is of another cluster than the context."""
+def test_rejected_token_suggests_listing_contexts(raftos: Raftos, cluster: list[str]) -> None:
     from raftos.client import contexts
 
     contexts.put("foreign", contexts.Context(tuple(cluster), "ab" * 32, "foreign"))

@@ -1,4 +1,4 @@
-"""Ctrl-C in the first moments of `raftos` and of the daemon, while they are still being loaded."""
+"""Tests of Ctrl-C while the CLI or the daemon is still importing its modules."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PROGRAMS = {
     "raftos": f"from {MODULE} import {FUNCTION}; sys.exit({FUNCTION}())",
     "daemon": "import runpy; runpy.run_module('raftos', run_name='__main__', alter_sys=True)",
 }
-# Ctrl-C comes when a certain module is about to be loaded.
+# A prelude that raises SIGINT just before the module named in argv[1] is imported.
 STRIKE = """
 import signal, sys
 class Strike:
@@ -33,8 +33,7 @@ sys.meta_path.insert(0, Strike())
         *(("daemon", module) for module in ("raftos.node", "raftos.node.main", "uvloop", "raftos.api.app")),
     ],
 )
-def test_an_interrupt_while_it_is_loaded_is_no_error(program: str, module: str) -> None:
-    """Nothing is printed, and the exit code is the one that shells expect."""
+def test_interrupt_during_imports_exits_130_silently(program: str, module: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", STRIKE + PROGRAMS[program], module],
         check=False,

@@ -1,6 +1,6 @@
-"""`raftos start` and the folder of a member, against the real API of three members.
+"""Tests of `raftos start` and the member directory, against the real API of three members.
 
-Every crash is the same command run again: what was written before it has to be enough.
+A crash is simulated by running the command again, which must resume from the files written so far.
 """
 
 from __future__ import annotations
@@ -35,8 +35,9 @@ def joined(folder: Path) -> Config:
     return load(folder / "member.json")
 
 
-def test_a_member_joins_and_has_all_it_needs(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
-    """Its configuration says where the others are, and a daemon takes it; the secret is a file of its own."""
+def test_join_writes_the_configuration_and_a_private_secret(
+    raftos: Raftos, cluster: list[str], tmp_path: Path
+) -> None:
     folder = tmp_path / "mine"
     done = raftos(
         "start", "--join", cluster[1], "--name", "n4", "--data-dir", str(folder), "--prepare", "-o", "json"
@@ -60,10 +61,9 @@ def test_a_member_joins_and_has_all_it_needs(raftos: Raftos, cluster: list[str],
     )
 
 
-def test_a_member_that_has_joined_asks_nobody_again(
+def test_restart_needs_no_cluster_and_rejects_another_name(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
 ) -> None:
-    """The second start works without a cluster, and with another name it is refused."""
     start = ("start", "--data-dir", str(tmp_path / "mine"), "--prepare")
     assert raftos(*start, "--join", cluster[0], "--name", "n4").exit_code == 0
     before = (joined(tmp_path / "mine"), agreement.configuration)
@@ -75,10 +75,10 @@ def test_a_member_that_has_joined_asks_nobody_again(
     assert raftos(*start, "--name", "n5").exit_code == 2
 
 
-def test_a_join_that_was_interrupted_goes_on_with_the_same_id(
+def test_interrupted_join_resumes_with_the_same_id(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
 ) -> None:
-    """Before it was let in, and after it was let in but before it knew."""
+    """The join is interrupted both before and after the cluster has added the member."""
     folder = tmp_path / "mine"
     start = (
         "start",
@@ -109,10 +109,9 @@ def test_a_join_that_was_interrupted_goes_on_with_the_same_id(
     assert mine.peer_address == joined(folder).peer_address
 
 
-def test_a_port_that_was_taken_meanwhile_is_replaced(
+def test_planned_port_is_replaced_if_taken_before_the_join(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
-    """Between the decision and the join, somebody else may listen there."""
     home = Home(tmp_path / "mine")
     plan = home.begin("n4", "voter")
     with socket.create_server(("127.0.0.1", plan.api_port)):
@@ -127,25 +126,21 @@ def free_port() -> int:
         return hold_port(held, 0, None)
 
 
-def test_a_member_that_has_joined_moves_to_another_port(
-    raftos: Raftos, cluster: list[str], tmp_path: Path
-) -> None:
-    """Its API alone, durably, and without asking anybody; what else was set stays."""
+def test_port_option_changes_only_the_api_address(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     folder = tmp_path / "mine"
     prepared(raftos, cluster, folder)
     before = changed(folder, advertised_peer_address="127.0.0.1:1", heartbeat_ms=50)
-    wanted = free_port()
+    new_port = free_port()
     start = ("start", "--data-dir", str(folder), "--prepare", "-o", "json")
-    done = raftos(*start, "--join", "http://127.0.0.1:9", "--port", str(wanted))
+    done = raftos(*start, "--join", "http://127.0.0.1:9", "--port", str(new_port))
     assert done.exit_code == 0, done.stderr
-    assert json.loads(done.stdout)["endpoint"] == f"http://127.0.0.1:{wanted}"
-    assert joined(folder) == msgspec.structs.replace(before, api_address=f"127.0.0.1:{wanted}")
+    assert json.loads(done.stdout)["endpoint"] == f"http://127.0.0.1:{new_port}"
+    assert joined(folder) == msgspec.structs.replace(before, api_address=f"127.0.0.1:{new_port}")
     assert raftos(*start).exit_code == 0
-    assert joined(folder).api_address == f"127.0.0.1:{wanted}"
+    assert joined(folder).api_address == f"127.0.0.1:{new_port}"
 
 
-def test_the_administrator_stays_one_while_the_secret_changes(raftos: Raftos, tmp_path: Path) -> None:
-    """A start with the new secret first renews the token that follows from it, and no other."""
+def test_start_renews_only_the_admin_token_after_secret_rotation(raftos: Raftos, tmp_path: Path) -> None:
     port, data = str(free_port()), ("--data-dir", str(tmp_path / "mine"), "--prepare")
     assert (
         raftos("init", "--cluster", "own", "--advertise", "127.0.0.1", "--port", port, *data).exit_code == 0
@@ -162,46 +157,46 @@ def test_the_administrator_stays_one_while_the_secret_changes(raftos: Raftos, tm
 
 
 def changed(folder: Path, **settings: object) -> Config:
-    """Change `member.json` by hand."""
+    """Override settings in `member.json`, and return the resulting configuration."""
     file = folder / "member.json"
     file.write_text(json.dumps(json.loads(file.read_text()) | settings))
     return joined(folder)
 
 
-def test_the_port_a_member_has_changes_nothing(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
-    """A service is started again with the same command line: not even while a daemon runs is it refused."""
-    folder = tmp_path / "mine"
-    wanted = str(free_port())
-    start = ("start", "--join", cluster[0], "--name", "n4", "--data-dir", str(folder), "--prepare")
-    assert raftos(*start, "--port", wanted).exit_code == 0
-    (folder / "data").mkdir()
-    before = (folder / "member.json").stat()
-    with daemon_of(folder), socket.create_server(("127.0.0.1", int(wanted))):
-        assert raftos(*start, "--port", wanted).exit_code == 0
-    after = (folder / "member.json").stat()
-    assert (after.st_ino, after.st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
-    assert joined(folder).api_address == f"127.0.0.1:{wanted}"
-
-
-def test_a_taken_peer_port_is_replaced_with_the_other(
+def test_unchanged_port_is_accepted_while_the_daemon_runs(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
-    """Whoever names another port, as the daemon asks for, gets one for the peers as well if need be."""
+    """A system service restarts with the same command line, so this must not rewrite the file."""
+    folder = tmp_path / "mine"
+    new_port = str(free_port())
+    start = ("start", "--join", cluster[0], "--name", "n4", "--data-dir", str(folder), "--prepare")
+    assert raftos(*start, "--port", new_port).exit_code == 0
+    (folder / "data").mkdir()
+    before = (folder / "member.json").stat()
+    with daemon_of(folder), socket.create_server(("127.0.0.1", int(new_port))):
+        assert raftos(*start, "--port", new_port).exit_code == 0
+    after = (folder / "member.json").stat()
+    assert (after.st_ino, after.st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
+    assert joined(folder).api_address == f"127.0.0.1:{new_port}"
+
+
+def test_port_change_also_replaces_a_taken_peer_port(
+    raftos: Raftos, cluster: list[str], tmp_path: Path
+) -> None:
     folder = tmp_path / "mine"
     before = prepared(raftos, cluster, folder)
-    wanted = free_port()
+    new_port = free_port()
     with socket.create_server(("127.0.0.1", int(before.peer_address.rpartition(":")[2]))):
         start = ("start", "--data-dir", str(folder), "--prepare")
-        assert raftos(*start, "--port", str(wanted)).exit_code == 0
+        assert raftos(*start, "--port", str(new_port)).exit_code == 0
     after = joined(folder)
-    assert after.api_address == f"127.0.0.1:{wanted}"
+    assert after.api_address == f"127.0.0.1:{new_port}"
     assert after.peer_address not in {before.peer_address, after.api_address}
 
 
-def test_a_member_of_the_first_hour_moves_with_its_entry_among_the_voters(
+def test_port_change_updates_a_founding_members_voter_entry(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
-    """Its own endpoint is what it tells the others."""
     folder = tmp_path / "mine"
     before = prepared(raftos, cluster, folder)
     own = {
@@ -211,16 +206,15 @@ def test_a_member_of_the_first_hour_moves_with_its_entry_among_the_voters(
         "endpoint": f"http://{before.api_address}",
     }
     changed(folder, joined=False, voters=[own])
-    wanted = free_port()
-    assert raftos("start", "--data-dir", str(folder), "--prepare", "--port", str(wanted)).exit_code == 0
+    new_port = free_port()
+    assert raftos("start", "--data-dir", str(folder), "--prepare", "--port", str(new_port)).exit_code == 0
     [voter] = joined(folder).voters
-    assert (voter.endpoint, voter.peer_address) == (f"http://127.0.0.1:{wanted}", before.peer_address)
+    assert (voter.endpoint, voter.peer_address) == (f"http://127.0.0.1:{new_port}", before.peer_address)
 
 
-def test_a_port_that_cannot_be_had_changes_nothing(
+def test_port_change_fails_if_the_port_is_taken_or_the_daemon_runs(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
-    """Somebody else listens there, or the daemon still runs."""
     folder = tmp_path / "mine"
     before = prepared(raftos, cluster, folder)
     start = ("start", "--data-dir", str(folder), "--prepare", "--port")
@@ -242,10 +236,9 @@ def prepared(raftos: Raftos, cluster: list[str], folder: Path) -> Config:
     return joined(folder)
 
 
-def test_a_member_rejoins_under_a_new_id_and_keeps_its_name(
+def test_rejoin_gets_a_new_id_and_moves_or_purges_old_data(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
 ) -> None:
-    """The old id is removed, its data moved aside; with --purge it is deleted."""
     folder = tmp_path / "mine"
     ids = [prepared(raftos, cluster, folder).member_id]
     for purge in ((), ("--purge",)):
@@ -262,10 +255,9 @@ def test_a_member_rejoins_under_a_new_id_and_keeps_its_name(
 
 
 @pytest.mark.parametrize("step", ["decided", "moved", "unconfigured", "joined"])
-def test_a_rejoin_goes_on_from_wherever_it_stopped(
+def test_interrupted_rejoin_resumes_from_every_step(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path, step: str
 ) -> None:
-    """An ordinary start finishes it: one old id removed, one new one let in, the data kept once."""
     folder = tmp_path / "mine"
     old = prepared(raftos, cluster, folder)
     home = Home(folder)
@@ -297,15 +289,16 @@ def remove(member_id: str) -> None:
 
 
 def finished(home: Home) -> None:
-    """It has joined, and stops before it forgets what it had decided."""
+    """Complete the join but keep the plan, as if the process had crashed before deleting it."""
     with Client() as client:
         home.finish(client)
     home.data.mkdir()
 
 
 @pytest.mark.parametrize("used", [True, False])
-def test_a_folder_may_be_renamed(raftos: Raftos, cluster: list[str], tmp_path: Path, used: bool) -> None:
-    """Its configuration names the new place from then on, and that is said once; it may never have run."""
+def test_moved_directory_is_detected_and_reported_once(
+    raftos: Raftos, cluster: list[str], tmp_path: Path, used: bool
+) -> None:
     folder, renamed = tmp_path / "mine", tmp_path / "renamed"
     before = prepared(raftos, cluster, folder)
     if not used:
@@ -321,10 +314,9 @@ def test_a_folder_may_be_renamed(raftos: Raftos, cluster: list[str], tmp_path: P
     assert (done.exit_code, "moved" in done.stderr) == (0, False)
 
 
-def test_a_renamed_folder_without_its_secret_is_refused(
+def test_moved_directory_without_its_secret_is_rejected(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
-    """It says that it was moved, rather than begin with less than there was."""
     folder, renamed = tmp_path / "mine", tmp_path / "renamed"
     before = prepared(raftos, cluster, folder)
     folder.rename(renamed)
@@ -334,8 +326,7 @@ def test_a_renamed_folder_without_its_secret_is_refused(
     assert joined(renamed) == before
 
 
-def test_a_copy_of_a_folder_is_no_second_member(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
-    """As long as the first is there, with which it would share an id and no memory."""
+def test_copy_of_a_member_directory_is_rejected(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     folder, copy = tmp_path / "mine", tmp_path / "copy"
     before = prepared(raftos, cluster, folder)
     shutil.copytree(folder, copy)
@@ -345,10 +336,8 @@ def test_a_copy_of_a_folder_is_no_second_member(raftos: Raftos, cluster: list[st
     assert raftos("start", "--data-dir", str(folder), "--prepare").exit_code == 0
 
 
-def test_what_lies_elsewhere_on_purpose_stays_there(
-    raftos: Raftos, cluster: list[str], tmp_path: Path
-) -> None:
-    """Data on another disk: also before there is any; but older data here does not take its place."""
+def test_external_data_and_secret_paths_are_kept(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
+    """If the external data is missing, an older local data directory must not replace it."""
     folder, disk = tmp_path / "mine", tmp_path / "disk"
     prepared(raftos, cluster, folder)
     start = ("start", "--data-dir", str(folder), "--prepare")
@@ -364,8 +353,9 @@ def test_what_lies_elsewhere_on_purpose_stays_there(
     assert joined(folder) == before
 
 
-def test_a_folder_may_be_reached_by_its_old_name(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
-    """A link in the old place leads to the same files: nothing has to change."""
+def test_symlink_at_the_old_path_needs_no_configuration_change(
+    raftos: Raftos, cluster: list[str], tmp_path: Path
+) -> None:
     folder, renamed = tmp_path / "mine", tmp_path / "renamed"
     before = prepared(raftos, cluster, folder)
     folder.rename(renamed)
@@ -377,7 +367,7 @@ def test_a_folder_may_be_reached_by_its_old_name(raftos: Raftos, cluster: list[s
 
 @contextlib.contextmanager
 def daemon_of(folder: Path) -> Iterator[None]:
-    """What a running daemon is to others: a process that holds a lock on the data."""
+    """Simulate a running daemon with a process that locks the data directory."""
     program = "import fcntl, os, sys; fcntl.flock(os.open(sys.argv[1], os.O_RDONLY), 2); print(1); input()"
     with subprocess.Popen(
         [sys.executable, "-uc", program, str(folder / "data")], stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -388,10 +378,7 @@ def daemon_of(folder: Path) -> Iterator[None]:
         holder.kill()
 
 
-def test_a_running_daemon_is_not_robbed_of_its_data(
-    raftos: Raftos, cluster: list[str], tmp_path: Path
-) -> None:
-    """It holds a lock on its data; nothing is decided, let alone moved."""
+def test_rejoin_is_rejected_while_the_daemon_runs(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     folder = tmp_path / "mine"
     prepared(raftos, cluster, folder)
     with daemon_of(folder):
@@ -401,28 +388,26 @@ def test_a_running_daemon_is_not_robbed_of_its_data(
     assert Home(folder).plan() is None
 
 
-def test_only_one_start_at_a_time_works_on_a_folder(
+def test_concurrent_starts_join_exactly_one_member(
     cluster: list[str], agreement: MemoryCluster, home: Path, tmp_path: Path
 ) -> None:
-    """Of several at once each has joined the one member, or is told of another; none stumbles."""
     folder = tmp_path / "mine"
     start = ("start", "--join", cluster[0], "--name", "n4", "--data-dir", str(folder), "--prepare")
-    at_once = [
+    processes = [
         subprocess.Popen([*RAFTOS, *start], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
         for _ in range(4)
     ]
-    said = [(process.communicate()[1], process.returncode) for process in at_once]
-    for sentence, code in said:
-        assert code == 0 or (code, "another `raftos start`" in sentence) == (Conflict.exit_code, True), said
-    assert 0 in {code for _, code in said}
+    results = [(process.communicate()[1], process.returncode) for process in processes]
+    for stderr, code in results:
+        assert code == 0 or (code, "another `raftos start`" in stderr) == (Conflict.exit_code, True), results
+    assert 0 in {code for _, code in results}
     peers = {peer.id for peer in agreement.configuration.peers}
     assert peers == {joined(folder).member_id, "n1", "n2", "n3"}
 
 
-def test_a_start_is_kept_out_while_another_is_at_work(
+def test_start_is_rejected_while_the_directory_is_locked(
     raftos: Raftos, cluster: list[str], tmp_path: Path
 ) -> None:
-    """Whatever it is asked to do; it changes nothing, and works once the other has ended."""
     folder = tmp_path / "mine"
     start = ("start", "--data-dir", str(folder), "--prepare")
     with Home(folder).exclusively():
@@ -434,10 +419,9 @@ def test_a_start_is_kept_out_while_another_is_at_work(
     assert raftos(*start, "--join", cluster[0], "--name", "n4").exit_code == 0
 
 
-def test_what_cannot_be_started_says_what_is_missing(
+def test_start_explains_a_missing_member_corrupt_plan_or_orphaned_data(
     raftos: Raftos, cluster: list[str], home: Path, tmp_path: Path
 ) -> None:
-    """A folder without a member, data without a configuration, a damaged plan, a name that is taken."""
     folder = tmp_path / "mine"
     start = ("start", "--data-dir", str(folder), "--prepare")
     assert "`raftos join HOST`" in raftos(*start).stderr
@@ -453,10 +437,7 @@ def test_what_cannot_be_started_says_what_is_missing(
         Home(folder).begin("n4", "voter")
 
 
-def test_a_join_that_is_refused_leaves_nothing_to_go_on_with(
-    raftos: Raftos, cluster: list[str], tmp_path: Path
-) -> None:
-    """A name that is taken: the next attempt may choose another."""
+def test_rejected_join_deletes_its_plan(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:
     folder = tmp_path / "mine"
     start = ("start", "--data-dir", str(folder), "--prepare", "--join", cluster[0])
     taken = raftos(*start, "--name", "n1")
@@ -466,10 +447,9 @@ def test_a_join_that_is_refused_leaves_nothing_to_go_on_with(
     assert joined(folder).name == "n4"
 
 
-def test_a_plan_for_one_name_is_not_carried_out_under_another(
+def test_start_rejects_a_name_that_differs_from_the_plan(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
 ) -> None:
-    """Refused before anybody is asked."""
     home = Home(tmp_path / "mine")
     home.begin("n4", "voter")
     done = raftos("start", "--join", cluster[0], "--data-dir", str(home.folder), "--name", "n5", "--prepare")
@@ -477,10 +457,9 @@ def test_a_plan_for_one_name_is_not_carried_out_under_another(
     assert len(agreement.configuration.peers) == 3
 
 
-def test_a_rejoin_that_is_refused_changes_nothing(
+def test_rejoin_without_a_quorum_changes_nothing(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
 ) -> None:
-    """Without a majority nobody is removed: the member is what it was, and starts as it did."""
     folder = tmp_path / "mine"
     before = prepared(raftos, cluster, folder)
     for name in ("n1", "n2", "n3"):
@@ -493,15 +472,13 @@ def test_a_rejoin_that_is_refused_changes_nothing(
     assert joined(folder) == before
 
 
-def test_without_a_credential_nobody_is_asked(raftos: Raftos, home: Path, tmp_path: Path) -> None:
-    """The sentence says where one would come from."""
+def test_join_without_a_token_suggests_a_context(raftos: Raftos, home: Path, tmp_path: Path) -> None:
     done = raftos("start", "--join", "http://127.0.0.1:9", "--data-dir", str(tmp_path / "mine"), "--prepare")
     assert done.exit_code == 2
     assert "--context" in done.stderr
 
 
-def test_a_plan_is_found_again_as_it_was_written(tmp_path: Path) -> None:
-    """Readable by its user alone."""
+def test_plan_round_trips_through_a_private_file(tmp_path: Path) -> None:
     home = Home(tmp_path / "mine")
     plan = home.begin("n4", "learner", replaces="abc", purge=True)
     assert (
@@ -512,10 +489,10 @@ def test_a_plan_is_found_again_as_it_was_written(tmp_path: Path) -> None:
     assert (home.folder / "joining.json").stat().st_mode & 0o777 == 0o600
 
 
-def test_who_is_refused_a_name_joins_under_another(
+def test_join_can_be_retried_under_another_name(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, tmp_path: Path
 ) -> None:
-    """Also where an attempt that reached nobody had left a plan with the first name."""
+    """This also holds if an attempt that reached no member left a plan with the first name."""
     join = ("join", "--token", str(administrator(SECRET, PLAIN)), "--data-dir", str(tmp_path), "--prepare")
     assert raftos(*join, "http://127.0.0.1:9", "--name", "n1", "--timeout", "0.2s").exit_code == 5
     taken = raftos(*join, cluster[0], "--name", "n2")
@@ -526,10 +503,10 @@ def test_who_is_refused_a_name_joins_under_another(
     assert joined(tmp_path).name == "n9"
 
 
-def test_a_name_without_an_address_is_said_before_anything_is_planned(
+def test_unresolvable_host_fails_before_a_plan_is_written(
     raftos: Raftos, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A name server that is silent for long would else be asked again until the end of the timeout."""
+    """Otherwise the client would retry the DNS lookup until its timeout."""
 
     def unknown(*_question: object, **_how: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")

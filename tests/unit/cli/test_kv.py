@@ -1,4 +1,4 @@
-"""`raftos kv` as people use it for configuration: folders, an editor, a command for each change."""
+"""Tests of `raftos kv` import, export, edit, watch, delete and transactions."""
 
 from __future__ import annotations
 
@@ -31,8 +31,9 @@ def folder(tmp_path: Path) -> Path:
     return made
 
 
-def test_a_folder_comes_back_as_it_was_imported(raftos: Raftos, folder: Path, tmp_path: Path) -> None:
-    """Only what differs is written, in either direction."""
+def test_import_and_export_round_trip_and_write_only_changes(
+    raftos: Raftos, folder: Path, tmp_path: Path
+) -> None:
     imported = raftos("kv", "import", str(folder), "--prefix", "c/")
     assert (imported.exit_code, imported.stdout) == (0, "c/app.yaml: written\nc/db/host: written\n")
     (folder / "db" / "host").write_text("pg2")
@@ -56,10 +57,10 @@ def test_a_folder_comes_back_as_it_was_imported(raftos: Raftos, folder: Path, tm
     ],
     ids=["too large", "link", "pipe"],
 )
-def test_an_import_that_cannot_be_whole_imports_nothing(
+def test_import_with_an_invalid_file_writes_nothing(
     raftos: Raftos, folder: Path, spoil: Spoil, why: str
 ) -> None:
-    """The file is named; it comes last, after others that could be written."""
+    """The invalid file sorts last, after files that could have been written."""
     spoil(folder / "zz")
     refused = raftos("kv", "import", str(folder))
     assert refused.exit_code == 2
@@ -69,8 +70,7 @@ def test_an_import_that_cannot_be_whole_imports_nothing(
 
 
 @pytest.mark.parametrize("key", ["../x", "/x", "a//b", "a/b/c"])
-def test_a_key_that_can_be_no_file_is_not_exported(raftos: Raftos, tmp_path: Path, key: str) -> None:
-    """Above all not outside the folder."""
+def test_export_rejects_keys_that_are_not_valid_paths(raftos: Raftos, tmp_path: Path, key: str) -> None:
     for each in ("a/b", key):
         assert raftos("kv", "put", each, "1").exit_code == 0
     refused = raftos("kv", "export", str(tmp_path / "out" / "deep"))
@@ -79,13 +79,14 @@ def test_a_key_that_can_be_no_file_is_not_exported(raftos: Raftos, tmp_path: Pat
 
 
 def editor(monkeypatch: pytest.MonkeyPatch, program: str) -> None:
-    """An editor that does this to the file `$1`."""
+    """Set EDITOR to a shell script that receives the file as `$1`."""
     monkeypatch.delenv("VISUAL", raising=False)
     monkeypatch.setenv("EDITOR", f"sh -c '{program}' sh")
 
 
-def test_an_editor_changes_a_value(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The newline that editors add is no part of a value that had none; a key may be new."""
+def test_edit_writes_the_value_without_the_editors_final_newline(
+    raftos: Raftos, monkeypatch: pytest.MonkeyPatch
+) -> None:
     raftos("kv", "put", "motd", "hello")
     editor(monkeypatch, 'echo world >> "$1"')
     assert raftos("kv", "edit", "motd").exit_code == 0
@@ -98,8 +99,7 @@ def test_an_editor_changes_a_value(raftos: Raftos, monkeypatch: pytest.MonkeyPat
     assert "unchanged" in raftos("kv", "edit", "motd").stderr
 
 
-def test_an_editor_that_fails_changes_nothing(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever it has written before; nor does one that is not there."""
+def test_failing_or_missing_editor_changes_nothing(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
     raftos("kv", "put", "motd", "hello")
     editor(monkeypatch, 'echo broken > "$1"; exit 3')
     assert raftos("kv", "edit", "motd").exit_code == 1
@@ -108,10 +108,9 @@ def test_an_editor_that_fails_changes_nothing(raftos: Raftos, monkeypatch: pytes
     assert raftos("kv", "get", "motd").stdout == "hello\n"
 
 
-def test_a_value_that_changed_meanwhile_is_not_overwritten(
+def test_edit_conflict_keeps_the_new_value_and_saves_the_draft(
     raftos: Raftos, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The text is not lost: the message says where it is."""
     raftos("kv", "put", "motd", "hello")
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     other = f'{sys.executable} -c "from raftos import Client; Client().kv.put(\\"motd\\", \\"theirs\\")"'
@@ -123,8 +122,7 @@ def test_a_value_that_changed_meanwhile_is_not_overwritten(
     assert raftos("kv", "get", "motd").stdout == "theirs\n"
 
 
-def test_a_command_runs_for_each_change(tmp_path: Path) -> None:
-    """With the value on stdin; the one that fails does not end it, Ctrl-C does."""
+def test_watch_runs_a_command_per_change_despite_failures(tmp_path: Path) -> None:
     seen = tmp_path / "seen"
     program = f'echo "$RAFTOS_CHANGE $RAFTOS_KEY $(cat)" >> {seen}; exit 1'
     command = [*RAFTOS, "kv", "watch", "c/", "--prefix", "--since", "0", "--", "sh", "-c", program]
@@ -167,13 +165,11 @@ def test_delete_needs_either_a_key_or_all(raftos: Raftos, arguments: list[str]) 
         (b"a\x1b[31m", "a\ufffd[31m"),
     ],
 )
-def test_a_value_in_a_table_looks_like_what_it_is(value: bytes, shown: str) -> None:
-    """Text on one line, its newlines as such; of other bytes only how many."""
+def test_preview_shows_text_on_one_line_and_binary_as_a_size(value: bytes, shown: str) -> None:
     assert preview(value) == shown
 
 
 def test_transactions_compare_versions_revisions_and_values(raftos: Raftos) -> None:
-    """The names of the options say which; a key may hold the sign where a number follows."""
     raftos("kv", "put", "a=b", "1")
     assert raftos("kv", "txn", "--if-version", "a=b=1", "--put", "c=2").exit_code == 0
     assert raftos("kv", "txn", "--if-version", "a=b=2", "--put", "c=3").exit_code == 4

@@ -1,4 +1,4 @@
-"""`raftos node promote` and `remove`, and how status shows those who come and go."""
+"""Tests of `raftos node promote`, `node remove` and `snapshot save`, and of joining members in status."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ def add(name: str, role: str = "learner") -> None:
         )
 
 
-def test_a_learner_that_is_down_is_shown_as_a_learner(raftos: Raftos) -> None:
-    """It never answered; the configuration says what it is."""
+def test_learner_that_never_responded_is_shown_as_a_learner(raftos: Raftos) -> None:
     add("n4")
     nodes = json.loads(raftos("status", "-o", "json").stdout)["nodes"]
     assert [(node["name"], node["role"], node["state"]) for node in nodes][-1] == ("n4", "learner", "joining")
@@ -35,8 +34,7 @@ def test_a_learner_that_is_down_is_shown_as_a_learner(raftos: Raftos) -> None:
 
 
 @pytest.mark.parametrize("name", ["n4", "id-n4"])
-def test_promoting_and_removing_may_be_repeated(raftos: Raftos, name: str) -> None:
-    """By name or by id; the second time it says that it was so already, and exits 0."""
+def test_promote_and_remove_are_idempotent(raftos: Raftos, name: str) -> None:
     add("n4")
     for verb, first, again in (
         (("promote",), "now a voter", "already a voter"),
@@ -50,8 +48,7 @@ def test_promoting_and_removing_may_be_repeated(raftos: Raftos, name: str) -> No
     assert json.loads(done.stdout) == {"id": "id-n4", "name": "n4", "role": "none", "changed": False}
 
 
-def test_the_leader_can_be_removed(raftos: Raftos, agreement: MemoryCluster) -> None:
-    """It hands over first."""
+def test_removing_the_leader_transfers_leadership(raftos: Raftos, agreement: MemoryCluster) -> None:
     assert agreement.leader_id == "n1"
     assert raftos("node", "remove", "n1", "--yes").exit_code == 0
     assert agreement.leader_id == "n2"
@@ -67,17 +64,15 @@ def test_the_leader_can_be_removed(raftos: Raftos, agreement: MemoryCluster) -> 
         (b"y\n", 0, "was removed"),
     ],
 )
-def test_a_member_is_removed_only_if_somebody_agreed(
+def test_remove_requires_confirmation(
     raftos: Raftos, agreement: MemoryCluster, answer: bytes, exit_code: int, said: str
 ) -> None:
-    """A piped answer counts as one typed; without any, as under cron, nothing happens."""
     done = raftos("node", "remove", "n3", stdin=answer)
     assert (done.exit_code, said in done.stderr) == (exit_code, True), done.stderr
     assert ("n3" in agreement.configuration.voters) is (exit_code != 0)
 
 
-def test_what_would_break_the_cluster_is_refused(raftos: Raftos, agreement: MemoryCluster) -> None:
-    """A conflict, with the reason; so is a member that does not exist not found."""
+def test_remove_rejects_quorum_loss_and_unknown_members(raftos: Raftos, agreement: MemoryCluster) -> None:
     agreement.cut("n3")
     refused = raftos("node", "remove", "n2", "--force", "--yes")
     assert refused.exit_code == 4
@@ -86,8 +81,7 @@ def test_what_would_break_the_cluster_is_refused(raftos: Raftos, agreement: Memo
     assert raftos("node", "promote", "nobody").exit_code == 3
 
 
-def test_a_join_that_stopped_half_way_is_remarked_on(raftos: Raftos, agreement: MemoryCluster) -> None:
-    """It has a name and no place; status says what to do."""
+def test_status_reports_an_incomplete_join(raftos: Raftos, agreement: MemoryCluster) -> None:
     agreement.changing = True
     with Client(timeout_s=0.3) as client, pytest.raises(Conflict, match="in progress"):
         client.members.add("id-n4", "n4", peer_address="127.0.0.1:1", endpoint="http://127.0.0.1:1")
@@ -96,8 +90,7 @@ def test_a_join_that_stopped_half_way_is_remarked_on(raftos: Raftos, agreement: 
     assert "n4 has not joined yet" in shown.stderr
 
 
-def test_a_snapshot_is_saved(raftos: Raftos, tmp_path: Path) -> None:
-    """With what is known of it as JSON; a sentence for people."""
+def test_snapshot_save_reports_the_file_size_and_index(raftos: Raftos, tmp_path: Path) -> None:
     raftos("kv", "put", "a", "1")
     file = tmp_path / "backup"
     done = raftos("snapshot", "save", str(file), "--no-verify", "-o", "json")
@@ -107,10 +100,9 @@ def test_a_snapshot_is_saved(raftos: Raftos, tmp_path: Path) -> None:
     assert f"index {value['index']}" in raftos("snapshot", "save", str(file), "--no-verify").stderr
 
 
-def test_a_damaged_snapshot_does_not_replace_the_old_one(
+def test_corrupt_snapshot_does_not_replace_the_existing_file(
     raftos: Raftos, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Every member sends a damaged one: yesterday's backup stays."""
     file = tmp_path / "backup"
     file.write_text("yesterday's")
     with monkeypatch.context() as patch:
@@ -126,10 +118,9 @@ def test_a_damaged_snapshot_does_not_replace_the_old_one(
     assert file.read_text(errors="replace") != "yesterday's"
 
 
-def test_a_snapshot_that_cannot_be_had_is_one_sentence(
+def test_snapshot_save_fails_without_a_directory_or_quorum(
     raftos: Raftos, agreement: MemoryCluster, tmp_path: Path
 ) -> None:
-    """No quorum; a folder that does not exist."""
     assert raftos("snapshot", "save", str(tmp_path / "no" / "backup")).exit_code == 1
     for name in ("n2", "n3"):
         agreement.cut(name)

@@ -1,4 +1,4 @@
-"""Data to stdout, messages to stderr, tables that fit, JSON that stays JSON."""
+"""Tests of output formats, and of the separation of data on stdout from messages on stderr."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from raftos_cli.common.output import Column, Output, print_table
 from tests.unit.cli.conftest import Raftos
 
 
-def test_a_table_in_a_pipe_is_never_cut(capsys: pytest.CaptureFixture[str]) -> None:
-    """Another program gets whole values, however long, and no colour."""
+def test_piped_table_is_not_truncated_or_coloured(capsys: pytest.CaptureFixture[str]) -> None:
     print_table([Column("KEY"), Column("SIZE", number=True)], [["k" * 500, 7], ["alive", None]])
     lines = capsys.readouterr().out.splitlines()
     assert lines[1].split() == ["k" * 500, "7"]
@@ -22,24 +21,21 @@ def test_a_table_in_a_pipe_is_never_cut(capsys: pytest.CaptureFixture[str]) -> N
     assert "\x1b" not in "".join(lines)
 
 
-def test_messages_and_data_do_not_mix(capsys: pytest.CaptureFixture[str]) -> None:
-    """A script can read stdout without skipping sentences."""
+def test_data_goes_to_stdout_and_messages_to_stderr(capsys: pytest.CaptureFixture[str]) -> None:
     output = Output("table")
     output.data({"a": 1}, lambda: "a is 1")
     output.say("Well done.")
     assert capsys.readouterr() == ("a is 1\n", "Well done.\n")
 
 
-def test_with_json_only_data_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
-    """No sentence disturbs a program."""
+def test_json_output_suppresses_messages(capsys: pytest.CaptureFixture[str]) -> None:
     output = Output("json")
     output.data({"a": 1}, lambda: "a is 1")
     output.say("Well done.")
     assert capsys.readouterr() == ('{"a":1}\n', "")
 
 
-def test_status_lists_the_known_members_when_none_answers(raftos: Raftos, dead_context: str) -> None:
-    """The shape stays, each endpoint is `unreachable`, the exit code is 5."""
+def test_status_json_lists_endpoints_as_unreachable(raftos: Raftos, dead_context: str) -> None:
     shown = raftos("status", "-o", "json", "--timeout", "0.3")
     value = json.loads(shown.stdout)
     assert shown.exit_code == 5
@@ -48,8 +44,7 @@ def test_status_lists_the_known_members_when_none_answers(raftos: Raftos, dead_c
     assert json.loads(shown.stderr)["error"]["code"] == "unreachable"
 
 
-def test_status_as_a_table_says_so_too(raftos: Raftos, dead_context: str) -> None:
-    """People see the same."""
+def test_status_table_lists_endpoints_as_unreachable(raftos: Raftos, dead_context: str) -> None:
     shown = raftos("status", "--timeout", "0.3")
     assert shown.exit_code == 5
     assert "unreachable" in shown.stdout
@@ -76,10 +71,9 @@ def test_status_as_a_table_says_so_too(raftos: Raftos, dead_context: str) -> Non
     ],
     ids=" ".join,
 )
-def test_without_a_member_every_command_exits_5(
+def test_commands_exit_5_if_no_member_is_reachable(
     raftos: Raftos, dead_context: str, command: list[str]
 ) -> None:
-    """Unreachable is not a failure of the command; with JSON both streams stay JSON."""
     failed = raftos(*command, "--timeout", "0.3", "-o", "json")
     assert failed.exit_code == 5, failed.stderr
     assert failed.stdout == "" or json.loads(failed.stdout)
@@ -87,22 +81,21 @@ def test_without_a_member_every_command_exits_5(
 
 
 @pytest.mark.parametrize("command", [["kv", "get", "a"], ["status"], ["token", "show"]], ids=" ".join)
-def test_without_a_context_a_command_says_how_to_get_one(raftos: Raftos, command: list[str]) -> None:
-    """A first-time user is told the command to start with."""
+def test_missing_context_suggests_dev_start(raftos: Raftos, command: list[str]) -> None:
     refused = raftos(*command)
     assert refused.exit_code == 2
     assert "raftos dev start" in refused.stderr
 
 
-def test_an_unknown_context_is_bad_input(raftos: Raftos, dead_context: str) -> None:
-    """The known ones are named."""
+def test_unknown_context_error_lists_known_ones(raftos: Raftos, dead_context: str) -> None:
     refused = raftos("kv", "get", "a", "--context", "nowhere")
     assert refused.exit_code == 2
     assert "gone" in refused.stderr
 
 
-def test_contexts_are_listed_shown_and_switched(raftos: Raftos, dead_context: str, home: Path) -> None:
-    """`use` changes what all later commands talk to; tokens are not shown."""
+def test_contexts_are_listed_shown_and_switched_without_revealing_tokens(
+    raftos: Raftos, dead_context: str, home: Path
+) -> None:
     contexts.put("other", contexts.Context(("http://127.0.0.1:10",), "cd" * 32, "second"))
     assert raftos("context", "use", "gone").exit_code == 0
     listed = json.loads(raftos("context", "ls", "-o", "json").stdout)
@@ -114,15 +107,13 @@ def test_contexts_are_listed_shown_and_switched(raftos: Raftos, dead_context: st
     assert (home / "contexts.json").stat().st_mode & 0o777 == 0o600
 
 
-def test_the_token_belongs_to_the_chosen_context(raftos: Raftos, dead_context: str) -> None:
-    """What other programs put after `Authorization: Bearer`."""
+def test_token_show_uses_the_selected_context(raftos: Raftos, dead_context: str) -> None:
     contexts.put("other", contexts.Context(("http://127.0.0.1:10",), "cd" * 32, "second"))
     assert raftos("token", "show").stdout == "cd" * 32 + "\n"
     assert raftos("token", "show", "--context", "gone").stdout == "ab" * 32 + "\n"
 
 
-def test_the_version_is_printed(raftos: Raftos) -> None:
-    """In a sentence and as JSON."""
+def test_version_is_printed_as_text_and_json(raftos: Raftos) -> None:
     assert raftos("version").stdout.startswith("raftos 0.")
     assert json.loads(raftos("version", "-o", "json").stdout)["version"]
 
@@ -145,10 +136,9 @@ def test_the_version_is_printed(raftos: Raftos) -> None:
         ({"items": []}, "", ""),
     ],
 )
-def test_every_list_can_be_read_line_by_line(
+def test_jsonl_and_name_formats_print_one_item_per_line(
     capsys: pytest.CaptureFixture[str], value: Any, lines: str, names: str
 ) -> None:
-    """Whatever it stands in: one object a line for programs, one name a line for loops of a shell."""
     for form, expected in (("jsonl", lines), ("name", names)):
         Output(form).data(value, lambda: "a table")
         assert capsys.readouterr().out == expected

@@ -1,4 +1,4 @@
-"""Amounts as people write and read them."""
+"""Tests of parsing and formatting quota amounts."""
 
 from __future__ import annotations
 
@@ -19,15 +19,13 @@ from tests.unit.cli.conftest import Raftos
         (3 * 2**50, "3072.0 TiB"),
     ],
 )
-def test_bytes_are_shown_with_their_unit(amount: int, shown: str) -> None:
-    """And everything else as the number it is."""
+def test_only_byte_quotas_are_shown_with_a_unit(amount: int, shown: str) -> None:
     assert amount_text("state.bytes", amount) == shown
     assert amount_text("kv.keys", amount) == str(amount)
 
 
 @pytest.mark.parametrize("amount", ["", "much", "8G", "²", "1e6", "9999999999TiB", "MiB"])
-def test_what_is_no_amount_is_bad_usage(raftos: Raftos, dead_context: str, amount: str) -> None:
-    """Said before any member is asked, with how sizes are written."""
+def test_invalid_amount_is_a_usage_error(raftos: Raftos, dead_context: str, amount: str) -> None:
     refused = raftos("quota", "set", "state.bytes", amount)
     assert refused.exit_code == 2
     assert "512MiB" in refused.stderr
@@ -36,14 +34,13 @@ def test_what_is_no_amount_is_bad_usage(raftos: Raftos, dead_context: str, amoun
 @pytest.mark.parametrize(
     "amount", ["1048576", "512MiB", "512mib", "8 GiB", "1.5GiB", "8GB", "8Gi", "1048576B"]
 )
-def test_an_amount_is_a_number_or_a_size(raftos: Raftos, dead_context: str, amount: str) -> None:
-    """What can be read goes to the cluster, which is not there."""
+def test_numbers_and_sizes_are_accepted(raftos: Raftos, dead_context: str, amount: str) -> None:
+    """Exit code 5 shows that the amount was parsed and sent to the unreachable cluster."""
     assert raftos("quota", "set", "state.bytes", amount, "--timeout", "0.2").exit_code == 5
 
 
 @pytest.mark.parametrize("amount", ["5MiB", "5 kib", "5B"])
-def test_what_is_counted_one_by_one_has_no_unit(raftos: Raftos, dead_context: str, amount: str) -> None:
-    """5 MiB of keys would be five million, which nobody means."""
+def test_count_quota_rejects_units(raftos: Raftos, dead_context: str, amount: str) -> None:
     refused = raftos("quota", "set", "kv.keys", amount)
     assert refused.exit_code == 2
     assert "kv.keys is a count" in refused.stderr

@@ -1,4 +1,4 @@
-"""The options of `raftos start --seeds`, and the way into the cluster that their variables give."""
+"""Tests of the options of `raftos start --seeds`, and of client access through their variables."""
 
 from __future__ import annotations
 
@@ -21,8 +21,7 @@ def start_of(name: str | None = None, **changes: str) -> Start:
     return msgspec.json.decode(raw, type=Start)
 
 
-def test_a_start_needs_little_besides_its_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine knows its own seat by its name, and ports are those of everybody."""
+def test_name_addresses_and_ports_default_from_the_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("socket.gethostname", lambda: "db1")
     start = start_of()
     assert start.seeds == ("db1.x:4001", "db2.x:5001")
@@ -32,16 +31,14 @@ def test_a_start_needs_little_besides_its_seeds(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("changes", [{"secret_file": ""}, {"listen": "a:b:c"}, {"seeds": "a b"}])
-def test_options_that_make_no_start_are_refused(changes: dict[str, str]) -> None:
-    """With a sentence, before anything happens."""
+def test_invalid_seed_options_are_rejected(changes: dict[str, str]) -> None:
     with pytest.raises(InvalidInput):
         start_of(**changes)
 
 
-def test_the_secret_file_is_the_credential_of_commands(
+def test_secret_file_variable_gives_admin_access_unless_a_token_is_set(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody logs in within the container of a member; a token that is given comes first."""
     secret = tmp_path / "secret"
     secret.write_text("ab" * 32)
     monkeypatch.setenv("RAFTOS_HOME", str(tmp_path))

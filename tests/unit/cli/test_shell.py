@@ -1,4 +1,4 @@
-"""`raftos shell`: at a prompt in a real terminal, and as a script."""
+"""Tests of `raftos shell`, as a script runner and as a prompt in a real terminal."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from raftos_cli.common.completion import Typed
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import CTRL_C, CTRL_D, RAFTOS, TAB, Terminal
 
-# --- a script --------------------------------------------------------------------------------
+# Scripts.
 
 
-def test_lines_of_stdin_are_commands(raftos: Raftos, cluster: list[str]) -> None:
-    """With and without the word `raftos`; comments and empty lines are skipped."""
+def test_script_runs_commands_and_skips_comments(raftos: Raftos, cluster: list[str]) -> None:
     done = raftos("shell", stdin=b'kv put a "b c"\n\n  # a comment\nraftos kv get a\n')
     assert done.exit_code == 0
     assert done.stdout == "a: version 1, revision 4\nb c\n"
 
 
-def test_a_script_goes_on_after_an_error_and_exits_with_the_last(raftos: Raftos, cluster: list[str]) -> None:
-    """The last code that was not 0, whatever succeeded afterwards."""
+def test_script_continues_after_errors_and_exits_with_the_last_failure(
+    raftos: Raftos, cluster: list[str]
+) -> None:
     done = raftos("shell", stdin=b"stauts\nkv get nothing\nkv ls\n")
     assert done.exit_code == 3
     assert "Did you mean 'status'?" in done.stderr
@@ -34,20 +34,17 @@ def test_a_script_goes_on_after_an_error_and_exits_with_the_last(raftos: Raftos,
 
 
 @pytest.mark.parametrize("word", ["exit", "quit", "raftos exit"])
-def test_a_script_ends_where_it_says_so(raftos: Raftos, cluster: list[str], word: str) -> None:
-    """What follows is not run."""
+def test_exit_stops_a_script(raftos: Raftos, cluster: list[str], word: str) -> None:
     assert raftos("shell", stdin=f"version\n{word}\nkv get nothing\n".encode()).exit_code == 0
 
 
-def test_a_command_that_reads_stdin_gets_the_rest_of_the_script(raftos: Raftos, cluster: list[str]) -> None:
-    """Not a byte of it is lost in a buffer."""
+def test_command_reading_stdin_gets_the_rest_of_the_script(raftos: Raftos, cluster: list[str]) -> None:
     assert raftos("shell", stdin=b"kv put a -\nkv get nothing\n\xff").exit_code == 0
     with Client() as client:
         assert client.kv.get("a").value == b"kv get nothing\n\xff"
 
 
-def test_the_options_of_the_shell_hold_for_every_command(raftos: Raftos, cluster: list[str]) -> None:
-    """Each command may still have its own; errors follow too, also those of the shell itself."""
+def test_commands_inherit_and_can_override_shell_options(raftos: Raftos, cluster: list[str]) -> None:
     done = raftos("shell", "-o", "json", stdin=b"kv put a 1\nkv get a -o table\nkv get b\nkv\nkv 'b\n")
     put, got = done.stdout.splitlines()
     assert json.loads(put)["version"] == 1
@@ -56,10 +53,7 @@ def test_the_options_of_the_shell_hold_for_every_command(raftos: Raftos, cluster
     assert codes == ["not_found", "invalid"]
 
 
-def test_a_context_of_a_command_takes_the_place_of_the_shells_endpoints(
-    raftos: Raftos, cluster: list[str]
-) -> None:
-    """Who names a context means its endpoints; an endpoint alone keeps the context's credential."""
+def test_command_context_overrides_shell_endpoints(raftos: Raftos, cluster: list[str]) -> None:
     contexts.put("gone", contexts.Context(("http://127.0.0.1:9",), "ab" * 32, "lost"))
     elsewhere = raftos("shell", "--context", "test", "--endpoint", cluster[0], stdin=b"token show\n")
     assert elsewhere.exit_code == 0
@@ -69,21 +63,19 @@ def test_a_context_of_a_command_takes_the_place_of_the_shells_endpoints(
     assert done.stdout.startswith("KEY")
 
 
-def test_help_explains_every_command(raftos: Raftos, home: Path) -> None:
-    """`help kv put` is `kv put --help`."""
+def test_help_works_in_the_shell(raftos: Raftos, home: Path) -> None:
     shown = raftos("shell", stdin=b"help\nhelp kv put\n").stdout
     assert "Usage: raftos [OPTIONS] COMMAND" in shown
     assert "Usage: raftos kv put" in shown
 
 
-def test_there_is_no_shell_within_a_shell(raftos: Raftos, home: Path) -> None:
-    """It would only confuse about which of them `exit` leaves."""
+def test_nested_shell_is_rejected(raftos: Raftos, home: Path) -> None:
     refused = raftos("shell", stdin=b"shell\nshell --context other\n")
     assert refused.exit_code == 2
     assert refused.stderr.count("Already in a shell") == 2
 
 
-# --- a prompt --------------------------------------------------------------------------------
+# The prompt.
 
 
 @pytest.fixture
@@ -93,22 +85,20 @@ def environment(home: Path, cluster: list[str]) -> dict[str, str]:
 
 @pytest.fixture
 def prompt(environment: dict[str, str]) -> Iterator[Terminal]:
-    """A shell in a terminal, at its first prompt."""
+    """A shell in a terminal, waiting at its first prompt."""
     with Terminal([*RAFTOS, "shell"], environment) as terminal:
         terminal.wait_for("test>")
         yield terminal
 
 
-def test_the_prompt_says_where_one_is_and_how_the_last_command_ended(prompt: Terminal) -> None:
-    """The context, and the exit code unless it was 0."""
+def test_prompt_shows_the_context_and_last_exit_code(prompt: Terminal) -> None:
     prompt.type("kv get nothing\r")
     prompt.wait_for("test [3]>")
     prompt.type("kv put a 1\r")
     assert prompt.wait_for("test>", 2).splitlines()[-2] == "a: version 1, revision 4"
 
 
-def test_no_error_ends_the_shell(prompt: Terminal) -> None:
-    """Neither of a command, nor of the line itself."""
+def test_errors_do_not_end_the_shell(prompt: Terminal) -> None:
     for line in ("nonsense", "kv get", 'kv get "a'):
         prompt.type(f"{line}\r")
     prompt.wait_for("test [2]>", 3)
@@ -116,8 +106,7 @@ def test_no_error_ends_the_shell(prompt: Terminal) -> None:
     prompt.wait_for("still: version 1")
 
 
-def test_ctrl_c_ends_only_the_command_or_the_line(prompt: Terminal) -> None:
-    """Interrupting a follower leads back to the prompt; so does interrupting what is being typed."""
+def test_ctrl_c_cancels_only_the_command_or_line(prompt: Terminal) -> None:
     prompt.type("kv watch a\r")
     prompt.wait_until(lambda seen: not seen.endswith("test>"))
     with Client() as client:
@@ -134,8 +123,7 @@ def test_ctrl_c_ends_only_the_command_or_the_line(prompt: Terminal) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("leaving", [CTRL_D, "exit\r", "quit\r"])
-def test_it_is_left_with_code_0(prompt: Terminal, leaving: str) -> None:
-    """Whatever failed in it."""
+def test_leaving_the_prompt_exits_0_even_after_an_error(prompt: Terminal, leaving: str) -> None:
     prompt.type("nonsense\r")
     prompt.wait_for("test [2]>")
     prompt.type(leaving)
@@ -159,10 +147,9 @@ def test_it_is_left_with_code_0(prompt: Terminal, leaving: str) -> None:
         ("qui", "quit"),
     ],
 )
-def test_tab_completes_what_the_cluster_and_the_commands_know(
+def test_tab_completes_commands_options_keys_and_contexts(
     environment: dict[str, str], cluster: list[str], typed: str, completed: str
 ) -> None:
-    """Commands, options, choices, keys, contexts; what needs quotes gets them."""
     contexts.put("other", contexts.Context(("http://127.0.0.1:9",), "ab" * 32, "lost"))
     contexts.put("test", contexts.load().contexts["test"])
     with Client() as client:
@@ -174,8 +161,7 @@ def test_tab_completes_what_the_cluster_and_the_commands_know(
         prompt.wait_until(lambda seen: f"test> {completed}" in seen.splitlines(), completed)
 
 
-def test_a_completed_word_is_followed_by_the_next(environment: dict[str, str], cluster: list[str]) -> None:
-    """As in bash: two words and two Tabs, and no space typed in between."""
+def test_completion_appends_a_space(environment: dict[str, str], cluster: list[str]) -> None:
     contexts.put("test", contexts.load().contexts["test"])
     with Client() as client:
         client.kv.put("lonely", "1")
@@ -187,8 +173,7 @@ def test_a_completed_word_is_followed_by_the_next(environment: dict[str, str], c
         prompt.wait_for("kv get lonely")
 
 
-def test_completion_stays_silent_where_nothing_is_known(home: Path) -> None:
-    """No cluster, no contexts, a damaged file of contexts: Tab offers nothing, and typing goes on."""
+def test_completion_is_silent_with_a_corrupt_contexts_file(home: Path) -> None:
     home.mkdir(parents=True)
     (home / "contexts.json").write_text("{")
     with Terminal([*RAFTOS, "shell"], {"RAFTOS_HOME": str(home)}) as prompt:
@@ -199,8 +184,7 @@ def test_completion_stays_silent_where_nothing_is_known(home: Path) -> None:
         assert "damaged" not in prompt.wait_for("no cluster [2]>")
 
 
-def test_files_are_completed_where_a_file_is_meant(environment: dict[str, str], tmp_path: Path) -> None:
-    """As in the shell around it."""
+def test_file_options_complete_local_paths(environment: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "photograph.jpg").touch()
     with Terminal([*RAFTOS, "shell"], environment, directory=tmp_path) as prompt:
         prompt.wait_for("test>")
@@ -208,8 +192,9 @@ def test_files_are_completed_where_a_file_is_meant(environment: dict[str, str], 
         prompt.wait_for("kv put --file photograph.jpg")
 
 
-def test_history_is_kept_for_this_user_alone(environment: dict[str, str], home: Path) -> None:
-    """The next shell knows the lines of the last one, but none that began with a space."""
+def test_history_is_private_and_skips_lines_with_a_leading_space(
+    environment: dict[str, str], home: Path
+) -> None:
     first = (" kv put secret 1\rversion\r", "raftos 0.", "test>")
     for typed, expected, last in (first, ("\x1b[A", "version", "test> version")):
         with Terminal([*RAFTOS, "shell"], environment) as prompt:
@@ -226,16 +211,14 @@ def test_history_is_kept_for_this_user_alone(environment: dict[str, str], home: 
     assert "secret" not in file.read_text()
 
 
-def test_a_history_open_to_others_is_closed(environment: dict[str, str], home: Path) -> None:
-    """What one types is nobody else's business."""
+def test_readable_history_file_is_made_private(environment: dict[str, str], home: Path) -> None:
     (home / "shell_history").touch(mode=0o644)
     with Terminal([*RAFTOS, "shell"], environment) as prompt:
         prompt.wait_for("test>")
         assert (home / "shell_history").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_shell_without_history_is_a_shell(environment: dict[str, str], home: Path) -> None:
-    """Where it cannot be kept, that is said once, and everything else works."""
+def test_shell_works_if_history_cannot_be_saved(environment: dict[str, str], home: Path) -> None:
     (home / "shell_history").mkdir()
     with Terminal([*RAFTOS, "shell"], environment) as prompt:
         prompt.wait_for("test>")
@@ -244,8 +227,7 @@ def test_a_shell_without_history_is_a_shell(environment: dict[str, str], home: P
         prompt.wait_for("raftos 0.")
 
 
-def test_a_prompt_needs_both_ends_of_a_terminal(environment: dict[str, str]) -> None:
-    """With stdout elsewhere there is no prompt, and no escape sequence in what another program reads."""
+def test_no_prompt_if_stdout_is_piped(environment: dict[str, str]) -> None:
     cat = shutil.which("cat")
     assert cat is not None
     words = " ".join(f"'{word}'" for word in RAFTOS)
@@ -255,8 +237,7 @@ def test_a_prompt_needs_both_ends_of_a_terminal(environment: dict[str, str]) -> 
         assert not re.search(rb"\x1b|>", terminal.raw)
 
 
-def test_ctrl_c_ends_a_script(environment: dict[str, str], tmp_path: Path) -> None:
-    """Whoever interrupts one does not mean only the command that runs."""
+def test_ctrl_c_stops_the_whole_script(environment: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "script").write_text("kv watch a\nversion\n")
     words = " ".join(f"'{word}'" for word in RAFTOS)
     with Terminal(["sh", "-c", f"exec {words} shell < script"], environment, tmp_path) as terminal:
@@ -267,7 +248,7 @@ def test_ctrl_c_ends_a_script(environment: dict[str, str], tmp_path: Path) -> No
         assert "raftos 0." not in terminal.seen
 
 
-# --- a line ----------------------------------------------------------------------------------
+# Line parsing.
 
 
 @pytest.mark.parametrize(
@@ -284,6 +265,5 @@ def test_ctrl_c_ends_a_script(environment: dict[str, str], tmp_path: Path) -> No
         ("kv ls --context=de", ["kv", "ls"], "--context=de", 16),
     ],
 )
-def test_a_line_is_divided_at_the_cursor(line: str, words: list[str], word: str, at: int) -> None:
-    """Quotes and backslashes mean what they mean in a shell, also when they are not closed yet."""
+def test_partial_line_is_split_with_shell_quoting(line: str, words: list[str], word: str, at: int) -> None:
     assert Typed.of(line) == Typed(words, word, at)

@@ -1,6 +1,6 @@
-"""`raftos snapshot save` where it is refused.
+"""Tests of the error paths of `raftos snapshot save`.
 
-What it does is tested with real daemons: tests/cluster/backup/test_snapshot_cli.py.
+Its normal operation is tested with real daemons in tests/cluster/backup/test_snapshot_cli.py.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ import pytest
 from tests.unit.cli.conftest import Raftos
 
 
-def test_what_is_no_regular_file_is_bad_input(raftos: Raftos, dead_context: str, tmp_path: Path) -> None:
-    """Before any member is asked; what is there stays."""
+def test_save_rejects_a_target_that_is_not_a_regular_file(
+    raftos: Raftos, dead_context: str, tmp_path: Path
+) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     for file in (pipe, tmp_path):
@@ -30,10 +31,9 @@ def test_what_is_no_regular_file_is_bad_input(raftos: Raftos, dead_context: str,
     assert not (tmp_path / "pipe.part").exists()
 
 
-def test_a_full_place_is_named_with_what_to_do(
+def test_full_disk_error_names_the_file_and_keeps_the_old_snapshot(
     raftos: Raftos, cluster: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The system says only that it is full; the file that was there stays."""
 
     def full(_: int) -> NoReturn:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -50,8 +50,7 @@ def test_a_full_place_is_named_with_what_to_do(
     assert not (tmp_path / "backup.part").exists()
 
 
-def test_a_file_that_cannot_be_written_is_named(cluster: list[str], tmp_path: Path) -> None:
-    """However the system refuses it: here no file may have more than 100 bytes."""
+def test_write_error_names_the_file(cluster: list[str], tmp_path: Path) -> None:
     file = tmp_path / "backup"
     program = (
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (100, 100));"

@@ -1,4 +1,4 @@
-"""What `raftos status` says under its table: alarms and versions that differ, each in a sentence."""
+"""Tests of the warnings and the `--check` exit code of `raftos status`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NODE = {"name": "n1", "version": "0.2", "level": 2}
 
 
 def status(*nodes: dict[str, Any], level: int = 2, alarms: tuple[dict[str, Any], ...] = ()) -> dict[str, Any]:
-    """As `/v1/status` gives it, as far as it matters here."""
+    """Return a `/v1/status` response with only the fields that these tests need."""
     found = [{**NODE, "name": f"n{number}", **node} for number, node in enumerate(nodes, 1)]
     return {"term": 1, "leader": "n1", "nodes": found, "alarms": list(alarms), "level": level}
 
@@ -41,20 +41,18 @@ DIFFERENT = "The members run different versions: 0.1 on n2; 0.2 on n1."
         ),
     ],
 )
-def test_members_that_differ_are_named(value: dict[str, Any], expected: list[str]) -> None:
-    """With their versions, and whether they hold up what the others could do."""
+def test_version_and_level_skew_names_the_members(value: dict[str, Any], expected: list[str]) -> None:
     assert skew(value) == expected
 
 
-def test_a_member_of_a_version_before_levels_gives_no_level() -> None:
-    """An older member was asked: it knows no level at all, and nothing is made up."""
+def test_status_without_a_level_reports_no_skew() -> None:
+    """Members from before feature levels omit the field."""
     value = status({}, {})
     del value["level"]
     assert skew(value) == []
 
 
-def test_alarms_are_sentences_that_begin_with_their_name() -> None:
-    """And with the member, where there is one."""
+def test_alarm_messages_start_with_the_alarm_and_node() -> None:
     value = status(
         {},
         alarms=(
@@ -81,6 +79,5 @@ ALIVE = {"state": "alive"}
         (status(ALIVE, ALIVE) | {"leader": None}, 5),
     ],
 )
-def test_the_exit_code_tells_monitors_how_the_cluster_is(value: dict[str, Any], code: int) -> None:
-    """0 well, 1 degraded, 5 no quorum."""
+def test_check_exit_code_reflects_cluster_health(value: dict[str, Any], code: int) -> None:
     assert verdict(value) == code

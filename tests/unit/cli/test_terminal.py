@@ -1,4 +1,4 @@
-"""What a person sees in a real terminal: colour where it may be, and nothing wider than 80 columns."""
+"""Tests of colours and table widths in a real 80-column terminal."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.unit.cli.terminal import COLUMNS, CTRL_D, RAFTOS, TAB, Terminal, show
 
 STYLE = re.compile(rb"\x1b\[([\d;]*)m")
 INVISIBLE = {b"", b"0", b"0;7"}
-"""No style, and reverse video, by which a menu marks what is chosen: neither is a colour."""
+"""SGR codes that are not colours: reset, and the reverse video that marks a menu's selection."""
 
 COMMANDS = {
     "a table": ["status"],
@@ -38,23 +38,21 @@ def styles(raw: bytes) -> set[bytes]:
 @pytest.mark.nightly
 @pytest.mark.parametrize("command", COMMANDS.values(), ids=COMMANDS)
 @pytest.mark.parametrize("variable", [{"NO_COLOR": "1"}, {"TERM": "dumb"}], ids=str)
-def test_no_color_is_honoured_everywhere(
+def test_no_color_and_dumb_terminals_override_force_color(
     environment: dict[str, str], command: list[str], variable: dict[str, str]
 ) -> None:
-    """Also against FORCE_COLOR, and on a terminal that knows no colours."""
-    told = shown([*RAFTOS, *command], {**environment, "FORCE_COLOR": "1", **variable})
-    assert told.seen
-    assert styles(told.raw) == set()
+    terminal = shown([*RAFTOS, *command], {**environment, "FORCE_COLOR": "1", **variable})
+    assert terminal.seen
+    assert styles(terminal.raw) == set()
 
 
 @pytest.mark.parametrize("command", [COMMANDS["a table"], COMMANDS["an error"]], ids=" ".join)
-def test_a_terminal_gets_colour(environment: dict[str, str], command: list[str]) -> None:
-    """So that the tests above can fail; an empty NO_COLOR says nothing."""
+def test_terminal_gets_colour(environment: dict[str, str], command: list[str]) -> None:
+    """A control for the NO_COLOR test. An empty NO_COLOR has no effect."""
     assert styles(shown([*RAFTOS, *command], {**environment, "NO_COLOR": ""}).raw)
 
 
-def test_a_pipe_gets_no_colour(environment: dict[str, str]) -> None:
-    """Even where FORCE_COLOR is set: another program reads there."""
+def test_pipe_gets_no_colour(environment: dict[str, str]) -> None:
     words = " ".join(f"'{word}'" for word in RAFTOS)
     piped = shown(["sh", "-c", f"({words} status; {words} kv get x) 2>&1 | cat"], environment)
     assert "n1" in piped.seen
@@ -62,10 +60,9 @@ def test_a_pipe_gets_no_colour(environment: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize(("variable", "colourful"), [({"NO_COLOR": "1"}, False), ({}, True)], ids=str)
-def test_the_prompt_of_the_shell_honours_it_too(
+def test_shell_prompt_honours_no_color(
     environment: dict[str, str], variable: dict[str, str], colourful: bool
 ) -> None:
-    """Prompt, exit code, errors, tables and the menu of completions."""
     with Terminal([*RAFTOS, "shell"], {**environment, **variable}) as terminal:
         terminal.wait_for("test>")
         terminal.type("kv get nothing\r")
@@ -84,7 +81,7 @@ LONG = "config/" + "very-long-" * 20 + "name"
 
 @pytest.fixture
 def long_names(cluster: list[str]) -> None:
-    """Keys, values, owners, endpoints and context names that fit no line."""
+    """Create keys, values, owners, endpoints and context names that are too long for one line."""
     with Client() as client:
         client.kv.put(LONG, "v" * 300)
         client.kv.put("wide/" + "日本語" * 40, "値" * 100)
@@ -112,17 +109,15 @@ def long_names(cluster: list[str]) -> None:
 def test_every_table_fits_80_columns(
     environment: dict[str, str], long_names: None, command: list[str]
 ) -> None:
-    """However long keys, values, names and endpoints are; and no column is lost."""
-    told = shown([*RAFTOS, *command], environment)
-    table = STYLE.sub(b"", told.raw).decode().partition("Error:")[0]
+    terminal = shown([*RAFTOS, *command], environment)
+    table = STYLE.sub(b"", terminal.raw).decode().partition("Error:")[0]
     assert max(cell_len(line.rstrip()) for line in table.splitlines()) <= COLUMNS
     assert "\x1b" not in table
 
 
-def test_what_is_missing_is_taken_from_text_and_never_from_numbers(
+def test_table_wraps_keys_truncates_values_and_keeps_numbers(
     environment: dict[str, str], long_names: None
 ) -> None:
-    """Keys stay whole over several lines, values end in an ellipsis, numbers stand as they are."""
     seen = shown([*RAFTOS, "kv", "ls", "config/"], environment).seen.splitlines()
     titles, first, *rest = [line for line in seen if line]
     assert titles.split() == ["KEY", "VERSION", "REVISION", "VALUE"]
@@ -133,8 +128,7 @@ def test_what_is_missing_is_taken_from_text_and_never_from_numbers(
     assert piece + "".join(line.strip() for line in rest) == LONG
 
 
-def test_no_control_character_gets_through_a_table(capsys: pytest.CaptureFixture[str]) -> None:
-    """What somebody wrote into a name moves no cursor and begins no line of its own."""
+def test_table_replaces_control_characters(capsys: pytest.CaptureFixture[str]) -> None:
     print_table([Column("NAME"), Column("SIZE", number=True)], [["x\ny\x1b[0m", 10**30]])
     titles, row = capsys.readouterr().out.splitlines()
     assert titles.split() == ["NAME", "SIZE"]

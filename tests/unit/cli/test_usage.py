@@ -1,4 +1,4 @@
-"""Help, usage errors and exit codes: what holds for every command."""
+"""Tests of the help, usage errors and exit codes that all commands share."""
 
 from __future__ import annotations
 
@@ -36,8 +36,7 @@ VERBS = [path for path, command in ALL.items() if not isinstance(command, click.
 
 
 @pytest.mark.parametrize("path", [(), *ALL], ids=" ".join)
-def test_help_fits_a_terminal_and_ends_with_examples(raftos: Raftos, path: tuple[str, ...]) -> None:
-    """--help exits 0, shows examples that call this very command, and no line is longer than 80."""
+def test_help_fits_80_columns_and_has_examples(raftos: Raftos, path: tuple[str, ...]) -> None:
     shown = raftos(*path, "--help")
     assert shown.exit_code == 0
     assert max(map(len, shown.stdout.splitlines())) <= 80
@@ -46,8 +45,7 @@ def test_help_fits_a_terminal_and_ends_with_examples(raftos: Raftos, path: tuple
 
 
 @pytest.mark.parametrize("path", [(), *ALL], ids=" ".join)
-def test_every_summary_is_a_whole_sentence(raftos: Raftos, path: tuple[str, ...]) -> None:
-    """No line in a list of commands is cut."""
+def test_command_summaries_are_not_truncated(raftos: Raftos, path: tuple[str, ...]) -> None:
     assert "..." not in raftos(*path, "--help").stdout.partition("Commands:")[2]
 
 
@@ -55,7 +53,7 @@ WRONG = [["--no-such-option"], ["a", "b", "c", "d"], ["-o", "yaml"], ["--timeout
 
 
 def wrong(path: tuple[str, ...]) -> list[list[str]]:
-    """What this command cannot make sense of; some take any number of arguments."""
+    """Return invalid argument lists for a command, allowing for commands that take any number."""
     takes_many = any(each.nargs == -1 for each in ALL[path].params)
     return [each for each in WRONG if not takes_many or each[0].startswith("-")]
 
@@ -66,7 +64,6 @@ def wrong(path: tuple[str, ...]) -> list[list[str]]:
 def test_bad_usage_exits_2_with_the_usage_line(
     raftos: Raftos, path: tuple[str, ...], arguments: list[str]
 ) -> None:
-    """What cannot be parsed changes nothing, prints no data and shows how to do it right."""
     refused = raftos(*path, *arguments)
     assert refused.exit_code == 2
     assert refused.stdout == ""
@@ -89,27 +86,24 @@ def test_bad_usage_exits_2_with_the_usage_line(
         (["node", "add"], "raftos join"),
     ],
 )
-def test_an_unknown_command_names_the_nearest(raftos: Raftos, typed: list[str], meant: str) -> None:
-    """A typing mistake is answered with the word that was meant."""
+def test_unknown_command_suggests_a_correction(raftos: Raftos, typed: list[str], meant: str) -> None:
     refused = raftos(*typed)
     assert refused.exit_code == 2
     assert f"Did you mean {meant!r}?" in refused.stderr
 
 
-def test_an_option_of_other_tools_leads_to_what_does_it(raftos: Raftos) -> None:
-    """`etcdctl get --prefix` lists."""
+def test_etcdctl_prefix_option_suggests_kv_ls(raftos: Raftos) -> None:
     assert "`raftos kv ls PREFIX`" in raftos("kv", "get", "--prefix", "a").stderr
 
 
-def test_version_and_help_are_found_where_others_have_them(raftos: Raftos) -> None:
-    """`--version`, `help` and `help COMMAND`."""
+def test_version_flag_and_help_command_are_aliases(raftos: Raftos) -> None:
     assert raftos("--version").stdout == raftos("version").stdout
     assert raftos("help").stdout == raftos("--help").stdout
     assert raftos("help", "kv", "put").stdout == raftos("kv", "put", "--help").stdout
 
 
-def test_without_a_command_raftos_explains_itself(raftos: Raftos) -> None:
-    """`raftos` alone shows the help; a group alone is a mistake, answered with its help."""
+def test_missing_command_prints_help(raftos: Raftos) -> None:
+    """This is an error for a group, but not for `raftos` itself."""
     assert raftos().exit_code == 0
     assert "Data Commands:\n  kv " in raftos().stdout
     assert raftos("kv").exit_code == 2
@@ -120,21 +114,21 @@ def test_without_a_command_raftos_explains_itself(raftos: Raftos) -> None:
     "arguments",
     [["-o", "json", "token", "show"], ["token", "-o", "json", "show"], ["token", "show", "-o", "json"]],
 )
-def test_common_options_stand_anywhere(raftos: Raftos, dead_context: str, arguments: list[str]) -> None:
-    """An option of every command may come before or after the subcommand."""
+def test_common_options_are_accepted_at_any_position(
+    raftos: Raftos, dead_context: str, arguments: list[str]
+) -> None:
     shown = raftos(*arguments)
     assert shown.exit_code == 0
     assert json.loads(shown.stdout) == {"token": "ab" * 32}
 
 
-def test_the_rightmost_of_two_common_options_wins(raftos: Raftos, dead_context: str) -> None:
-    """So that an alias can set a default."""
+def test_rightmost_common_option_wins(raftos: Raftos, dead_context: str) -> None:
+    """This lets a shell alias set a default."""
     assert raftos("-o", "json", "token", "show", "-o", "table").stdout == "ab" * 32 + "\n"
 
 
 @pytest.mark.parametrize("broken", [["kv", "put", "-o", "json"], ["-o", "json", "kv", "nonsense"]])
-def test_a_usage_error_is_json_where_json_was_asked_for(raftos: Raftos, broken: list[str]) -> None:
-    """Stdout stays empty, stderr is one JSON object."""
+def test_usage_error_is_json_if_requested(raftos: Raftos, broken: list[str]) -> None:
     refused = raftos(*broken)
     assert refused.exit_code == 2
     assert refused.stdout == ""
@@ -153,12 +147,11 @@ def test_a_usage_error_is_json_where_json_was_asked_for(raftos: Raftos, broken: 
     ],
 )
 def test_json_is_recognised_before_parsing(arguments: list[str], wanted: bool) -> None:
-    """Even a command line that cannot be parsed says in which form it wants its error."""
     assert wants_json(arguments) is wanted
 
 
 def failing_with(error: BaseException) -> Root:
-    """A root command with one verb that meets this error."""
+    """Return a root command whose only subcommand, `fail`, raises `error`."""
 
     def fail() -> NoReturn:
         raise error
@@ -170,10 +163,9 @@ def failing_with(error: BaseException) -> Root:
 
 @pytest.mark.parametrize("code", sorted(BY_CODE))
 @pytest.mark.parametrize("form", ["table", "json"])
-def test_every_error_exits_as_its_class_says(
+def test_each_error_has_its_exit_code_and_no_traceback(
     code: str, form: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """One sentence on stderr and perhaps a hint, or one JSON object; nothing on stdout; no traceback."""
     error = error_for(code, "something was wrong")
     exit_code = failing_with(error).run(["fail", "-o", form])
     out, err = capsys.readouterr()
@@ -186,17 +178,15 @@ def test_every_error_exits_as_its_class_says(
         assert all(line.startswith("Hint: ") for line in err.splitlines()[1:])
 
 
-def test_a_bug_says_where_to_report_it(capsys: pytest.CaptureFixture[str]) -> None:
-    """An unexpected error shows its traceback and what to do with it; in JSON it stays JSON."""
+def test_unexpected_error_asks_for_a_bug_report(capsys: pytest.CaptureFixture[str]) -> None:
     assert failing_with(KeyError("missing")).run(["fail"]) == 1
-    assert "Traceback" in (said := capsys.readouterr().err)
-    assert "please report it" in said
+    assert "Traceback" in (stderr := capsys.readouterr().err)
+    assert "please report it" in stderr
     assert failing_with(KeyError("missing")).run(["fail", "-o", "json"]) == 1
     assert json.loads(capsys.readouterr().err)["error"]["code"] == "fault"
 
 
-def test_what_the_machine_refuses_is_one_sentence(capsys: pytest.CaptureFixture[str]) -> None:
-    """A full disk is neither a bug nor a traceback."""
+def test_os_error_is_reported_without_a_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     full = OSError(errno.ENOSPC, "No space left on device", "/data/cluster.json")
     assert failing_with(full).run(["fail"]) == 1
     assert capsys.readouterr().err == (
@@ -206,14 +196,12 @@ def test_what_the_machine_refuses_is_one_sentence(capsys: pytest.CaptureFixture[
     assert capsys.readouterr().err == "Error: No such file: a\n"
 
 
-def test_an_interrupt_is_no_error(capsys: pytest.CaptureFixture[str]) -> None:
-    """Ctrl-C ends a command quietly, with the code that shells expect."""
+def test_interrupt_exits_130_without_a_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     assert failing_with(KeyboardInterrupt()).run(["fail"]) == 130
     assert "Traceback" not in capsys.readouterr().err
 
 
-def test_a_reader_that_leaves_early_is_no_error(home: Path) -> None:
-    """`raftos --help | head -1` prints no complaint."""
+def test_closed_pipe_is_not_an_error(home: Path) -> None:
     program = f"{sys.executable} -c 'from raftos_cli.main import main; main()' --help | head -1"
     done = subprocess.run(
         ["bash", "-o", "pipefail", "-c", program], check=False, capture_output=True, text=True
@@ -222,14 +210,12 @@ def test_a_reader_that_leaves_early_is_no_error(home: Path) -> None:
     assert done.stderr == ""
 
 
-def test_an_argument_that_is_not_utf_8_is_bad_usage(raftos: Raftos, dead_context: str) -> None:
-    """A key has to be text; the terminal's encoding mistakes end here, not in a codec."""
+def test_non_utf_8_argument_is_a_usage_error(raftos: Raftos, dead_context: str) -> None:
     refused = raftos("kv", "get", "a\udcff")
     assert refused.exit_code == 2
 
 
-def test_a_group_imports_a_command_only_when_it_is_called() -> None:
-    """`raftos kv get` does not pay for `raftos dev`."""
+def test_kv_help_avoids_slow_imports() -> None:
     program = (
         "import sys; from raftos_cli.main import root; root.run(['kv', 'get', '--help']);"
         "slow = {'rich', 'psutil', 'asyncio', 'prompt_toolkit'};"
@@ -239,8 +225,7 @@ def test_a_group_imports_a_command_only_when_it_is_called() -> None:
     assert done.stdout.splitlines()[-1] == "[]"
 
 
-def test_groups_know_their_commands() -> None:
-    """Every name the root promises has a file with a command of that name."""
+def test_lazily_loaded_commands_have_their_listed_names() -> None:
     assert all(command.name == path[-1] for path, command in ALL.items())
     assert isinstance(ALL["kv",], Group)
 
@@ -257,14 +242,12 @@ def test_groups_know_their_commands() -> None:
         ("0.5", 0.5),
     ],
 )
-def test_a_duration_is_written_as_other_tools_take_it(written: str, seconds: float) -> None:
-    """With units, or as a bare number of seconds."""
+def test_duration_accepts_units_or_bare_seconds(written: str, seconds: float) -> None:
     assert Duration().convert(written, None, None) == seconds
 
 
 @pytest.mark.parametrize("written", ["0", "0s", "-1", "01:30", "s", "1h-5m", "nan", "inf", "1y", ""])
-def test_what_is_no_duration_is_refused_with_an_example(written: str) -> None:
-    """Zero too, unless it means not to wait at all."""
+def test_invalid_duration_is_rejected_with_an_example(written: str) -> None:
     with pytest.raises(click.BadParameter, match="write it like 30s"):
         Duration().convert(written, None, None)
     assert Duration(or_none=True).convert("0s", None, None) == 0

@@ -1,4 +1,4 @@
-"""A command that waits says so after a second, and does not wait for a cluster that does not run."""
+"""Tests of the notice and the early failure when a command waits for an unavailable cluster."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from raftos.consensus.memory import MemoryCluster
 from tests.unit.cli.conftest import Raftos
 
 
-def test_a_cluster_that_does_not_run_is_found_out_in_a_second(raftos: Raftos, dead_context: str) -> None:
-    """Every port refuses; --timeout says to wait nevertheless."""
+def test_stopped_cluster_fails_fast_unless_a_timeout_is_given(raftos: Raftos, dead_context: str) -> None:
     began_s = time.monotonic()
     refused = raftos("kv", "get", "a")
     assert time.monotonic() - began_s < 5
@@ -21,10 +20,9 @@ def test_a_cluster_that_does_not_run_is_found_out_in_a_second(raftos: Raftos, de
 
 
 @pytest.mark.parametrize("verb", [["put", "a", "1"], ["get", "a"]], ids=" ".join)
-def test_without_a_leader_the_wait_is_explained(
+def test_notice_is_printed_only_while_waiting_for_a_leader(
     raftos: Raftos, cluster: list[str], agreement: MemoryCluster, verb: list[str]
 ) -> None:
-    """While it goes on, and only then."""
     assert raftos("kv", "put", "a", "0").stderr == ""
     for name in ("n1", "n2"):
         agreement.cut(name)
