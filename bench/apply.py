@@ -1,9 +1,9 @@
-"""What applying costs: `python -m bench.apply [--profile]`.
+"""Benchmark of the state machine's apply path: `python -m bench.apply [--profile]`.
 
-One machine, no consensus and no network: entries of `kv.put` with 256-byte values, from encoded entries
-to encoded results, checkpoints included, on whatever disk holds the temporary directory. Processor time is
-what the members share; `best` is the wall time in the fastest entry, which other load on the machine
-disturbs least. Memory is what the process grew by.
+One state machine, without consensus or network, applies encoded entries of `kv.put` with 256-byte values.
+Times include encoding the results and checkpointing to the temporary directory's disk. CPU time matters
+because members on one host share it. `best` is the wall time of the fastest entry, which other load affects
+least. Memory is the growth of the process's RSS.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ CHECKPOINT_ENTRIES = 100
 
 
 class Bench:
-    """A machine and the entries it is fed."""
+    """A state machine and a generator of log entries for it."""
 
     def __init__(self, folder: Path) -> None:
         self.machine = Machine(folder)
@@ -39,7 +39,7 @@ class Bench:
         self.written = 0
 
     def payload(self, size: int, make: Callable[[int], Command]) -> bytes:
-        """The next entry: `size` requests, a millisecond after the entry before."""
+        """Encode the next entry: `size` requests, timestamped 1 ms after the previous entry."""
         now_ms = max(self.machine.time_ms, START_MS) + 1
         return encode_entry(now_ms, [self._request(now_ms, make) for _ in range(size)])
 
@@ -54,19 +54,19 @@ class Bench:
             self.machine.checkpoint()
 
     def measure(self, title: str, count: int, size: int, make: Callable[[int], Command]) -> None:
-        """Apply `count` entries and print the time of a command: of all of them, and in the best entry."""
-        processor_s = wall_s = 0.0
+        """Apply `count` entries, and print the CPU, wall and best time per command."""
+        cpu_s = wall_s = 0.0
         best_s = float("inf")
         for _ in range(count):
             payload = self.payload(size, make)
-            wall, processor = time.perf_counter(), time.process_time()
+            wall, cpu = time.perf_counter(), time.process_time()
             self.apply(payload)
-            processor, wall = time.process_time() - processor, time.perf_counter() - wall
-            processor_s, wall_s, best_s = processor_s + processor, wall_s + wall, min(best_s, wall)
-        figures = (processor_s / count, wall_s / count, best_s)
+            cpu, wall = time.process_time() - cpu, time.perf_counter() - wall
+            cpu_s, wall_s, best_s = cpu_s + cpu, wall_s + wall, min(best_s, wall)
+        figures = (cpu_s / count, wall_s / count, best_s)
         print(f"{title:52}", *(f"{seconds / size * 1e6:9.2f}" for seconds in figures))
 
-    # What is put
+    # Workloads.
 
     def new_key(self, number: int) -> Command:
         return Put(key=f"key/{number:08d}", value=VALUE)
@@ -88,10 +88,10 @@ def _memory_mib() -> float:
 def run(folder: Path) -> None:
     bench = Bench(folder)
     before = _memory_mib()
-    print(f"{'microseconds a command':52} {'processor':>9} {'wall':>9} {'best':>9}")
+    print(f"{'microseconds per command':52} {'CPU':>9} {'wall':>9} {'best':>9}")
     bench.measure("kv.put, 256 an entry, new keys in order", KEYS // 256 + 1, 256, bench.new_key)
     print(f"{'memory grown after 100 000 keys (MiB)':52} {_memory_mib() - before:9.1f}")
-    bench.measure("kv.put, 256 an entry, 1 000 keys again and again", 200, 256, bench.few_keys)
+    bench.measure("kv.put, 256 an entry, 1 000 keys repeatedly", 200, 256, bench.few_keys)
     bench.measure("kv.put, 256 an entry, any of 100 000 keys", 200, 256, bench.any_key)
     bench.measure("kv.put, 64 an entry, any of 100 000 keys", 500, 64, bench.any_key)
     bench.measure("kv.put, 1 an entry, any of 100 000 keys", 4_000, 1, bench.any_key)

@@ -1,9 +1,9 @@
-"""Reading a large chat: a page of history and searches among very many messages, through the SDK.
+"""Benchmark of history pages and searches in a large chat, through the SDK.
 
     python -m bench.chat --endpoint URL --messages 1000000
 
-Fills ten rooms, waits until the index of words has caught up, and then reads: one call at a time, as a person
-does. One JSON object on stdout: for each kind of reading its rate and latencies.
+Fills ten rooms, waits for the search index, and then reads sequentially. Prints one JSON object with the rate
+and latencies of each kind of read.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SETTLED_AFTER_S = 3.0
 
 
 def texts(random_source: random.Random) -> Iterator[str]:
-    """Messages of twelve words, which are as unevenly common as words are (Zipf): the first is in most."""
+    """Yield twelve-word messages whose words follow a Zipf distribution."""
     words = [f"word{number}" for number in range(VOCABULARY)]
     weights = list(accumulate(1 / rank for rank in range(1, VOCABULARY + 1)))
     while True:
@@ -65,7 +65,7 @@ async def measured(call: Callable[[], Awaitable[object]], count: int) -> Load:
 
 
 async def readings(client: AsyncClient, messages: int, count: int) -> dict[str, Load]:
-    """Each kind of reading, `count` times, at random places and for words from common to rare."""
+    """Measure each kind of read `count` times, at random positions and with common to rare words."""
     source = random.Random(2)
     last = messages // ROOMS
 

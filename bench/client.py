@@ -1,9 +1,9 @@
-"""The load client of raftos: one process, one `AsyncClient`, N workers with one call in flight each.
+"""The raftos load generator: one process, one `AsyncClient`, and N workers with one request each.
 
     python -m bench.client put --endpoint URL --in-flight 64 --seconds 4
 
-The keys, their order and the 256-byte values are those of the etcd load generator. One JSON object on
-stdout says what came of it.
+The keys, their order and the 256-byte values match the etcd load generator. Prints the result as one JSON
+object.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def room(number: int) -> str:
 
 
 async def worker(call: Call, number: int, stop_s: float, latencies_s: list[float], keys: int = KEYS) -> int:
-    """Call until `stop_s` (of time.perf_counter); returns how many calls failed."""
+    """Call repeatedly until `time.perf_counter()` reaches `stop_s`, and return the number of failures."""
     errors = turn = 0
     while (began_s := time.perf_counter()) < stop_s:
         try:
@@ -73,7 +73,7 @@ async def fill(client: AsyncClient, keys: int) -> None:
 
 
 async def failover(client: AsyncClient, seconds: float) -> float:
-    """Write every 5 ms, one call at a time; the largest gap between acknowledgements in milliseconds."""
+    """Write sequentially every 5 ms, and return the largest gap between acknowledgements in milliseconds."""
     await client.kv.put(key(0), VALUE)
     print("ready", flush=True)
     gap_s = 0.0
@@ -88,7 +88,7 @@ async def failover(client: AsyncClient, seconds: float) -> float:
 
 
 async def watch(writer: AsyncClient, endpoint: str, seconds: float) -> Load:
-    """Write one at a time: from the start of each write to its event at another member."""
+    """Measure the latency from the start of each sequential write to its event on another member."""
     latencies_s: list[float] = []
     async with AsyncClient(endpoints=[endpoint]) as watcher, watcher.kv.watch("key-", prefix=True) as events:
         began_s = time.perf_counter()

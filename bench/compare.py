@@ -1,8 +1,8 @@
-"""raftos and etcd side by side, in one run: `tox -e bench` (or `tox -e bench -- --quick`).
+"""Compares raftos with etcd in one run: `tox -e bench` (or `tox -e bench -- --quick`).
 
-Both clusters have three members on this machine, durable, with default settings, on one disk. The two are
-never under load at once: each measure runs on one and then on the other, and which goes first changes
-from round to round. The median of the rounds is shown, ratios first. See docs/performance.md.
+Both clusters have three durable members with default settings, on this host and one disk. Only one is under
+load at a time, and their order alternates between rounds. The table shows the median of the rounds, ratios
+first. See docs/performance.md.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from bench.tasks import measured
 
 PROGRAMS = ("etcd", "go", "wrk")
 PACKAGES = "etcd-server wrk golang-go golang-etcd-server-dev"
-DATA_DIR = "/var/tmp"  # noqa: S108 - on the disk, unlike /tmp on many machines; a fresh folder is made in it
+DATA_DIR = "/var/tmp"  # noqa: S108 - on disk, unlike /tmp on many hosts; we use a fresh subdirectory
 IN_FLIGHT = (1, 64, 256)
 CONNECTIONS = 64
 WATCHERS = 1_000
@@ -48,7 +48,7 @@ MANY_KEYS = 100_000
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """How long and how often; times in seconds."""
+    """Sizes, repetition counts and durations in seconds of a benchmark run."""
 
     rounds: int = 3
     load_seconds: float = 4.0
@@ -79,12 +79,12 @@ Clusters = tuple[Raftos, Etcd]
 
 
 def say(text: str) -> None:
-    """Progress goes to stderr, so that stdout is the table."""
+    """Print progress on stderr, leaving stdout for the table."""
     print(text, file=sys.stderr, flush=True)
 
 
 class Folders:
-    """Fresh, numbered folders for clusters on one disk."""
+    """Hands out unused, numbered cluster directories under one root."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -102,7 +102,7 @@ def timed_start(cluster: Raftos | Etcd) -> float:
 
 
 def cold_starts(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """From nothing to the first acknowledged write."""
+    """Measure the time from starting an empty cluster to its first acknowledged write."""
     seconds: dict[str, list[float]] = defaultdict(list)
     for _ in range(plan.cold_starts):
         with closing(Raftos(folders.fresh())) as ours:
@@ -115,7 +115,7 @@ def cold_starts(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """What the largest member takes, idle and after many keys."""
+    """Measure the largest member's memory and CPU when idle, and its memory after many keys."""
     with closing(Raftos(folders.fresh())) as ours, closing(Etcd(folders.fresh())) as peer:
         clusters: Clusters = (ours, peer)
         for cluster in clusters:
@@ -135,7 +135,7 @@ def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def measures(clusters: Clusters, seconds: float) -> list[dict[str, Callable[[], Load]]]:
-    """What runs in each round: groups of runs that are compared with each other."""
+    """Return the measurements of one round, in groups that are compared with each other."""
     ours, peer = clusters
     groups: list[dict[str, Callable[[], Load]]] = [
         {
@@ -168,7 +168,7 @@ def measures(clusters: Clusters, seconds: float) -> list[dict[str, Callable[[], 
 
 
 def watched(ours: Raftos, seconds: float) -> Load:
-    """Writes while one member has a thousand watchers; each has to get every event."""
+    """Measure writes while one member has WATCHERS watchers. Fails if any watcher misses an event."""
     load, crowd = ours.watched_load(WATCHERS, CONNECTIONS, seconds)
     say(f"each of {crowd.watchers} watchers got {crowd.events} events, {crowd.bytes_each:,} bytes")
     if not crowd.complete:
@@ -177,7 +177,7 @@ def watched(ours: Raftos, seconds: float) -> Load:
 
 
 def load_rounds(clusters: Clusters, plan: Plan) -> dict[str, Load]:
-    """The median run of each measure; the order within a group turns round from round to round."""
+    """Return the median run of each measurement. The order within a group reverses every round."""
     runs: dict[str, list[Load]] = defaultdict(list)
     for number in range(plan.rounds):
         for group in measures(clusters, plan.load_seconds):
@@ -194,7 +194,7 @@ def throughput(what: str, ours: Load, peer: Load, wanted: float | None) -> Row:
 
 
 def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """Throughput and latency, all to the leader unless it says otherwise."""
+    """Measure throughput and latency. Requests go to the leader unless a row says otherwise."""
     with closing(Raftos(folders.fresh())) as ours, closing(Etcd(folders.fresh())) as peer:
         ours.start()
         peer.start()
@@ -223,15 +223,15 @@ def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def tls(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """Writes with TLS on both ports and a user's token, against plain ones of the administrator."""
+    """Compare writes over TLS with a user's token against plaintext writes by the administrator."""
     runs: dict[str, list[Load]] = defaultdict(list)
-    with closing(Raftos(folders.fresh())) as plain, closing(Raftos(folders.fresh())) as safe:
+    with closing(Raftos(folders.fresh())) as plain, closing(Raftos(folders.fresh())) as secure:
         plain.start()
-        safe.start("--tls")
-        safe.log_in("user")
+        secure.start("--tls")
+        secure.log_in("user")
         for number in range(plan.rounds):
             for count in IN_FLIGHT:
-                pair = {"plain": plain, "safe": safe}
+                pair = {"plain": plain, "safe": secure}
                 for name, cluster in pair.items() if number % 2 == 0 else reversed(pair.items()):
                     load = cluster.load("put", count, plan.load_seconds).check()
                     say(f"round {number + 1}: {name} {count}: {load}")
@@ -239,12 +239,12 @@ def tls(folders: Folders, plan: Plan) -> Iterator[Row]:
     medians = {name: median_load(loads) for name, loads in runs.items()}
     for count in IN_FLIGHT:
         what = f"SDK writes, {count} in flight: TLS on both ports, against none"
-        wanted = 0.85 if count > 1 else None
-        yield throughput(what, medians[f"safe {count}"], medians[f"plain {count}"], wanted)
+        target = 0.85 if count > 1 else None
+        yield throughput(what, medians[f"safe {count}"], medians[f"plain {count}"], target)
 
 
 def failovers(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """The largest gap one client sees that writes every 5 ms."""
+    """Measure the largest gap that a client writing every 5 ms sees when the leader fails."""
     with closing(Raftos(folders.fresh())) as ours:
         ours.start()
         killed = [ours.failover_gap_ms(5) for _ in range(plan.failovers)]
@@ -261,32 +261,32 @@ def failovers(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def chat(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """Reading among many messages."""
+    """Measure history and search latency in a large chat."""
     with closing(Raftos(folders.fresh())) as ours:
         ours.start()
         readings = ours.chat_readings(plan.messages)
         used = footprint(ours.pids(), 1)
     for name, load in readings.items():
-        wanted = 50 if name.startswith("search") else 10
-        yield Row(f"chat, {plan.messages:,} messages: {name}, p99", load.p99_ms, "ms", wanted=wanted,
+        target = 50 if name.startswith("search") else 10
+        yield Row(f"chat, {plan.messages:,} messages: {name}, p99", load.p99_ms, "ms", wanted=target,
                   at_most=True, note=f"p50 {load.p50_ms:.1f}")  # fmt: skip
     yield Row(f"member after {plan.messages:,} messages, memory", used.rss_mib, "MiB")
 
 
 def files(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """Contents on three disks, beside `cp` and `fsync`."""
+    """Compare replicated file storage with `cp` and `fsync`."""
     return contents.rows(folders.fresh, size_bytes=plan.file_bytes, count=plan.files, rounds=plan.rounds)
 
 
 def objects(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """The same files through S3."""
+    """Measure file storage through the S3 gateway."""
     return s3.rows(
         folders.fresh, size_bytes=plan.file_bytes, count=plan.files, keys=plan.objects, rounds=plan.rounds
     )
 
 
 def tasks(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """How fast tasks are placed and run."""
+    """Measure task scheduling and execution rates."""
     yield from measured(iter(folders.fresh, None), plan.rounds, plan.load_seconds)
 
 
@@ -306,8 +306,8 @@ WITHOUT_ETCD = {"files", "s3", "seaweedfs", "tasks", "tls"}
 
 
 def etcd_version() -> str:
-    said = subprocess.run(["etcd", "--version"], check=True, capture_output=True, text=True).stdout
-    return f"etcd {said.split()[2]}"
+    output = subprocess.run(["etcd", "--version"], check=True, capture_output=True, text=True).stdout
+    return f"etcd {output.split()[2]}"
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -338,7 +338,7 @@ def main() -> int:
         rows = []
         for name in chosen:
             for row in PARTS[name](Folders(root / name), plan):
-                print(line(row), flush=True)  # A later failure loses no figure.
+                print(line(row), flush=True)  # Flush, so that a later failure loses no results.
                 rows.append(row)
             shutil.rmtree(root / name, ignore_errors=True)
     finally:

@@ -1,8 +1,9 @@
-"""Files beside what one would do without raftos: `cp` to three folders and `sync`, or threads that `fsync`.
+"""Compares file storage with `cp` to three directories plus `sync`, and with threads that `fsync`.
 
     tox -e bench -- --only files
 
-Peer and raftos take turns on one disk, and the median of the rounds is shown. Sizes are of one file.
+The baseline and raftos alternate on one disk, and the median of the rounds is shown. Sizes are those of one
+replica.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def timed(work: Callable[[], object]) -> float:
 
 
 def made(file: Path, size_bytes: int) -> Path:
-    """A file of noise, on the disk."""
+    """Write `size_bytes` of random data to `file`, fsync it, and return the path."""
     with file.open("wb") as opened:
         for start in range(0, size_bytes, PIECE_BYTES):
             opened.write(os.urandom(min(PIECE_BYTES, size_bytes - start)))
@@ -55,14 +56,14 @@ def made(file: Path, size_bytes: int) -> Path:
 
 
 def copy(source: Path, folders: list[Path]) -> None:
-    """`cp` to all folders at once, then `sync`."""
+    """Copy a file to all directories concurrently with `cp`, then `sync` the copies."""
     copies = [subprocess.Popen(["cp", str(source), str(folder)]) for folder in folders]
     assert [each.wait() for each in copies] == [0] * len(folders)
     subprocess.run(["sync", "-d", *(str(folder / source.name) for folder in folders)], check=True)
 
 
 def write_small(folders: list[Path], count: int) -> None:
-    """Many threads that write and `fsync` each file into every folder."""
+    """Write and fsync `count` small files in every directory, using a thread pool."""
 
     def write(number: int) -> None:
         content = os.urandom(SMALL_BYTES)
@@ -81,7 +82,7 @@ def processor_s(pids: list[int]) -> float:
 
 
 class Rounds:
-    """The figures of all rounds, by name."""
+    """Collects named measurements across rounds. Indexing by name returns the median."""
 
     def __init__(self) -> None:
         self._figures: dict[str, list[float]] = {}
@@ -95,14 +96,15 @@ class Rounds:
 
 
 def large(ours: Raftos, root: Path, size_bytes: int, rounds: int) -> Iterator[Row]:
-    """One large file: there, back, and there again with one chunk changed."""
+    """Measure the upload and download of a large file, and a second upload with one chunk changed."""
     found, mb = Rounds(), size_bytes / 1e6
     folders = [root / str(number) for number in range(COPIES)]
     for folder in folders:
         folder.mkdir()
     for number in range(rounds):
         source, back = made(root / "source", size_bytes), root / "back"
-        found.note("cp to three, MB/s", mb / timed(lambda: copy(source, folders)))  # noqa: B023 - called at once
+        # Called immediately
+        found.note("cp to three, MB/s", mb / timed(lambda: copy(source, folders)))  # noqa: B023
         before_s, began_s = processor_s(ours.pids()), time.perf_counter()
         ours.cli("fs", "put", str(source), f"/{number}")
         found.note("put, MB/s", mb / (time.perf_counter() - began_s))
@@ -129,15 +131,16 @@ def large(ours: Raftos, root: Path, size_bytes: int, rounds: int) -> Iterator[Ro
 
 
 def small(ours: Raftos, root: Path, count: int, rounds: int) -> Iterator[Row]:
-    """Many small files through the SDK."""
+    """Measure uploads of many small files through the SDK."""
     found = Rounds()
     for number in range(rounds):
         folders = [root / f"small-{number}-{copy}" for copy in range(COPIES)]
         for folder in folders:
             folder.mkdir()
-        found.note("fsync, /s", count / timed(lambda: write_small(folders, count)))  # noqa: B023 - called at once
-        dice = random.Random(number)
-        files = {f"/small/{number}/{each}": dice.randbytes(SMALL_BYTES) for each in range(count)}
+        # Called immediately
+        found.note("fsync, /s", count / timed(lambda: write_small(folders, count)))  # noqa: B023
+        rng = random.Random(number)
+        files = {f"/small/{number}/{each}": rng.randbytes(SMALL_BYTES) for each in range(count)}
         found.note("SDK, /s", count / asyncio.run(put_many(ours, files)))
     yield Row(f"{count:,} files of 1 KB through the SDK, against {THREADS} threads and `fsync`",
               found["SDK, /s"], "/s", peer=found["fsync, /s"], wanted=1)  # fmt: skip
@@ -145,7 +148,7 @@ def small(ours: Raftos, root: Path, count: int, rounds: int) -> Iterator[Row]:
 
 
 async def put_many(ours: Raftos, files: dict[str, bytes]) -> float:
-    """The seconds it takes."""
+    """Upload the files, and return the elapsed seconds."""
     async with client_of(ours) as client:
         began_s = time.perf_counter()
         await client.files.put_many(list(files.items()))
@@ -158,13 +161,13 @@ def client_of(ours: Raftos) -> AsyncClient:
 
 
 async def names(ours: Raftos) -> dict[str, float]:
-    """Folders made, moved and looked at, many at a time; how many a second."""
+    """Return the rates per second of concurrent `mkdir`, `mv` and `stat` requests."""
     found = {}
     async with client_of(ours) as client:
-        turns = asyncio.Semaphore(AT_ONCE)
+        semaphore = asyncio.Semaphore(AT_ONCE)
 
         async def one(verb: str, number: int) -> None:
-            async with turns:
+            async with semaphore:
                 if verb == "mkdir":
                     await client.files.mkdir(f"/tree/{number}")
                 elif verb == "mv":
@@ -180,7 +183,7 @@ async def names(ours: Raftos) -> dict[str, float]:
 
 
 def wait_clean(ours: Raftos) -> float:
-    """The seconds until every file has all its copies."""
+    """Wait until every file is fully replicated, and return the elapsed seconds."""
     began_s = time.perf_counter()
     while time.perf_counter() - began_s < LIMIT_S:
         try:
@@ -193,7 +196,7 @@ def wait_clean(ours: Raftos) -> float:
 
 
 def beside(ours: Raftos, root: Path, size_bytes: int) -> Iterator[Row]:
-    """Writes of keys beside a large upload."""
+    """Measure the latency of `kv.put` during a large upload, and the members' memory afterwards."""
     source = made(root / "beside", size_bytes)
     with ThreadPoolExecutor(1) as thread:
         putting = thread.submit(ours.cli, "fs", "put", str(source), "/beside")
@@ -211,9 +214,11 @@ def healing(folder: Path, source: Path) -> Iterator[Row]:
         ours.cli("fs", "put", str(source), "/file")
         wait_clean(ours)
         quiet = ours.load("put", 1, 3)
-        # One of the four has no replica, and losing it would need no repair.
-        holder = max(ours.nodes()[1:], key=lambda node: psutil.Process(node.pid).io_counters().write_bytes)
-        ours.cli("dev", "kill", str(holder.number))
+        # Kill a member with replicas: one of the four has none and would need no repair.
+        replica_node = max(
+            ours.nodes()[1:], key=lambda node: psutil.Process(node.pid).io_counters().write_bytes
+        )
+        ours.cli("dev", "kill", str(replica_node.number))
         began_s = time.perf_counter()
         time.sleep(11)  # Repair starts after this grace period.
         load = ours.load("put", 1, 10)
@@ -225,7 +230,7 @@ def healing(folder: Path, source: Path) -> Iterator[Row]:
 
 
 def rows(fresh: Callable[[], Path], *, size_bytes: int, count: int, rounds: int) -> Iterator[Row]:
-    """All of it; `fresh()` gives a new folder on the disk."""
+    """Yield all file benchmark results. `fresh()` returns an unused directory on the disk."""
     root = fresh()
     root.mkdir(parents=True)
     with closing(Raftos(fresh())) as ours:

@@ -1,6 +1,6 @@
-"""Three etcd members on loopback: Debian's `etcd`, default timeouts, real fsync, data beside ours.
+"""A three-member etcd cluster on loopback, with default timeouts and fsync, on the same disk as raftos.
 
-The native load generator (`peers/etcd_load.go`) is built once into the working folder.
+The native load generator (`peers/etcd_load.go`) is built once in the working directory.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ class _Header(msgspec.Struct):
 
 
 class _Status(msgspec.Struct):
-    """What `/v3/maintenance/status` says; ids are decimal text."""
+    """The response of `/v3/maintenance/status`. Ids are decimal strings."""
 
     header: _Header
     leader: str = ""
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that were free a moment ago; all are held until the last is known."""
+    """Return `count` distinct ports that were free during the call."""
     listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [listener.getsockname()[1] for listener in listeners]
     for listener in listeners:
@@ -44,7 +44,7 @@ def free_ports(count: int) -> list[int]:
 
 
 class Etcd:
-    """A running cluster; `close()` ends every process it started."""
+    """An etcd cluster. `close()` stops every process that it started."""
 
     def __init__(self, folder: Path, members: int = 3) -> None:
         self._folder = folder
@@ -79,8 +79,8 @@ class Etcd:
     @staticmethod
     def _post(endpoint: str, path: str, body: dict[str, Any]) -> bytes:
         request = urllib.request.Request(f"{endpoint}{path}", data=json.dumps(body).encode())
-        with urllib.request.urlopen(request, timeout=0.5) as answer:
-            return bytes(answer.read())
+        with urllib.request.urlopen(request, timeout=0.5) as response:
+            return bytes(response.read())
 
     def _write(self, endpoint: str) -> bool:
         try:
@@ -90,7 +90,7 @@ class Etcd:
         return True
 
     def leader(self) -> int:
-        """The leader's number, from 0."""
+        """Return the leader's 0-based index. Raises LookupError if there is none."""
         for number, endpoint in enumerate(self.endpoints):
             try:
                 body = self._post(endpoint, "/v3/maintenance/status", {})
@@ -99,7 +99,7 @@ class Etcd:
             status = msgspec.json.decode(body, type=_Status)
             if status.leader == status.header.member_id:
                 return number
-        raise LookupError("no etcd member says it leads")
+        raise LookupError("etcd has no leader")
 
     def pids(self) -> list[int]:
         return [process.pid for process in self._processes]
@@ -117,13 +117,13 @@ class Etcd:
         return [str(self._generator), "-op", op, "-endpoints", ",".join(endpoints), *options]
 
     def load(self, op: str, in_flight: int, seconds: float, *, keys: int = 1_000) -> Load:
-        """One closed-loop run of `put` or `get` against the leader."""
+        """Run a closed-loop load of `put` or `get` against the leader."""
         options = ("-in-flight", str(in_flight), "-keys", str(keys), "-duration", f"{seconds}s")
         command = self._generate([self.endpoints[self.leader()]], op, *options)
         return msgspec.json.decode(subprocess.run(command, check=True, capture_output=True).stdout, type=Load)
 
     def watch(self, seconds: float) -> Load:
-        """Writes to the leader, one at a time: from the start of each to its event at a follower."""
+        """Measure the latency from the start of each sequential write to its event on a follower."""
         leader = self.endpoints[self.leader()]
         follower = next(endpoint for endpoint in self.endpoints if endpoint != leader)
         command = self._generate([leader, follower], "watch", "-duration", f"{seconds}s")
@@ -134,7 +134,7 @@ class Etcd:
         subprocess.run(command, check=True, capture_output=True)
 
     def failover_gap_ms(self, seconds: float) -> float:
-        """The largest gap between acknowledgements while the leader is killed after a second."""
+        """Kill the leader after one second of writes, and return the largest gap between acknowledgements."""
         leader = self.leader()
         first = [self.endpoints[leader], *(e for e in self.endpoints if e != self.endpoints[leader])]
         command = self._generate(first, "failover", "-duration", f"{seconds}s")

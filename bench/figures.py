@@ -1,4 +1,4 @@
-"""What a run measures, and how it is shown: ratios first, then both figures, then what was asked for."""
+"""Benchmark result types, and their Markdown table of ratios, targets and measured values."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_BUSY_CORES = 0.3
 
 
 class Load(msgspec.Struct, frozen=True):
-    """One closed-loop run. A run with errors is not a figure: `check()` refuses it."""
+    """The result of a closed-loop run. `check()` raises if any request failed."""
 
     ops_per_s: float
     p50_ms: float
@@ -34,19 +34,19 @@ class Load(msgspec.Struct, frozen=True):
 
 
 class Footprint(msgspec.Struct, frozen=True):
-    """What one member takes: resident memory, and CPU time as a share of one core."""
+    """A member's resident memory, and its CPU usage as a percentage of one core."""
 
     rss_mib: float
     cpu_percent: float
 
 
 def median_load(loads: Sequence[Load]) -> Load:
-    """The run with the median throughput, whole: percentiles of different runs do not mix."""
+    """Return the run with the median throughput. Percentiles of different runs cannot be combined."""
     return sorted(loads, key=lambda load: load.ops_per_s)[len(loads) // 2]
 
 
 def footprint(pids: Sequence[int], seconds: float) -> Footprint:
-    """The largest memory and the largest processor share among the processes, over `seconds`."""
+    """Return the highest memory and the highest CPU usage among the processes, sampled over `seconds`."""
     processes = [psutil.Process(pid) for pid in pids]
     for process in processes:
         process.cpu_percent()
@@ -58,7 +58,7 @@ def footprint(pids: Sequence[int], seconds: float) -> Footprint:
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One line of the table. `wanted` is a ratio where there is a peer, otherwise a bound on `ours`."""
+    """A row of the results table. `wanted` is the target for the ratio to `peer`, or else for `ours`."""
 
     what: str
     ours: float
@@ -85,12 +85,12 @@ def median(values: Sequence[float]) -> float:
 
 
 def percentile(values: Sequence[float], percent: float) -> float:
-    """The smallest value that so many percent of all do not exceed."""
+    """Return the nearest-rank percentile of `values`."""
     return sorted(values)[max(math.ceil(len(values) * percent / 100), 1) - 1]
 
 
 def machine(*more: str) -> str:
-    """What the figures were measured on, and whether it had anything else to do."""
+    """Describe the host's hardware, software and load average, followed by `more`."""
     facts = [
         f"{os.cpu_count()} cores",
         f"{psutil.virtual_memory().total / 2**30:.0f} GiB",
@@ -112,7 +112,7 @@ HEAD = "| | ratio | target | raftos | peer | unit | |\n|---|---|---|---|---|---|
 
 
 def line(row: Row) -> str:
-    """One row of the Markdown table that begins with HEAD."""
+    """Format a row of the Markdown table whose header is HEAD."""
     sign = "<=" if row.at_most else ">="
     of_what = "x" if row.ratio is not None else f" {row.unit}".rstrip()
     wanted = "" if row.wanted is None else f"{sign} {row.wanted:g}{of_what}"

@@ -1,11 +1,11 @@
-"""What a durable write costs here, and whether growing a file ahead of its records makes it cheaper.
+"""Benchmark of durable writes, and of whether preallocating the file makes them cheaper.
 
     python -m bench.journal [FOLDER]
 
-For writes of 400 bytes (one command in flight) and 80 KB (256 in flight): pwrite and fdatasync on a file
-that every write extends, on one whose size is grown ahead in steps of 1 MiB (sparse), and on one filled
-with zeros ahead; then the journal itself, encoding included. At last what a start costs: reading a journal of
-100 MB in 300 000 entries, in CPU time. FOLDER has to be on the disk of interest.
+Measures pwrite plus fdatasync of 400 bytes (one command in flight) and 80 KB (256 in flight) on three files:
+one that each write extends, one grown sparsely in steps of 1 MiB, and one prefilled with zeros. Then measures
+the journal itself, including encoding, and the CPU time to open a journal of 100 MB in 300,000 entries.
+FOLDER must be on the disk under test.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Operation = Callable[[], None]
 
 
 def bare_file(folder: Path, how: str, size_bytes: int) -> Operation:
-    """One pwrite and fdatasync after the last one."""
+    """Return an operation that appends to a plain file with pwrite and fdatasync."""
     descriptor = os.open(folder / f"{how}-{size_bytes}", os.O_RDWR | os.O_CREAT)
     data = os.urandom(size_bytes)
     offset = ahead = 0
@@ -47,7 +47,7 @@ def bare_file(folder: Path, how: str, size_bytes: int) -> Operation:
 
 
 def whole_journal(folder: Path, size_bytes: int) -> Operation:
-    """One entry appended, taken, written and finished."""
+    """Return an operation that appends one entry to a journal and makes it durable."""
     journal = Journal.open(FileStorage(folder / f"journal-{size_bytes}"), Identity("bench", "bench"))
     data = os.urandom(size_bytes)
 
@@ -74,7 +74,7 @@ def measure(name: str, size_bytes: int, operation: Operation, count: int) -> Non
 
 
 def encoding(folder: Path, size_bytes: int, count: int) -> None:
-    """Appending and taking alone, in microseconds an entry."""
+    """Print the microseconds per entry of `append` and `take`, without writing to disk."""
     journal = Journal.open(FileStorage(folder / f"encoding-{size_bytes}"), Identity("bench", "bench"))
     data = os.urandom(size_bytes)
     start = time.perf_counter()
@@ -86,7 +86,7 @@ def encoding(folder: Path, size_bytes: int, count: int) -> None:
 
 
 def reading(folder: Path, size_bytes: int, count: int) -> None:
-    """Opening a journal of many entries, in microseconds of CPU time an entry."""
+    """Print the CPU time to open a journal of `count` entries."""
     identity = Identity("bench", "bench")
     journal = Journal.open(FileStorage(folder / "reading"), identity)
     data = os.urandom(size_bytes)

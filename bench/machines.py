@@ -1,11 +1,11 @@
-"""Simulated machines and what is measured with them, in a process of its own.
+"""Scheduler benchmarks with simulated nodes, run in a separate process.
 
-    python -m bench.machines latency     submit to assigned beside `kv.put`, both 300 times a second
-    python -m bench.machines lost        from a machine's being declared down to its tasks' running elsewhere
-    python -m bench.machines stay        a hundred machines, until stdin ends
-    python -m bench.machines idle        a thousand, and what they cost the leader
+    python -m bench.machines latency     submit-to-assigned latency and `kv.put`, both at 300 per second
+    python -m bench.machines lost        time from a node being marked down to its tasks running elsewhere
+    python -m bench.machines stay        run 100 nodes until stdin is closed
+    python -m bench.machines idle        the leader's cost of 1,000 idle nodes
 
-The cluster is the one of `RAFTOS_HOME`. One JSON object on stdout says what came of it.
+Uses the cluster in `RAFTOS_HOME`, and prints the result as one JSON object.
 """
 
 from __future__ import annotations
@@ -35,21 +35,21 @@ LIMIT_S = 30.0
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """Milliseconds from `agents.marked` until the last task of that machine runs on another one."""
+    """Milliseconds from a node being marked down until the last of its `tasks` runs on another node."""
 
     ms: float
     tasks: int
 
 
 class Idle(msgspec.Struct, frozen=True):
-    """Processor time of the leader as a share of one core, and by how many entries the log grew."""
+    """The leader's CPU usage as a percentage of one core, and the number of entries added to the log."""
 
     cpu_percent: float
     entries: int
 
 
 async def paced(call: Callable[[int], Awaitable[object]], seconds: float) -> Load:
-    """Call `RATE` times a second, whether or not the calls before have ended."""
+    """Run an open-loop load: start `RATE` calls per second without waiting for earlier ones."""
     times: list[float] = []
 
     async def one(number: int) -> None:
@@ -93,13 +93,13 @@ async def latency(client: AsyncClient, actors: list[Actor], seconds: float) -> d
     await paced(submit, seconds)
     await until(lambda: began.keys() <= {task for task, _ in ran(actors)} & assigned.keys())
     watching.cancel()
-    told = [at_s - began[task] for (task, _), at_s in ran(actors).items() if task in began]
+    delivered = [at_s - began[task] for (task, _), at_s in ran(actors).items() if task in began]
     placed = [assigned[task] - at_s for task, at_s in began.items()]
-    return {"put": puts, "assigned": load_of(placed, seconds), "told": load_of(told, seconds)}
+    return {"put": puts, "assigned": load_of(placed, seconds), "told": load_of(delivered, seconds)}
 
 
 def ran(actors: Iterable[Actor]) -> dict[tuple[str, int], float]:
-    """When each attempt was begun on any of them; tasks of an earlier run are among them."""
+    """Return the start time of every attempt on the simulated nodes, including those of earlier runs."""
     return {attempt: at_s for actor in actors for attempt, at_s in actor.ran.items()}
 
 
@@ -121,7 +121,7 @@ async def lost(client: AsyncClient, actors: list[Actor]) -> Lost:
 
 
 async def idle(client: AsyncClient, pid: int, seconds: float) -> Idle:
-    """After a moment in which all that they changed has come to rest."""
+    """Measure the leader's CPU usage and log growth, after a pause for the registrations to settle."""
     await asyncio.sleep(3)
     before = await client.status()
     process = psutil.Process(pid)
@@ -133,7 +133,7 @@ async def idle(client: AsyncClient, pid: int, seconds: float) -> Idle:
 
 async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(LIMIT_S):
-        while not condition():  # noqa: ASYNC110 - many machines together have no event for it
+        while not condition():  # noqa: ASYNC110 - no single event covers all the nodes
             await asyncio.sleep(0.005)
 
 
@@ -160,7 +160,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--pid", type=int, help="the leader's, for `idle`")
     arguments = parser.parse_args()
-    # A thousand machines are many objects, and none of them is garbage.
+    # A thousand simulated nodes hold many live objects, so collecting them only wastes time.
     gc.disable()
     found = asyncio.run(run(arguments))
     if found is not None:

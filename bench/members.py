@@ -1,8 +1,7 @@
-"""Three members with settings of our choosing, for `bench.reliability`.
+"""A three-member cluster with custom settings, for `bench.reliability`.
 
-The files, ports and processes are those of `raftos dev` (`raftos_cli.dev.cluster`), so members are known and
-ended by their record: id, start time and command line. This file adds the settings, the load clients, and
-what the members' logs and status say.
+It reuses the files, ports and process tracking of `raftos dev` (`raftos_cli.dev.cluster`), and adds the
+settings, load clients, and parsing of the members' logs and status.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ POLL_S = 0.02
 
 
 class Tuned(DevCluster):
-    """A dev cluster whose members have other settings than `raftos dev` would give them."""
+    """A dev cluster that overrides settings in its members' configurations."""
 
     def __init__(self, made: DevCluster, settings: dict[str, Any]) -> None:
         super().__init__(made.directory, made.record)
@@ -49,7 +48,7 @@ class Tuned(DevCluster):
 
 
 class Line(msgspec.Struct, frozen=True):
-    """One line of a member's log, with its time in seconds since 1970."""
+    """A parsed line of a member's log. `at_s` is Unix time."""
 
     at_s: float
     event: str
@@ -58,7 +57,7 @@ class Line(msgspec.Struct, frozen=True):
 
 
 class Fetch(msgspec.Struct, frozen=True):
-    """One snapshot on its way to a member: from the first request until it was whole and durable."""
+    """A snapshot transfer to a member, from the first request until the file was complete and durable."""
 
     began_s: float
     ended_s: float
@@ -71,7 +70,7 @@ class Fetch(msgspec.Struct, frozen=True):
 
 
 class Running:
-    """A load client that writes until it is told to finish."""
+    """A load client process that writes until its stdin is closed."""
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdin is not None
@@ -80,25 +79,25 @@ class Running:
         self.line()
 
     def line(self) -> bytes:
-        """The next thing it says. Raises RuntimeError where it ended instead."""
-        said: bytes = self._stdout.readline()
-        if not said:
-            raise RuntimeError("a load client ended without its figures; its words are above")
-        return said
+        """Read the client's next line of output. Raises RuntimeError if it has exited."""
+        output: bytes = self._stdout.readline()
+        if not output:
+            raise RuntimeError("a load client exited without a result; see its output above")
+        return output
 
     def result(self) -> bytes:
         self._stdin.close()
         return self.line()
 
     def finish(self) -> Strain:
-        """Let it finish; a run with failed requests is no figure and raises."""
+        """Stop the client and return its result. Raises RuntimeError if any request failed."""
         strain = msgspec.json.decode(self.result(), type=Strain)
         strain.load.check()
         return strain
 
 
 class Members:
-    """A cluster of three; `close` ends every process and leaves the folder to whoever made it."""
+    """A three-member cluster. `close` kills its processes; the caller deletes the directory."""
 
     def __init__(self, folder: Path, **settings: Any) -> None:
         folder.mkdir(parents=True)
@@ -112,7 +111,7 @@ class Members:
     # Processes.
 
     def start(self) -> None:
-        """Start all, and return once the cluster takes writes and every member is ready."""
+        """Start all members, and wait until the cluster accepts writes and every member is ready."""
         with self._environment():
             bring_up(self.dev, None, START_S)
         self.wait_ready(*self.members)
@@ -124,7 +123,7 @@ class Members:
         for member in members:
             self.dev.spawn(member)
 
-    # What they say.
+    # Status and logs.
 
     def wait_ready(self, *members: Member) -> None:
         for member in members:
@@ -136,12 +135,12 @@ class Members:
         return is_ready(self.dev, member)
 
     def leadership(self) -> Leader:
-        """Who leads in which term, as the members see it; waits for one."""
+        """Wait for a leader, and return it with the highest term that any member reports."""
         seen: list[Leader] = []
 
         def is_led() -> bool:
-            answers = [ask(self.dev, member, "/v1/leader") for member in self.dev.living()]
-            views = [msgspec.json.decode(answer, type=Leader) for answer in answers if answer is not None]
+            bodies = [ask(self.dev, member, "/v1/leader") for member in self.dev.living()]
+            views = [msgspec.json.decode(body, type=Leader) for body in bodies if body is not None]
             seen[:] = sorted(views, key=lambda view: view.term)
             return bool(seen)
 
@@ -153,11 +152,11 @@ class Members:
         return sorted(self.members, key=lambda member: member.name != leader)
 
     def status(self, member: Member) -> Status | None:
-        answer = ask(self.dev, member, "/v1/status")
-        return None if answer is None else msgspec.json.decode(answer, type=Status)
+        body = ask(self.dev, member, "/v1/status")
+        return None if body is None else msgspec.json.decode(body, type=Status)
 
     def is_caught_up(self, member: Member, leader: Member) -> bool:
-        """Whether a member has applied what was committed a moment ago, each by its own account."""
+        """Whether `member` has applied up to the commit index that `leader` has just reported."""
         ahead, own = self.status(leader), self.status(member)
         if ahead is None or own is None:
             return False
@@ -165,36 +164,38 @@ class Members:
         return (applied or 0) >= ahead.commit_index
 
     def folder_bytes(self, member: Member, name: str) -> int:
-        """The sizes of all files in one folder of a member's data."""
+        """Return the total size of the files in a subdirectory of a member's data."""
         found = 0
         for file in (self.dev.home(member).data / name).rglob("*"):
             try:
                 found += file.stat().st_size
-            except FileNotFoundError:  # Segments and snapshots go while we look.
+            except FileNotFoundError:  # Segments and snapshots may be deleted concurrently.
                 continue
         return found
 
     def lines(
         self, member: Member, event: str, since_s: float = 0.0, until_s: float = math.inf
     ) -> list[Line]:
-        """The lines of one kind in a member's log within a time."""
+        """Return a member's log lines for `event` between `since_s` and `until_s`."""
         parsed = (_line(text) for text in self._log(member).splitlines() if event in text)
         return [each for each in parsed if each and each.event == event and since_s <= each.at_s <= until_s]
 
     def count(self, event: str, since_s: float, until_s: float) -> int:
-        """How often something was logged, by all members."""
+        """Count the log lines for `event` on all members between `since_s` and `until_s`."""
         return sum(len(self.lines(member, event, since_s, until_s)) for member in self.members)
 
     def _log(self, member: Member) -> str:
         return self.dev.home(member).log_file.read_text(errors="replace")
 
     def fetch(self, member: Member, since_s: float) -> Fetch:
-        """The first snapshot that a member fetched since then. Raises RuntimeError where it fetched none."""
+        """Return the member's first snapshot transfer after `since_s`. Raises RuntimeError if there was
+        none.
+        """
         began = self.lines(member, "fetching a snapshot", since_s)
         ended = self.lines(member, "fetched a snapshot", since_s)
         if not began or not ended:
             raise RuntimeError(
-                f"{member.name} fetched no snapshot: the leader's log still had what it lacked"
+                f"{member.name} fetched no snapshot: the leader's log still had its missing entries"
             )
         header = self._header(ended[0].index)
         return Fetch(began[0].at_s, ended[0].at_s, ended[0].size_bytes, header.raw_bytes)
@@ -209,7 +210,7 @@ class Members:
 
     @contextmanager
     def _environment(self) -> Iterator[None]:
-        """RAFTOS_HOME is this cluster's, for what is created within."""
+        """Point RAFTOS_HOME at this cluster's home for the duration of the block."""
         before = os.environ.get("RAFTOS_HOME")
         os.environ["RAFTOS_HOME"] = str(self._home)
         try:
@@ -220,13 +221,13 @@ class Members:
                 os.environ["RAFTOS_HOME"] = before
 
     def sdk(self) -> Client:
-        """A client in this process."""
+        """Return an in-process client for this cluster."""
         with self._environment():
             return Client(self.dev.endpoints, context=self.dev.record.cluster)
 
     @contextmanager
     def running(self, module: str, *arguments: str, to: list[Member]) -> Iterator[Running]:
-        """A client process that is ready, talking to these members; it is ended in any case."""
+        """Start a load client against the members `to`, and yield it once ready. It is killed on an error."""
         command = [sys.executable, "-m", f"bench.{module}", *arguments]
         for member in to:
             command += ["--endpoint", member.endpoint]
@@ -237,26 +238,26 @@ class Members:
         ) as process:
             try:
                 yield Running(process)
-            except BaseException:  # Also Ctrl-C: a member without its bench would run on.
+            except BaseException:  # Includes Ctrl-C, after which the client would keep running.
                 process.kill()
                 raise
 
     def fill(self, keys: int, value_bytes: int, in_flight: int) -> None:
-        """Write each of so many keys once, to the leader."""
+        """Write `keys` distinct keys through the leader."""
         what = ("--keys", str(keys), "--value-bytes", str(value_bytes), "--in-flight", str(in_flight))
         with self.running("strain", "fill", *what, to=self.leader_first()[:1]) as client:
             client.result()
 
     def load(self, in_flight: int, keys: int, seconds: float) -> Strain:
-        """Writes to the leader for some time."""
+        """Run a write load against the leader for `seconds`."""
         what = ("--in-flight", str(in_flight), "--keys", str(keys), "--seconds", str(seconds))
         with self.running("strain", "load", *what, to=self.leader_first()[:1]) as client:
             return client.finish()
 
     def gap_ms(self, seconds: float, act: Callable[[], object] | None = None) -> float:
-        """The largest gap between two acknowledgements of a client that writes every 5 ms.
+        """Return the largest gap between acknowledgements of a client that writes every 5 ms.
 
-        `act` is done in the middle of it.
+        `act` is called halfway through the run.
         """
         with self.running("client", "failover", "--seconds", str(seconds), to=self.leader_first()) as writer:
             if act is not None:
@@ -267,7 +268,7 @@ class Members:
 
 @contextmanager
 def started(folder: Path, **settings: Any) -> Iterator[Members]:
-    """A cluster that runs, of which nothing is left running afterwards."""
+    """Start a cluster for the block, and kill its members afterwards."""
     members = Members(folder, **settings)
     try:
         members.start()
@@ -277,7 +278,7 @@ def started(folder: Path, **settings: Any) -> Iterator[Members]:
 
 
 def wait(what: str, condition: Callable[[], bool], poll_s: float = POLL_S) -> None:
-    """Return as soon as the condition holds. Raises TimeoutError after a quarter of an hour."""
+    """Poll until the condition holds. Raises TimeoutError after WAIT_S."""
     deadline = time.monotonic() + WAIT_S
     while not condition():
         if time.monotonic() > deadline:
@@ -286,7 +287,7 @@ def wait(what: str, condition: Callable[[], bool], poll_s: float = POLL_S) -> No
 
 
 def _line(text: str) -> Line | None:
-    """One line of a log; None for what is not one of ours."""
+    """Parse a structured log line; None for any other line."""
     try:
         found = json.loads(text)
         at_s = datetime.fromisoformat(found["timestamp"]).timestamp()

@@ -1,9 +1,9 @@
-"""How far a mirror is behind: 1 000 keys, written at a steady rate to the leader, mirrored at a follower.
+"""Benchmark of mirror lag: 1,000 keys are written to the leader at a fixed rate and mirrored on a follower.
 
     python -m bench.mirror --rate 1000 --seconds 10
 
-Starts three members of its own. One JSON object on stdout: writes a second, and how long after a write was
-acknowledged the mirror showed it, in milliseconds. Fails if the mirror does not equal the store at the end.
+Starts its own three-member cluster. Prints one JSON object with the write rate and the milliseconds from each
+acknowledgement until the mirror has the value. Fails if the mirror differs from the store at the end.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ async def lag(leader: str, follower: str, token: str, rate: int, seconds: float)
         async with reader.kv.mirror("key-", on_change=note) as mirror:
 
             async def write(number: int) -> float:
-                """How much later than acknowledged it was shown."""
+                """Write a key, and return the seconds from its acknowledgement until the mirror has it."""
                 value = f"{number} {PADDING}"
                 revision = (await writer.kv.put(key(number * 104729 % KEYS), value)).revision
                 acknowledged_s = time.perf_counter()

@@ -1,4 +1,4 @@
-"""Three raftos members as a user starts them: `raftos dev start --detach` in a RAFTOS_HOME of its own."""
+"""A three-member raftos cluster for benchmarks, started by `raftos dev start` in its own RAFTOS_HOME."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SETTLE_TIMEOUT_S = 30.0
 
 
 class Node(msgspec.Struct, frozen=True):
-    """One member as `raftos dev status` lists it; `number` counts from 1, as the commands do."""
+    """A member as listed by `raftos dev status`. `number` is 1-based, as in the `dev` commands."""
 
     number: int
     name: str
@@ -31,7 +31,7 @@ class Node(msgspec.Struct, frozen=True):
 
 
 class Raftos:
-    """A running cluster; `close()` stops every process it started."""
+    """A raftos dev cluster. `close()` stops every process that it started."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir(parents=True)
@@ -40,7 +40,7 @@ class Raftos:
         self._environment.pop("RAFTOS_ENDPOINTS", None)
 
     def cli(self, *arguments: str) -> str:
-        """Run the command line and return what it printed. Raises with its messages when it fails."""
+        """Run the CLI and return its stdout. Raises RuntimeError with its stderr on failure."""
         command = [str(Path(sys.executable).with_name("raftos")), *arguments]
         done = subprocess.run(command, check=False, capture_output=True, text=True, env=self._environment)
         if done.returncode:
@@ -57,7 +57,7 @@ class Raftos:
         self._environment[name] = value
 
     def log_in(self, role: str) -> None:
-        """Go on with a token of this role, loads as well."""
+        """Use a new token with this role for later commands and load clients."""
         self._environment["RAFTOS_TOKEN"] = self.cli("token", "create", "--role", role).strip()
 
     def _dev_status(self) -> dict[str, Any]:
@@ -65,7 +65,7 @@ class Raftos:
         return status
 
     def nodes(self) -> list[Node]:
-        """All members, the leader first."""
+        """Return all members, the leader first."""
         status = self._dev_status()
         nodes = [
             Node(number, node["name"], node["pid"], node["endpoint"])
@@ -77,7 +77,7 @@ class Raftos:
         return [node.pid for node in self.nodes()]
 
     def settle(self) -> None:
-        """Wait until every member is alive and has applied as much as the others."""
+        """Wait until all members are alive and have the same applied index."""
         deadline = time.monotonic() + SETTLE_TIMEOUT_S
         while time.monotonic() < deadline:
             members = json.loads(self.cli("status", "-o", "json"))["nodes"]
@@ -98,7 +98,7 @@ class Raftos:
     def load(
         self, op: str, in_flight: int, seconds: float, *, follower: bool = False, keys: int = 1_000
     ) -> Load:
-        """One closed-loop run of `put` or `get` through the SDK, to the leader or to a follower."""
+        """Run a closed-loop load of `put` or `get` through the SDK, against the leader or a follower."""
         node = self.nodes()[1 if follower else 0]
         command = self._client(
             op,
@@ -113,7 +113,7 @@ class Raftos:
         return self._run_load(command, self._environment)
 
     def wrk(self, script: str, connections: int, seconds: float) -> Load:
-        """One run of plain HTTP/1.1 requests to the leader: `put` or `get`, one request an operation."""
+        """Run `wrk` against the leader, with one plain HTTP/1.1 request per `put` or `get`."""
         environment = {
             **self._environment, "RAFTOS_TOKEN": self.cli("token", "show").strip(), "BENCH_WRK": str(WRK)
         }  # fmt: skip
@@ -122,7 +122,7 @@ class Raftos:
         return self._run_load(command, environment)
 
     def watch(self, seconds: float) -> Load:
-        """Writes to the leader, one at a time: from the start of each to its event at a follower."""
+        """Measure the latency from the start of each sequential write to its event on a follower."""
         leader, follower, *_ = self.nodes()
         command = self._client(
             "watch", "--endpoint", leader.endpoint, "--watch", follower.endpoint, "--seconds", str(seconds)
@@ -130,7 +130,7 @@ class Raftos:
         return self._run_load(command, self._environment)
 
     def watched_load(self, watchers: int, in_flight: int, seconds: float) -> tuple[Load, Crowd]:
-        """Writes to the leader while a follower has many watchers, and what these got."""
+        """Write to the leader while a follower has many watchers. Return the load and what they received."""
         command = [sys.executable, "-m", "bench.watchers", "--watchers", str(watchers)]
         command += ["--endpoint", self.nodes()[1].endpoint]
         with subprocess.Popen(
@@ -144,14 +144,14 @@ class Raftos:
             return load, msgspec.json.decode(crowd.stdout.read(), type=Crowd)
 
     def chat_readings(self, messages: int) -> dict[str, Load]:
-        """What reading costs among many messages, at a follower."""
+        """Fill a chat with `messages` messages, and measure reads on a follower."""
         command = [sys.executable, "-m", "bench.chat", "--messages", str(messages)]
         command += ["--endpoint", self.nodes()[1].endpoint]
         done = subprocess.run(command, check=True, stdout=subprocess.PIPE, env=self._environment)
         return msgspec.json.decode(done.stdout, type=dict[str, Load])
 
     def machines(self, op: str, seconds: float, *more: str) -> dict[str, Any]:
-        """A measure with simulated machines (`machines.py`)."""
+        """Run a `bench.machines` measurement with simulated nodes, and return its result."""
         command = [sys.executable, "-m", "bench.machines", op, "--seconds", str(seconds), *more]
         done = subprocess.run(command, check=True, stdout=subprocess.PIPE, env=self._environment)
         found: dict[str, Any] = json.loads(done.stdout)
@@ -159,7 +159,7 @@ class Raftos:
 
     @contextmanager
     def staying(self) -> Iterator[None]:
-        """A hundred simulated machines more, meanwhile."""
+        """Add 100 simulated nodes to the cluster for the duration of the block."""
         command = [sys.executable, "-m", "bench.machines", "stay"]
         with subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=self._environment
@@ -175,7 +175,7 @@ class Raftos:
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=self._environment)
 
     def failover_gap_ms(self, seconds: float, *, pause: bool = False) -> float:
-        """The largest gap between acknowledgements while the leader is killed (or paused) after a second."""
+        """Kill or pause the leader after one second of writes; return the largest acknowledgement gap."""
         nodes = self.nodes()
         leader = nodes[0]
         endpoints = [part for node in nodes for part in ("--endpoint", node.endpoint)]

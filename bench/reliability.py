@@ -1,8 +1,7 @@
-"""What snapshots, catching up, restarts and new leaders cost: `tox -e bench-reliability` (`-- --quick`).
+"""Benchmarks of snapshots, catch-up, restarts and elections: `tox -e bench-reliability` (`-- --quick`).
 
-Three real daemons on one disk of this machine, durable, driven by the SDK in a process of its own. Nothing is
-compared with another system: a ratio is one of raftos under strain to raftos without it, in the same run.
-See README.md in this folder.
+Three durable daemons share one local disk, and the SDK drives them from a separate process. Each ratio
+compares raftos under stress with raftos without it, in the same run. See README.md in this directory.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ DEFAULT_LOG_BYTES = 64 * 2**20
 """The default of `snapshot_log_bytes`."""
 MB = 1_000_000
 PAUSE_S = 3.0
-"""After a round, for snapshots that are being made, and for a cluster that was filled."""
+"""Seconds to wait after a round or a fill, so that snapshots in progress can finish."""
 TRANSFER_S = 2.0
 FAILOVER_S = 5.0
 
@@ -49,11 +48,14 @@ SNAPSHOTS: dict[str, dict[str, Any]] = {
     "4 MiB of log": {"snapshot_log_bytes": 4 * 2**20},
     "every second": {"snapshot_log_bytes": 4 * 2**20, "snapshot_interval_ms": 1_000},
 }
-"""When snapshots are made. By the log alone a large state has few: it has to grow by as much as it has."""
+"""The snapshot settings to compare.
+
+The log size alone triggers few snapshots of a large state, because the log must grow by the state's size.
+"""
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """How much and how often; times in seconds."""
+    """Sizes, repetition counts and durations in seconds of a benchmark run."""
 
     rounds: int = 3
     round_seconds: float = 20.0
@@ -61,7 +63,7 @@ class Plan(msgspec.Struct, frozen=True):
     commands: int = 1_000_000
     command_bytes: int = 256
     log_bytes: int = DEFAULT_LOG_BYTES
-    """`snapshot_log_bytes` while a follower is away, and of the journal that a member starts with."""
+    """The `snapshot_log_bytes` setting of the catch-up and journal restart benchmarks."""
     around_seconds: float = 10.0
     state_bytes: int = 1_000_000_000
     large_bytes: int = 64 * 1024
@@ -81,7 +83,7 @@ QUICK = Plan(
 
 
 class Rounds:
-    """The runs of one cluster, and what its members did meanwhile."""
+    """The load results of one cluster, with counts of its snapshots and log trims during them."""
 
     def __init__(self) -> None:
         self.strains: list[Strain] = []
@@ -100,7 +102,7 @@ class Rounds:
 
 
 def compaction(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """The latency of writes while snapshots are made, against that of a cluster that makes none."""
+    """Compare the write latency of clusters that take snapshots with one that takes none."""
     with ExitStack() as stack:
         clusters = {
             name: stack.enter_context(started(folders.fresh(), **settings))
@@ -113,7 +115,7 @@ def compaction(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def compaction_rounds(clusters: dict[str, Members], keys: int, plan: Plan) -> dict[str, Rounds]:
-    """The clusters take turns, one under load at a time; which begins changes from round to round."""
+    """Put each cluster under load in turn, rotating the order every round."""
     rounds: dict[str, Rounds] = defaultdict(Rounds)
     for number in range(plan.rounds):
         for name in islice(cycle(clusters), number, number + len(clusters)):
@@ -123,7 +125,7 @@ def compaction_rounds(clusters: dict[str, Members], keys: int, plan: Plan) -> di
 
 
 def compaction_rows(keys: int, plan: Plan, rounds: dict[str, Rounds]) -> Iterator[Row]:
-    """A ratio to rounds in which no snapshot was made either would be no figure: nothing is wanted of it."""
+    """Yield each setting's p99 against the baseline. A setting that took no snapshot has no target."""
     without = rounds.pop("none")
     if without.made:
         raise RuntimeError("snapshots were made where there should have been none")
@@ -143,7 +145,7 @@ def compaction_rows(keys: int, plan: Plan, rounds: dict[str, Rounds]) -> Iterato
 
 
 def catch_up(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """A follower comes back to a leader whose log no longer has what it lacks, while writes go on."""
+    """Measure a follower catching up by snapshot while writes continue."""
     with started(folders.fresh(), snapshot_log_bytes=plan.log_bytes) as cluster:
         leader, follower, _ = cluster.leader_first()
         cluster.dev.stop([follower])
@@ -183,7 +185,7 @@ def catch_up(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def restarts(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """All members are killed at once; how long it takes one to be ready, once the others are."""
+    """Kill all members, and measure how long one takes to become ready after the others are."""
     with started(folders.fresh()) as cluster:
         cluster.fill(max(plan.state_bytes // plan.large_bytes, 1), plan.large_bytes, LARGE_IN_FLIGHT)
         time.sleep(PAUSE_S)
@@ -196,9 +198,9 @@ def restarts(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def lone_writes(cluster: Members, log_bytes: int) -> int:
-    """Fill the journals almost up to the next snapshot; returns how many entries they have then.
+    """Fill the journals with single-write entries to just below the snapshot threshold; return the count.
 
-    Files grow by 1 MiB ahead of what is in them.
+    The threshold has a margin because journal files are preallocated in steps of 1 MiB.
     """
     leader = cluster.leader_first()[0]
     what = ("--value-bytes", str(LONE_VALUE_BYTES))
@@ -240,7 +242,7 @@ def restart_row(cluster: Members, what: str) -> Row:
 
 
 def failovers(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """The measure of `bench.compare`, often."""
+    """Repeat the failover measurement of `bench.compare` often enough for percentiles."""
     gaps_ms = []
     with closing(Raftos(folders.fresh())) as ours:
         ours.start()
@@ -254,7 +256,7 @@ def failovers(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def calm(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """Nobody campaigns against a busy leader."""
+    """Count the elections during sustained full load; there should be none."""
     with started(folders.fresh()) as cluster:
         before = cluster.leadership()
         strain = cluster.load(FULL_LOAD, plan.spans[0], plan.calm_seconds)
@@ -267,14 +269,14 @@ def calm(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 
 def transfers(folders: Folders, plan: Plan) -> Iterator[Row]:
-    """Leadership handed on as it was planned, under the load of the failovers."""
+    """Measure the write gap of planned leadership transfers, under the failover benchmark's load."""
     gaps_ms, quiet_ms = [], []
     with started(folders.fresh()) as cluster, cluster.sdk() as client:
 
         def hand_over(target: Member) -> None:
-            said = client.leader.transfer(target.name).leader
-            if said != target.name:
-                raise RuntimeError(f"leadership was to go to {target.name} and went to {said}")
+            new_leader = client.leader.transfer(target.name).leader
+            if new_leader != target.name:
+                raise RuntimeError(f"leadership was to go to {target.name} and went to {new_leader}")
 
         for number in range(plan.transfers):
             quiet_ms.append(cluster.gap_ms(TRANSFER_S))
@@ -299,7 +301,7 @@ PARTS: dict[str, Callable[[Folders, Plan], Iterator[Row]]] = {
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="Measure what keeping a cluster reliable costs.")
+    parser = argparse.ArgumentParser(description="Benchmark snapshots, catch-up, restarts and elections.")
     parser.add_argument("--quick", action="store_true", help="small sizes: does it run, roughly how fast")
     parser.add_argument("--only", choices=PARTS, action="append", help="only this part; may be repeated")
     parser.add_argument("--dir", default=DATA_DIR, help="where the data goes: a real disk (%(default)s)")
@@ -307,7 +309,7 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def measured(names: list[str], root: Path, plan: Plan) -> Iterator[Row]:
-    """The rows of these parts; each part's data is gone before the next begins."""
+    """Run the named parts and yield their rows, deleting each part's data before the next."""
     for name in names:
         say(f"--- {name}")
         yield from PARTS[name](Folders(root / name), plan)
@@ -317,14 +319,14 @@ def measured(names: list[str], root: Path, plan: Plan) -> Iterator[Row]:
 def main() -> int:
     arguments = parse_arguments()
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)  # Whatever ends this, ends the members first.
+        signal.signal(number, signal.default_int_handler)  # Stop the members before exiting.
     print(f"{machine()}\n\n{HEAD}", flush=True)
     reached = True
     root = Path(tempfile.mkdtemp(prefix="raftos-bench-", dir=arguments.dir))
     try:
         plan = QUICK if arguments.quick else Plan()
         for row in measured(arguments.only or list(PARTS), root, plan):
-            print(line(row), flush=True)  # At once: a part that fails later takes no figures with it.
+            print(line(row), flush=True)  # Flush, so that a later failure loses no results.
             reached = reached and row.reached is not False
     finally:
         shutil.rmtree(root, ignore_errors=True)

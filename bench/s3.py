@@ -1,8 +1,8 @@
-"""S3 beside our own ways in: `rclone` beside `raftos fs`, and boto3 beside the SDK.
+"""Compares the S3 gateway with native access: `rclone` with `raftos fs`, and boto3 with the SDK.
 
     tox -e bench -- --only s3
 
-Both go to one member and take turns. Small objects are judged by the CPU time of all members.
+Both clients alternate against one member. Small objects are compared by the CPU time of all members.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from bench.raftos_cluster import Raftos
 
 SMALL_BYTES = 16 * 1024
 AT_ONCE = 64
-COPIES_AT_ONCE = 512
+COPIES_IN_FLIGHT = 512
 PAGE = 1_000
 LISTINGS = 200
 QUIET_S = 2.0
 
 
 class Keys:
-    """The administrator's keys: for boto3, and for rclone as the remote `r`."""
+    """The administrator's S3 keys, for boto3 clients and for rclone's remote `r`."""
 
     def __init__(self, ours: Raftos) -> None:
         self._found = json.loads(ours.cli("token", "show", "--s3", "-o", "json"))
@@ -57,14 +57,14 @@ class Keys:
         settings["ENDPOINT"] = self._found["AWS_ENDPOINT_URL_S3"]
         environment = os.environ | self._found
         environment |= {f"RCLONE_CONFIG_R_{name}": value for name, value in settings.items()}
-        # As `docs/howto/s3.md` says.
+        # The settings recommended in `docs/howto/s3.md`.
         environment |= {"RCLONE_S3_CHUNK_SIZE": "32M", "RCLONE_S3_UPLOAD_CONCURRENCY": "8"}
-        environment.pop("AWS_CA_BUNDLE", None)  # It stops some versions of rclone.
+        environment.pop("AWS_CA_BUNDLE", None)  # Some versions of rclone fail if it is set.
         subprocess.run(["rclone", *arguments], check=True, env=environment)
 
 
 def large(ours: Raftos, keys: Keys, root: Path, size_bytes: int, rounds: int) -> Iterator[Row]:
-    """One large file there and back, in parts."""
+    """Measure multipart upload and download of a large file."""
     found, mb, back = Rounds(), size_bytes / 1e6, root / "back"
     for number in range(rounds):
         works: dict[str, Callable[[str], object]] = {
@@ -78,7 +78,8 @@ def large(ours: Raftos, keys: Keys, root: Path, size_bytes: int, rounds: int) ->
                 name = f"{way}-{number}"
                 if verb == "put":
                     made(root / name, size_bytes)
-                found.note(f"{way} {verb}", mb / timed(lambda: works[f"{way} {verb}"](name)))  # noqa: B023 - called at once
+                # Called immediately
+                found.note(f"{way} {verb}", mb / timed(lambda: works[f"{way} {verb}"](name)))  # noqa: B023
                 wait_clean(ours)
                 back.unlink(missing_ok=True)
     for verb in ("put", "get"):
@@ -87,7 +88,7 @@ def large(ours: Raftos, keys: Keys, root: Path, size_bytes: int, rounds: int) ->
 
 
 def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
-    """Many small objects, and what they cost the members."""
+    """Measure the members' CPU time per small object uploaded."""
     found, s3, pids = Rounds(), keys.client(), ours.pids()
     before_s = processor_s(pids)
     time.sleep(2 * QUIET_S)
@@ -108,7 +109,7 @@ def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
         for way, work in works.items() if number % 2 == 0 else reversed(works.items()):
             before_s, began_s = processor_s(pids), time.perf_counter()
             work(number)
-            time.sleep(QUIET_S)  # The last copies are made a moment later.
+            time.sleep(QUIET_S)  # Include the last replicas, which are written asynchronously.
             used_s = processor_s(pids) - before_s - idle * (time.perf_counter() - began_s)
             found.note(f"{way}, ms of members", used_s * 1000 / count)
     yield Row(f"16 KiB objects through boto3, {AT_ONCE} in flight: members' CPU time, against the SDK",
@@ -117,26 +118,26 @@ def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
 
 
 async def put_small(ours: Raftos, number: int, count: int) -> None:
-    """The same through the SDK."""
+    """Upload `count` small objects through the SDK."""
     async with client_of(ours) as client:
-        turns = asyncio.Semaphore(AT_ONCE)
+        semaphore = asyncio.Semaphore(AT_ONCE)
 
         async def put(each: int) -> None:
-            async with turns:
+            async with semaphore:
                 await client.files.put(f"/bench/sdk/{number}/{each}", os.urandom(SMALL_BYTES))
 
         await asyncio.gather(*map(put, range(count)))
 
 
 def listing(ours: Raftos, keys: Keys, count: int) -> Iterator[Row]:
-    """Pages from anywhere in a long list of keys. Most are copies, which move no bytes."""
+    """Measure listing pages at offsets across `count` keys, created as copies to avoid moving data."""
     asyncio.run(fill(ours, count))
     s3, times_ms, pool = keys.client(), [], urllib3.PoolManager()
     for number in range(LISTINGS):
         after = f"many/{number * count // LISTINGS:07}"
-        # boto3 takes 200 ms to read such an answer, so it is not read here.
-        wanted = {"Bucket": "bench", "Prefix": "many/", "StartAfter": after, "MaxKeys": PAGE}
-        address = s3.generate_presigned_url("list_objects_v2", Params=wanted)
+        # Use a presigned URL, because boto3 takes 200 ms to parse such a response.
+        params = {"Bucket": "bench", "Prefix": "many/", "StartAfter": after, "MaxKeys": PAGE}
+        address = s3.generate_presigned_url("list_objects_v2", Params=params)
         began_s = time.perf_counter()
         page = pool.request("GET", address).data
         times_ms.append((time.perf_counter() - began_s) * 1000)
@@ -156,11 +157,11 @@ async def fill(ours: Raftos, count: int) -> None:
             for number in numbers:
                 await client.files.cp("/bench/original", f"/bench/many/{number:07}")
 
-        await asyncio.gather(*(copy() for _ in range(COPIES_AT_ONCE)))
+        await asyncio.gather(*(copy() for _ in range(COPIES_IN_FLIGHT)))
 
 
 def rows(fresh: Callable[[], Path], *, size_bytes: int, count: int, keys: int, rounds: int) -> Iterator[Row]:
-    """All of it; `fresh()` gives a new folder on the disk."""
+    """Yield all S3 benchmark results. `fresh()` returns an unused directory on the disk."""
     if shutil.which("rclone") is None:
         raise SystemExit("missing: rclone; on Debian: apt-get install rclone")
     root = fresh()

@@ -1,13 +1,13 @@
-"""The load client of `bench.reliability`: one process, one `AsyncClient` (of `lone`: several).
+"""The load generator of `bench.reliability`: one process with one `AsyncClient`, or several for `lone`.
 
     python -m bench.strain load --endpoint URL --in-flight 64 --seconds 10
 
-Values are random bytes, so that nothing is won by packing them. It prints `ready` before it begins and one
-JSON object when it is done: after `--seconds`, or, without them, once its standard input is closed.
+Values are random bytes, so they do not compress. Prints `ready` at the start and one JSON object at the end,
+which is after `--seconds` or, without it, when stdin is closed.
 
-    fill    writes each of `--keys` keys once, with large batches
-    load    writes them over and over, `--in-flight` at a time
-    lone    the same, but never two writes in one entry: each client waits for its own
+    fill    writes each of `--keys` keys once, in large batches
+    load    writes the keys repeatedly, `--in-flight` at a time
+    lone    like load, but with one write per log entry: each client has one in flight
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from raftos import AsyncClient
 from raftos.errors import RaftosError
 
 LONE_CLIENTS = 2
-"""So many entries a leader has under way at most: more clients would share them."""
+"""Clients in `lone` mode: the leader's limit of entries in flight. More clients would share entries."""
 
 
 class Recorder:
-    """What was acknowledged, and when."""
+    """Records the latency and the time of each acknowledged write."""
 
     def __init__(self) -> None:
         self.began_s = time.time()
@@ -44,7 +44,7 @@ class Recorder:
         self._counts: list[int] = []
 
     def acknowledged(self, began: float) -> None:
-        """A write that began at `began` (of time.perf_counter) has just been acknowledged."""
+        """Record the acknowledgement of a write that started at `began`, a `time.perf_counter()` value."""
         now = time.perf_counter()
         self._latencies_s.append(now - began)
         at = int((now - self._began) / SLICE_S)
@@ -63,7 +63,7 @@ class Recorder:
 
 
 class Until:
-    """Lets workers go on until a time has passed or the standard input is closed."""
+    """A stop flag for workers, set after a duration or when stdin is closed."""
 
     def __init__(self) -> None:
         self.is_over = False
@@ -101,7 +101,7 @@ async def worker(
 
 
 def spread(keys: int, number: int) -> Iterator[int]:
-    """The keys in the order of one worker: far apart, and each worker elsewhere."""
+    """Yield key numbers for worker `number`, with a large stride and its own starting offset."""
     at = number * 7919
     while True:
         yield at % keys

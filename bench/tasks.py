@@ -1,4 +1,4 @@
-"""Tasks: how fast they are placed and run, beside Dask distributed: `tox -e bench -- --only tasks`."""
+"""Benchmarks of task scheduling, with Dask distributed as the baseline: `tox -e bench -- --only tasks`."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from raftos import AsyncClient
 
 DASK = Path(__file__).parent / "peers" / "dask_tasks.py"
 AGENTS = 7
-"""Machines that are no members: with the three members there are ten, as Dask has ten workers."""
+"""Agents added to the three members, so that there are ten nodes to match Dask's ten workers."""
 TASKS = 1_000
 PEER_TASKS = 250
-"""Dask has as many a second from the first one on, and far fewer."""
+"""Tasks per Dask round. Fewer suffice, because its rate is steady from the start and much lower."""
 
 
 @contextmanager
 def dask() -> Iterator[subprocess.Popen[str]]:
-    """Its cluster, which runs `PEER_TASKS` times `echo` for each line it is sent."""
+    """Start the Dask baseline, which runs `echo` PEER_TASKS times for each line on its stdin."""
     command = [sys.executable, str(DASK), "--tasks", str(PEER_TASKS)]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
@@ -51,7 +51,7 @@ async def tasks_per_s(client: AsyncClient) -> float:
 
 
 def commands(cluster: Raftos, rounds: int) -> Iterator[Row]:
-    """`echo` on ten machines, and on Dask's ten workers, in turns."""
+    """Measure the rate of `echo` tasks on ten nodes, alternating with Dask's ten workers."""
     for _ in range(AGENTS):
         cluster.cli("dev", "add", "--agent")
     cluster.cli("bench", "tasks", "--tasks", "100")
@@ -71,7 +71,7 @@ def commands(cluster: Raftos, rounds: int) -> Iterator[Row]:
 
 
 def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
-    """With machines that run nothing."""
+    """Measure scheduling latency, rescheduling and status commands with simulated nodes."""
     found = cluster.machines("latency", seconds)
     put, assigned = found["put"], found["assigned"]
     for part in ("p50_ms", "p99_ms"):
@@ -95,7 +95,7 @@ def idle(cluster: Raftos, seconds: float) -> Iterator[Row]:
 
 
 def placed(cluster: Raftos) -> Iterator[Row]:
-    """The command brings its own cluster."""
+    """Measure the assignment rate with `raftos bench tasks --dry`, which starts its own cluster."""
     figures = json.loads(
         cluster.cli("bench", "tasks", "--dry", "--tasks", "10000", "--nodes", "1000", "-o", "json")
     )
@@ -104,7 +104,7 @@ def placed(cluster: Raftos) -> Iterator[Row]:
 
 
 def measured(folders: Iterator[Path], rounds: int, seconds: float) -> Iterator[Row]:
-    """All rows, each group on a cluster of its own."""
+    """Yield all task benchmark results, using a fresh cluster for each group."""
     with closing(Raftos(next(folders))) as cluster:
         yield from placed(cluster)
         cluster.start()

@@ -1,7 +1,7 @@
-"""When writes were acknowledged: how many in each slice of time, so that a window can be chosen afterwards.
+"""Counts of acknowledged writes per time slice, from which any window's throughput can be computed.
 
-A load client does not know what happens to the cluster meanwhile; the daemons' logs say that later, by the
-clock of the same machine. So the client keeps counts, and whoever reads both asks for a window's throughput.
+A load client does not know when cluster events happen. The benchmark reads their times from the daemons' logs
+afterwards, which use the same clock, and then selects the windows.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ SLICE_S = 0.02
 
 
 class Timeline(msgspec.Struct, frozen=True):
-    """Acknowledgements in slices of `slice_s`; the first begins at `began_s`, in seconds since 1970."""
+    """Acknowledgement counts in slices of `slice_s` seconds, starting at the Unix time `began_s`."""
 
     began_s: float
     counts: list[int]
     slice_s: float = SLICE_S
 
     def per_s(self, since_s: float, until_s: float) -> float:
-        """The throughput of a window; a slice at its edge counts by the part of it that is inside."""
+        """Return a window's throughput, prorating the slices at its edges."""
         if until_s <= since_s:
             raise ValueError(f"a window from {since_s} to {until_s} has no length")
         first, last = ((edge_s - self.began_s) / self.slice_s for edge_s in (since_s, until_s))
@@ -32,7 +32,7 @@ class Timeline(msgspec.Struct, frozen=True):
         return inside / (until_s - since_s)
 
     def slowest_per_s(self, window_s: float = 1.0) -> float:
-        """The throughput of the slowest of the whole windows one after another; of all where it is short."""
+        """Return the lowest throughput of consecutive full windows, or the overall one for a shorter run."""
         size = max(round(window_s / self.slice_s), 1)
         starts = range(0, len(self.counts) - size + 1, size)
         sums = [sum(self.counts[at : at + size]) / (size * self.slice_s) for at in starts]
@@ -40,7 +40,7 @@ class Timeline(msgspec.Struct, frozen=True):
 
 
 class Strain(msgspec.Struct, frozen=True):
-    """What a load client saw: its latencies in all, and when."""
+    """A load client's result: its overall rate and latencies, and its timeline of acknowledgements."""
 
     load: Load
     timeline: Timeline

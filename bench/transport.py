@@ -1,8 +1,8 @@
-"""What a peer frame costs: two members in one process, over loopback, on uvloop.
+"""Benchmark of the peer transport: two members in one process, over loopback, on uvloop.
 
-Ping-pong is one small frame there and one back, nothing else in flight: round trips per second.
-Batched is many frames in each send, answered by one. CPU is the whole process, both ends, for each
-frame sent **and** received; while it waits a process burns none, so the figure holds on a busy machine.
+A batch of 1 is ping-pong with one small frame in flight. A larger batch sends many frames and receives one
+reply. CPU is the whole process's time per frame, for both sending and receiving. Waiting uses no CPU, so that
+figure is also valid on a busy host.
 
     python bench/transport.py [--seconds 2]
 """
@@ -25,7 +25,7 @@ BATCH_SIZES = (1, 8, 64, 512)
 
 
 class Echo:
-    """Answers the last frame of every batch with one frame."""
+    """A transport listener that replies to the last frame of every batch with one frame."""
 
     transport: Transport
 
@@ -47,7 +47,7 @@ class Echo:
 
 
 class Pinger:
-    """Sends the next batch when the last one is answered."""
+    """A transport listener that sends the next batch when it receives the reply to the previous one."""
 
     transport: Transport
 

@@ -1,11 +1,10 @@
-"""A thousand watchers of one member, in one process that does as little as it can.
+"""A lightweight client that runs a thousand watchers against one member.
 
     python -m bench.watchers --endpoint URL --watchers 1000
 
-Prints `ready` when all streams are open. Then it reads them all until its standard input is closed and
-nothing more comes, and prints one JSON object: how many events each watcher got, and whether each got
-every one. One stream is decompressed and held against its revisions, which have to be without a gap; all
-others have to carry the very same bytes, which their checksums show.
+Prints `ready` when all streams are open, and reads them until stdin is closed and they are idle. Then prints
+one JSON object with the number of events and whether every watcher received all of them. One stream is
+decompressed and checked for gaps in its revisions; the others must have the same checksum.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ QUIET_S = 1.0
 
 
 class Crowd(msgspec.Struct, frozen=True):
-    """What the watchers got: `complete` when each got every event of all revisions, in order."""
+    """The watchers' result. `complete` means that each received every revision's event, in order."""
 
     watchers: int
     events: int
@@ -38,7 +37,9 @@ class Crowd(msgspec.Struct, frozen=True):
 
 
 class Stream:
-    """One watcher. What it reads after its first chunks is the same for all of them."""
+    """One watcher's connection and checksum. After the initial chunks, all watchers receive the same
+    bytes.
+    """
 
     def __init__(self, connection: socket.socket, *, keep: bool) -> None:
         self.connection = connection
@@ -47,7 +48,7 @@ class Stream:
         self.kept: list[bytes] | None = [] if keep else None
 
     def forget(self) -> None:
-        """Read away the bookmarks that came while the others were opened."""
+        """Discard the bookmarks that arrived while the other streams were being opened."""
         self.connection.setblocking(False)
         with suppress(BlockingIOError):
             while self.connection.recv(READ_BYTES):
@@ -63,7 +64,7 @@ class Stream:
 
 
 def opened(host: str, port: int, token: str, *, keep: bool) -> Stream:
-    """A watcher that has read up to and with its first bookmark."""
+    """Open an event stream, and read it up to and including its first bookmark."""
     connection = socket.create_connection((host, port))
     connection.sendall(
         f"GET /v1/events HTTP/1.1\r\nHost: {host}:{port}\r\nAuthorization: Bearer {token}\r\n"
@@ -89,7 +90,7 @@ def unchunked(data: bytes) -> bytes:
 
 
 def revisions(stream: Stream) -> list[int]:
-    """The ids of everything but bookmarks; each block is readable without those before it."""
+    """Return the revisions of a stream's events, without bookmarks. Its blocks decompress independently."""
     body = unchunked(b"".join(stream.kept or ()))
     text = zlib.decompressobj(-zlib.MAX_WBITS).decompress(body).decode()
     messages = [message for message in text.split("\n\n") if "event: bookmark" not in message]
@@ -99,19 +100,19 @@ def revisions(stream: Stream) -> list[int]:
 
 
 def watch(streams: list[Stream]) -> None:
-    """Read everything until standard input is closed and all is quiet."""
+    """Read all streams until stdin is closed and no data arrives for QUIET_S."""
     selector = selectors.DefaultSelector()
     for stream in streams:
         selector.register(stream.connection, selectors.EVENT_READ, stream)
     selector.register(sys.stdin, selectors.EVENT_READ)
-    told_to_end = False
+    is_stopping = False
     while True:
-        ready = selector.select(QUIET_S if told_to_end else None)
+        ready = selector.select(QUIET_S if is_stopping else None)
         if not ready:
             return
         for key, _ in ready:
             if key.data is None:
-                told_to_end = True
+                is_stopping = True
                 selector.unregister(sys.stdin)
             elif not key.data.read():
                 raise RuntimeError("a stream ended")
@@ -139,7 +140,7 @@ def main() -> None:
     complete = same and bool(ids) and ids == list(range(ids[0], ids[0] + len(ids)))
     crowd = Crowd(len(streams), len(ids), streams[0].size_bytes, complete)
     print(msgspec.json.encode(crowd).decode(), flush=True)
-    os._exit(0)  # A thousand sockets need no ceremony.
+    os._exit(0)  # Skip closing a thousand sockets one by one.
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
 #!/opt/raftos/bin/python
-"""The health check of the image: exit 0 if the member in this container is alive, or with `/readyz` ready.
+"""The image's health check: exits 0 if the container's member is live or, with `/readyz`, ready.
 
     healthy [/livez | /readyz]
 
-It asks its own container and sends nothing secret, so the certificate is not looked at.
+The certificate is not verified, because the request goes to loopback and contains no secret.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ def main() -> None:
     connection = http.client.HTTPSConnection("127.0.0.1", 4001, timeout=TIMEOUT_S, context=trust)
     try:
         connection.request("GET", path)
-        answer = connection.getresponse()
-        sys.stdout.write(answer.read().decode())
+        response = connection.getresponse()
+        sys.stdout.write(response.read().decode())
     except (OSError, http.client.HTTPException) as error:
-        sys.exit(f"the member does not answer: {error}")
-    sys.exit(answer.status != http.client.OK)
+        sys.exit(f"the member is not responding: {error}")
+    sys.exit(response.status != http.client.OK)
 
 
 if __name__ == "__main__":

@@ -41,7 +41,7 @@ NAVIGATION = {
 }
 
 project = "raftos"
-copyright = "the authors of raftos"  # noqa: A001 - Sphinx wants this name
+copyright = "the authors of raftos"  # noqa: A001 - Sphinx requires this name
 root_doc = "docs/README"
 source_suffix = {".md": "markdown"}
 include_patterns = ["CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "bench/*.md", "docs/**.md"]

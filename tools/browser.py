@@ -1,7 +1,7 @@
-"""A browser without a screen, for tests and pictures of the pages a member serves.
+"""A headless browser for tests and screenshots of the pages that a member serves.
 
-Debian's chromium does, driven by playwright; nothing is downloaded. The browser is told to call nobody, so
-whatever it asks for was asked for by the page.
+Playwright drives the installed chromium, so nothing is downloaded. Background networking is disabled, so
+every request comes from the page.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ TIMEOUT_MS = 20_000
 
 
 def executable() -> str | None:
-    """Where chromium is, if it is installed."""
+    """Return the path of chromium, or None if it is not installed."""
     return shutil.which("chromium") or shutil.which("chromium-browser")
 
 
 @contextmanager
 def page(*, width: int = 1280, height: int = 900) -> Iterator[Page]:
-    """An empty page. Raises FileNotFoundError without chromium."""
+    """Yield a blank page in a new browser. Raises FileNotFoundError without chromium."""
     from playwright.sync_api import sync_playwright
 
     path = executable()
@@ -48,7 +48,7 @@ def page(*, width: int = 1280, height: int = 900) -> Iterator[Page]:
 
 
 def authorize(docs: Page, secret: str) -> None:
-    """Do what a user does on `/docs` to send the secret along."""
+    """Enter the bearer token in the Authorize dialog of `/docs`."""
     docs.click("button.authorize")
     docs.fill(".auth-container input", secret)
     docs.click(".auth-container button.authorize")
@@ -56,7 +56,7 @@ def authorize(docs: Page, secret: str) -> None:
 
 
 def try_out(docs: Page, tag: str, name: str) -> Locator:
-    """Open an operation of `/docs`, send its example, and wait for what the member says."""
+    """Open an operation on `/docs`, send its example request, and wait for the response."""
     operation = docs.locator(f"#operations-{tag}-{name}")
     operation.locator(".opblock-summary-control").click()
     operation.locator("button.try-out__btn").click()

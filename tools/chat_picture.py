@@ -1,7 +1,7 @@
-"""Renews the picture of the terminal chat from a real cluster: `python -m tools.chat_picture`.
+"""Regenerates the screenshot of the terminal chat from a real cluster: `python -m tools.chat_picture`.
 
-The member that is followed dies before the picture is taken, so that it shows what comes of that. No font
-is loaded: whoever looks at the picture uses a monospaced one of their own.
+The connected member is killed first, so that the screenshot shows a failover. The SVG loads no fonts and uses
+the viewer's monospace font.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ FONTS = "ui-monospace, 'DejaVu Sans Mono', Menlo, Consolas, monospace"
 
 
 async def hold_conversation(client: AsyncClient) -> None:
-    """Rooms with something to read in them."""
+    """Create sample rooms and messages."""
     chat = client.chat
     for room in ("general", "incidents", "kitchen", "release", "apollo"):
         await chat.create(room)
@@ -61,7 +61,7 @@ async def until(pilot: Pilot[Exception], what: str, holds: Callable[[Chat], bool
 
 
 async def take(home: Path) -> str:
-    """The picture, as SVG."""
+    """Run the chat scenario and return its screenshot as SVG."""
     async with AsyncClient() as client, AsyncClient() as others:
         await hold_conversation(others)
         chat = Chat(client, "ada", "general")
@@ -81,7 +81,7 @@ async def take(home: Path) -> str:
 
 
 def without_fonts(picture: str) -> str:
-    """The same, loading nothing from elsewhere."""
+    """Replace the SVG's web fonts with local ones, so that it loads no external resources."""
     picture = re.sub(r"@font-face \{.*?\}\s*", "", picture, flags=re.DOTALL)
     return re.sub(r"Fira Code(, monospace)?", FONTS, picture)
 

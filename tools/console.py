@@ -1,12 +1,11 @@
-"""Runs the documentation's console blocks and compares what they print with what is printed there.
+"""Runs the documentation's console blocks, and compares their output with the documented output.
 
-In a `console` block a line that starts with `$ ` is a command, the lines up to the next one are its
-output, both streams as a terminal shows them. Numbers differ from run to run and so do the roles of the
-members, so two outputs are equal when their lines, with every number and spacing made alike, are the
-same in some order.
+In a `console` block, a line that starts with `$ ` is a command, and the lines up to the next command are its
+stdout and stderr. Numbers and member roles vary between runs, so outputs are compared with numbers and
+whitespace normalized and lines sorted.
 
-A block of a `console second terminal` follows something: its command runs beside the blocks after it, and
-what it printed by the end of the page is its output (stdout alone).
+The command of a `console second terminal` block runs in the background during the blocks that follow. Its
+output is what it has printed on stdout by the end of the page.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ def steps(block: Block) -> list[Step]:
 
 @contextmanager
 def temporary_home() -> Iterator[Path]:
-    """A RAFTOS_HOME of its own; a cluster that still runs at the end is stopped."""
+    """Yield a temporary RAFTOS_HOME, and stop its dev cluster afterwards."""
     with tempfile.TemporaryDirectory(prefix="raftos-docs-") as folder:
         try:
             yield Path(folder)
@@ -65,7 +64,7 @@ def temporary_home() -> Iterator[Path]:
 
 @dataclass(frozen=True)
 class Played:
-    """What a step printed when it was run now."""
+    """The exit code and actual output of a documented step."""
 
     block: Block
     step: Step
@@ -74,7 +73,7 @@ class Played:
 
 
 def pages() -> list[Path]:
-    """Every page for users that has console blocks, the README first."""
+    """Return the user pages that have console blocks, the README first."""
     guides = sorted(page for name in GUIDES for page in ROOT.glob(f"docs/{name}/*.md"))
     found = [ROOT / "README.md", ROOT / "docs" / "tutorial.md", *guides]
     return [page for page in found if any(blocks(page, CONSOLE))]
@@ -87,28 +86,28 @@ def play(page: Path, home: Path) -> Iterator[Played]:
         if code:
             raise RuntimeError(output)
     with ExitStack() as terminals:
-        beside: list[tuple[Block, Step, Follower]] = []
+        background: list[tuple[Block, Step, Follower]] = []
         for block in blocks(page, CONSOLE, SECOND_TERMINAL):
             for step in steps(block):
                 if block.language == SECOND_TERMINAL:
                     follower = terminals.enter_context(following(step.command, home))
-                    # What it follows had begun before: it says so before the reader goes on.
+                    # Wait for its first line, as a reader would, so that it is following by the next step.
                     follower.printed(1)
-                    beside.append((block, step, follower))
+                    background.append((block, step, follower))
                 else:
                     yield Played(block, step, *run(step.command, home))
-        for block, step, follower in beside:
+        for block, step, follower in background:
             yield Played(block, step, 0, follower.printed(len(step.shown.splitlines())))
 
 
 class Follower:
-    """A command that runs beside others, and the file it prints to."""
+    """The output file of a command that runs in the background."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
 
     def printed(self, lines: int) -> str:
-        """Its output once it has so many lines and no more come, or after `FOLLOWED_TIMEOUT_S`."""
+        """Return the output once it has `lines` lines and has stopped growing, or after a timeout."""
         deadline = time.monotonic() + FOLLOWED_TIMEOUT_S
         output, since = self._read(), time.monotonic()
         while (now := time.monotonic()) < deadline:
@@ -125,7 +124,7 @@ class Follower:
 
 @contextmanager
 def following(command: str, home: Path) -> Iterator[Follower]:
-    """Run a command until the end of the block, and then interrupt it as Ctrl-C does."""
+    """Run a command in the background for the duration of the block, then send it SIGINT."""
     with tempfile.NamedTemporaryFile(dir=home, prefix="terminal-") as file:
         process = subprocess.Popen(
             ["bash", "-c", f"exec {command}"],
@@ -143,14 +142,14 @@ def following(command: str, home: Path) -> Iterator[Follower]:
 
 
 def environment(home: Path) -> dict[str, str]:
-    """That of a user with an installed raftos, and a home of its own."""
+    """Return an environment with `raftos` on the PATH, and `home` as its only RAFTOS_ variable."""
     variables = {name: value for name, value in os.environ.items() if not name.startswith("RAFTOS_")}
     path = f"{Path(sys.executable).parent}{os.pathsep}{variables.get('PATH', '')}"
     return {**variables, "RAFTOS_HOME": str(home), "PATH": path, "COLUMNS": "110", "NO_COLOR": "1"}
 
 
 def run(command: str, home: Path) -> tuple[int, str]:
-    """The exit code and what a terminal would have shown."""
+    """Run a shell command, and return its exit code and its combined stdout and stderr."""
     done = subprocess.run(
         ["bash", "-c", command],
         env=environment(home),
@@ -166,7 +165,7 @@ def run(command: str, home: Path) -> tuple[int, str]:
 
 
 def alike(output: str) -> list[str]:
-    """The lines with numbers, paths and spacing made alike, in an order of their own."""
+    """Return the sorted lines of an output, with numbers, paths and whitespace normalized."""
     text = re.sub(r"~?/\S+", "/PATH", output)
     text = re.sub(r"\d+(\.\d+)?", "0", text)
     lines = (re.sub(r"[\s─━]+", " ", line).strip() for line in text.splitlines())

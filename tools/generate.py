@@ -1,8 +1,7 @@
-"""Writes the reference parts of the documentation from the program itself: `python -m tools.generate`.
+"""Generates the reference documentation from the code: `python -m tools.generate`.
 
-The PAGES each have an introduction written by hand, up to a line with MARKER. What follows it comes from the
-commands of the command line, from the domains, and from the SDK's docstrings. `tests/docs` fails when a page
-is not what this program would write.
+Each of the PAGES has a maintained introduction up to the MARKER line. The rest is generated from the CLI's
+commands, the domains or the SDK's docstrings. `tests/docs` fails if a page is out of date.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ COMMON_OPTIONS = {name for option in common_options() for name in option.opts} |
 
 
 def commands(group: click.Group, path: str = "raftos") -> Iterator[tuple[str, click.Command]]:
-    """Every command that does something, with the words that call it."""
+    """Yield every leaf command with its full path, such as `raftos kv put`."""
     context = click.Context(group)
     for name in group.list_commands(context):
         command = group.get_command(context, name)
@@ -41,9 +40,9 @@ def commands(group: click.Group, path: str = "raftos") -> Iterator[tuple[str, cl
 
 
 def endpoints() -> Iterator[tuple[str, type[msgspec.Struct], type[msgspec.Struct] | None]]:
-    """`POST /v1/kv/put` with the types of its request and of its answer, for all services and domains.
+    """Yield every RPC and domain endpoint, such as `POST /v1/kv/put`, with its request and response types.
 
-    None stands for a file.
+    The response type is None for a file download.
     """
     for verb in (verb for verbs in SERVICES.values() for verb in verbs):
         yield f"{verb.method} {verb.route}", verb.request, None if verb.answer is bytes else verb.answer
@@ -86,7 +85,7 @@ def _command_section(path: str, command: click.Command) -> str:
 
 
 def _kind_of(schema: dict[str, Any], definitions: dict[str, Any]) -> str:
-    """A JSON schema as words."""
+    """Describe the type of a JSON schema in words."""
     if "anyOf" in schema:
         return " or ".join(dict.fromkeys(_kind_of(part, definitions) for part in schema["anyOf"]))
     if "$ref" in schema:
@@ -104,7 +103,7 @@ def _kind_of(schema: dict[str, Any], definitions: dict[str, Any]) -> str:
 
 
 class Field(msgspec.Struct, frozen=True):
-    """One field in words."""
+    """A struct field, as the cells of its row in the reference."""
 
     name: str
     kind: str
@@ -113,7 +112,7 @@ class Field(msgspec.Struct, frozen=True):
 
 
 def _fields(kind: type[msgspec.Struct]) -> Iterator[Field]:
-    """The fields of a type; the tag that names the type within a batch is left out."""
+    """Yield a struct's fields, except the tag that identifies its type within a batch."""
     schema = msgspec.json.schema(kind)
     definitions = schema.get("$defs", {})
     top = definitions[schema["$ref"].rsplit("/", 1)[-1]] if "$ref" in schema else schema
@@ -128,17 +127,22 @@ def _default(field: dict[str, Any]) -> str:
     return "none" if value is None else f"`{msgspec.json.encode(value).decode()}`"
 
 
-def _endpoint_section(endpoint: str, kind: type[msgspec.Struct], answer: type[msgspec.Struct] | None) -> str:
-    said = " ".join((kind.__doc__ or "").split())
-    taken = [
+def _endpoint_section(
+    endpoint: str, kind: type[msgspec.Struct], response: type[msgspec.Struct] | None
+) -> str:
+    description = " ".join((kind.__doc__ or "").split())
+    request_rows = [
         f"| `{field.name}` | {field.kind} | {field.presence} | {field.text} |" for field in _fields(kind)
     ]
-    given = [
-        f"| `{field.name}` | {field.kind} | {field.text} |" for field in (_fields(answer) if answer else ())
+    response_rows = [
+        f"| `{field.name}` | {field.kind} | {field.text} |"
+        for field in (_fields(response) if response else ())
     ]
-    fields = _table("| field | type | | |", taken) or "No fields.\n"
-    answers = _table("| answer | type | |", given)
-    return "\n".join(part for part in (f"### `{endpoint}`\n", f"{said}\n", fields, answers) if part.strip())
+    fields = _table("| field | type | | |", request_rows) or "No fields.\n"
+    response_table = _table("| response | type | |", response_rows)
+    return "\n".join(
+        part for part in (f"### `{endpoint}`\n", f"{description}\n", fields, response_table) if part.strip()
+    )
 
 
 def command_reference() -> str:
@@ -150,11 +154,11 @@ def endpoint_reference() -> str:
 
 
 PAGES = {"cli.md": command_reference, "api.md": endpoint_reference, "sdk.md": sdk_reference.reference}
-"""Page -> what makes its generated part."""
+"""Page file name -> the function that renders its generated part."""
 
 
 def whole(page: str) -> str:
-    """The page as it ought to be: its present introduction and the generated part."""
+    """Return a page's up-to-date text: its existing introduction followed by the generated part."""
     introduction = (FOLDER / page).read_text(encoding="utf-8").partition(MARKER)[0]
     return f"{introduction}{MARKER}\n\n{PAGES[page]()}"
 

@@ -1,4 +1,4 @@
-"""Just enough Markdown to hold the documentation to its word: sections, code blocks and links."""
+"""Minimal Markdown parsing for the documentation tests: sections, code blocks and links."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[1]
 
 @dataclass(frozen=True)
 class Block:
-    """A fenced code block; `line` is that of its opening fence."""
+    """A fenced code block. `line` is the line number of its opening fence."""
 
     file: Path
     line: int
@@ -30,14 +30,14 @@ def pages() -> list[Path]:
 
 
 def blocks(file: Path, *languages: str) -> Iterator[Block]:
-    """The code blocks of these languages, in order; a language is all that stands behind a fence."""
+    """Yield, in order, the code blocks whose whole info string is one of `languages`."""
     for token in MarkdownIt().parse(file.read_text(encoding="utf-8")):
         if token.type == "fence" and token.info.strip() in languages:
             yield Block(file, token.map[0] + 1, token.info.strip(), token.content)
 
 
 def sections(file: Path) -> dict[str, str]:
-    """The text under each heading, without the headings below it. Lines of code blocks are no headings."""
+    """Map each heading to its text, excluding subsections. A `#` in a code block is not a heading."""
     found: dict[str, list[str]] = {}
     title, fenced = "", False
     for line in file.read_text(encoding="utf-8").splitlines():
@@ -51,7 +51,7 @@ def sections(file: Path) -> dict[str, str]:
 
 
 def links(file: Path) -> Iterator[str]:
-    """Targets of the links that stay within the repository."""
+    """Yield the targets of a file's links that have no URL scheme."""
     text = re.sub(r"```.*?```", "", file.read_text(encoding="utf-8"), flags=re.DOTALL)
     for target in re.findall(r"\]\(([^)\s]+)\)", text):
         if not re.match(r"[a-z]+:", target):

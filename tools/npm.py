@@ -1,6 +1,6 @@
-"""Packages of npm, for the programs that renew files of others kept in raftos/api/web. Needs npm.
+"""Downloads npm packages for the tools that update the vendored files in raftos/api/web. Needs npm.
 
-npm checks what it fetched against its registry's checksum.
+npm verifies each download against the registry's checksum.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 
 @contextmanager
 def package(name: str, version: str) -> Iterator[tarfile.TarFile]:
-    """A package as npm has it."""
+    """Download a package with `npm pack`, and yield its open tarball."""
     with tempfile.TemporaryDirectory() as folder:
         done = subprocess.run(
             ["npm", "pack", "--silent", f"{name}@{version}"],
@@ -37,5 +37,5 @@ def content(found: tarfile.TarFile, name: str) -> bytes:
 
 
 def checksums(files: Mapping[str, bytes]) -> str:
-    """The rows of a table, which a test compares with the files."""
+    """Return Markdown table rows with each file's SHA-256, which a test checks against the files."""
     return "\n".join(f"| `{name}` | `{hashlib.sha256(data).hexdigest()}` |" for name, data in files.items())

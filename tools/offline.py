@@ -1,4 +1,4 @@
-"""Checks that built pages load nothing from elsewhere: `python -m tools.offline FOLDER`."""
+"""Checks that built pages load no external resources: `python -m tools.offline FOLDER`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from pathlib import Path
 
 LOADED = {"script": "src", "img": "src", "iframe": "src", "link": "href", "source": "src", "video": "src"}
 LINK_RELATIONS_ONLY_NAMED = {"canonical", "license", "next", "prev", "search", "index"}
-ELSEWHERE = re.compile(r"(?:https?:)?//")
+EXTERNAL_URL = re.compile(r"(?:https?:)?//")
 
 
 class Loads(HTMLParser):
-    """What a page has the browser fetch by itself; links to follow are no matter."""
+    """Collects the external resources that a page loads automatically. Ordinary links are ignored."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -23,7 +23,7 @@ class Loads(HTMLParser):
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         given = dict(attrs)
         target = given.get(LOADED.get(tag, "")) or ""
-        if ELSEWHERE.match(target) and given.get("rel") not in LINK_RELATIONS_ONLY_NAMED:
+        if EXTERNAL_URL.match(target) and given.get("rel") not in LINK_RELATIONS_ONLY_NAMED:
             self.found.append(target)
 
 

@@ -1,9 +1,8 @@
-"""Renews the libraries of the dashboard: `python -m tools.page_libraries`. Needs npm.
+"""Updates the dashboard's vendored libraries: `python -m tools.page_libraries`. Needs npm.
 
-They are ES modules, taken as they are published but for two things. An import by the name of a package
-becomes one of the file beside it: a map of names would be a script in the page, which its policy forbids. And
-the line that names a source map goes. `tests/unit/api/test_dashboard.py` holds the files to the checksums
-written down here.
+The ES modules are copied as published, with two changes. Imports by package name become relative, because an
+import map is an inline script, which the page's content security policy forbids. Source map comments are
+removed. `tests/unit/api/test_dashboard.py` checks the files against the checksums that this tool writes.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ LICENCE = "LICENSES.txt"
 
 
 class Module(NamedTuple):
-    """A file of a package, and the name it is kept under."""
+    """A module at `path` in an npm package, vendored under the name `file`."""
 
     package: str
     version: str
@@ -41,7 +40,7 @@ _MAP = re.compile(r"\n//# sourceMappingURL=\S+\s*$")
 
 
 def rewritten(source: str) -> str:
-    """A module that names the files beside it. Raises KeyError for a package that is not kept."""
+    """Make a module's imports relative and drop its source map. Raises KeyError for an unvendored package."""
     return _IMPORT.sub(lambda found: f'{found[1]}"./{_NAMES[found[2]]}"', _MAP.sub("\n", source))
 
 

@@ -1,6 +1,6 @@
-"""Renews the pictures of the documentation from a real cluster: `python -m tools.screenshots`.
+"""Regenerates the documentation's screenshots from a real cluster: `python -m tools.screenshots`.
 
-Needs chromium. A secret that a page shows is overwritten before the picture is taken.
+Needs chromium. Secrets on a page are masked before its screenshot is taken.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _OVERWRITE = """secret => {
 
 
 def said(command: str, home: Path) -> str:
-    """What a command prints; ends the program when it fails."""
+    """Run a shell command and return its output. Exit if it fails."""
     code, output = console.run(command, home)
     if code:
         sys.exit(f"$ {command}\nended with {code}\n{output}")
@@ -37,7 +37,7 @@ def said(command: str, home: Path) -> str:
 
 
 def take_api_docs(page: Page, endpoint: str, secret: str, target: Path) -> None:
-    """`/docs` with `kv.put` as it was just tried out."""
+    """Take a screenshot of `/docs` after trying out `kv.put`."""
     page.goto(f"{endpoint}/docs")
     browser.authorize(page, secret)
     operation = browser.try_out(page, "kv", "kv_put")
@@ -45,14 +45,14 @@ def take_api_docs(page: Page, endpoint: str, secret: str, target: Path) -> None:
     page.locator(".opblock-tag-section").nth(1).wait_for(state="detached")
     page.evaluate(_OVERWRITE, secret)
     page.evaluate("document.activeElement.blur(), scrollTo(0, 0)")
-    answered = operation.locator(".live-responses-table").bounding_box()
-    assert answered is not None
-    height = answered["y"] + answered["height"] + 20
+    response_box = operation.locator(".live-responses-table").bounding_box()
+    assert response_box is not None
+    height = response_box["y"] + response_box["height"] + 20
     page.screenshot(path=target, full_page=True, clip={"x": 0, "y": 0, "width": 1280, "height": height})
 
 
 def live(home: Path) -> None:
-    """Something to see in the dashboard: writes, tasks, and a member that was away."""
+    """Generate activity for the dashboard: writes, tasks and a member outage."""
     said("raftos chat create general", home)
     said("raftos chat send general 'the new model is trained'", home)
     said("raftos task submit --count 12 -- sh -c 'sleep $((RAFTOS_TASK_INDEX % 5 + 2))'", home)
@@ -68,7 +68,7 @@ def live(home: Path) -> None:
 
 
 def take_dashboard(page: Page, home: Path) -> None:
-    """The overview, and a task with its output."""
+    """Take screenshots of the dashboard's overview and of a task with its output."""
     page.goto(said("raftos dashboard --print", home))
     page.get_by_role("heading", name="Activity").wait_for()
     time.sleep(3)

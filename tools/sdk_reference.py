@@ -1,7 +1,7 @@
-"""The reference part of `sdk.md`, from the signatures and docstrings of `raftos.client`.
+"""Generates the reference part of `sdk.md` from the signatures and docstrings of `raftos.client`.
 
-A namespace is a class whose docstring is `client.NAME`; what its verbs return is described after them, as are
-the objects they hand out. `Client` has the same verbs without `await`, so each is written once.
+A namespace is a class whose docstring starts with `client.NAME`. The types that its methods return are
+described after the namespaces. `Client` has the same methods without `await`, so each is documented once.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ import raftos.client
 from raftos.client import AsyncClient
 
 Kinds = dict[type, None]
-"""Types in the order in which they were met."""
+"""An ordered set of types, in order of first appearance."""
 
 
 def reference() -> str:
-    """Every verb, then every object and every answer that a verb returns."""
+    """Render all methods, followed by the objects and response structs that they return."""
     met: Kinds = {}
     made = f"```py\nclient = AsyncClient{_signature(AsyncClient.__init__).removesuffix(' -> None')}\n```\n"
     parts = ["### `AsyncClient`\n", made, *_class_part("client", AsyncClient, AsyncClient.__doc__ or "", met)]
     for name, kind, module in _namespaces():
-        essay = (module.__doc__ or "").partition("\n\n")[0]
-        parts += _class_part(f"client.{name}", kind, essay, met)
+        summary = (module.__doc__ or "").partition("\n\n")[0]
+        parts += _class_part(f"client.{name}", kind, summary, met)
     for kind in list(met):
         if not issubclass(kind, msgspec.Struct):
             parts += _class_part(kind.__name__, kind, kind.__doc__ or "", met)
-    answers = sorted(
+    structs = sorted(
         (kind for kind in met if issubclass(kind, msgspec.Struct)), key=lambda kind: kind.__name__
     )
-    parts += ["### What the verbs return\n", *map(_answer_part, answers)]
+    parts += ["### Return types\n", *map(_struct_part, structs)]
     return "\n".join(parts)
 
 
 def _namespaces() -> Iterator[tuple[str, type, ModuleType]]:
-    """`kv`, its class and its module, for each attribute of a client that has verbs."""
+    """Yield the name (such as `kv`), class and module of each client namespace."""
     for found in pkgutil.iter_modules(raftos.client.__path__):
         module = importlib.import_module(f"raftos.client.{found.name}")
         for kind in vars(module).values():
@@ -65,10 +65,10 @@ def _class_part(title: str, kind: type, text: str, met: Kinds) -> Iterator[str]:
     if properties:
         yield "\n".join(properties) + "\n"
     for name, member in vars(kind).items():
-        is_verb = inspect.isfunction(member) and not name.startswith("_")
-        if is_verb or (name == "__call__" and title.startswith("client.")):
+        is_method = inspect.isfunction(member) and not name.startswith("_")
+        if is_method or (name == "__call__" and title.startswith("client.")):
             called = title if name == "__call__" else f"{title}.{name}"
-            yield from _verb_part(called, member, met)
+            yield from _method_part(called, member, met)
 
 
 def _is_public(name: str, member: object) -> bool:
@@ -79,43 +79,43 @@ def _property_line(name: str, member: property) -> str:
     return f"- `{name}`: `{_shown(_hints(member.fget)['return'])}`. {_line(member.__doc__)}".rstrip()
 
 
-def _verb_part(called: str, verb: Any, met: Kinds) -> Iterator[str]:
-    _meet(_hints(verb).get("return"), met)
-    waits = "await " if inspect.iscoroutinefunction(verb) else ""
-    yield f"#### `{called}{'()' if verb.__name__ == '__call__' else ''}`\n"
-    yield f"```py\n{waits}{called}{_signature(verb)}\n```\n"
-    if verb.__doc__:
-        yield inspect.cleandoc(verb.__doc__) + "\n"
+def _method_part(called: str, method: Any, met: Kinds) -> Iterator[str]:
+    _collect_types(_hints(method).get("return"), met)
+    waits = "await " if inspect.iscoroutinefunction(method) else ""
+    yield f"#### `{called}{'()' if method.__name__ == '__call__' else ''}`\n"
+    yield f"```py\n{waits}{called}{_signature(method)}\n```\n"
+    if method.__doc__:
+        yield inspect.cleandoc(method.__doc__) + "\n"
 
 
-def _signature(verb: Any) -> str:
-    given = inspect.signature(verb)
+def _signature(method: Any) -> str:
+    given = inspect.signature(method)
     parameters = [part for name, part in given.parameters.items() if name != "self"]
     return re.sub(r"(: |-> )'([^']*)'", r"\1\2", str(given.replace(parameters=parameters)))
 
 
-def _hints(verb: Any) -> dict[str, Any]:
-    """The annotations as types; those that only a type checker knows are left out."""
+def _hints(method: Any) -> dict[str, Any]:
+    """Return the resolved type hints, or the raw annotations if a name is imported only for type checking."""
     try:
-        return typing.get_type_hints(verb)
+        return typing.get_type_hints(method)
     except NameError:
-        return dict(inspect.get_annotations(verb))
+        return dict(inspect.get_annotations(method))
 
 
-def _meet(hint: Any, met: Kinds) -> None:
-    """Note the types of ours that a return annotation names."""
+def _collect_types(hint: Any, met: Kinds) -> None:
+    """Add the raftos types that an annotation refers to, recursively, to `met`."""
     for part in (typing.get_origin(hint) or hint, *typing.get_args(hint)):
         is_ours = inspect.isclass(part) and part.__module__.startswith("raftos.")
         if is_ours and part is not AsyncClient and part not in met:
             met[part] = None
             if issubclass(part, msgspec.Struct):
                 for inner in typing.get_type_hints(part).values():
-                    _meet(inner, met)
+                    _collect_types(inner, met)
         elif part is not hint and typing.get_args(part):
-            _meet(part, met)
+            _collect_types(part, met)
 
 
-def _answer_part(kind: type) -> str:
+def _struct_part(kind: type) -> str:
     fields = _hints(kind)
     names = ", ".join(
         f"`{name}`: `{_shown(fields[name])}`"

@@ -1,7 +1,7 @@
-"""Renews the files of Swagger UI in raftos/api/web: `python -m tools.swagger_ui VERSION`. Needs npm.
+"""Updates the vendored Swagger UI in raftos/api/web: `python -m tools.swagger_ui VERSION`. Needs npm.
 
-What is kept is compressed without a time stamp, so the same version always gives the same bytes;
-`tests/unit/api/test_docs_page.py` holds them to the checksums that this program writes down.
+Files are compressed without a timestamp, so a version always gives the same bytes.
+`tests/unit/api/test_docs_page.py` checks them against the checksums that this tool writes.
 """
 
 from __future__ import annotations

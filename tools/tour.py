@@ -1,6 +1,6 @@
-"""Runs the documentation's console blocks and writes down what they print: `python -m tools.tour [PAGE...]`.
+"""Runs the documentation's console blocks and updates their output: `python -m tools.tour [PAGE...]`.
 
-Without pages it renews all of them.
+Without arguments it updates all pages.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from tools.markdown import Block
 
 
 def renewed(block: Block, played: list[Played]) -> str:
-    """The block with the output its commands give now."""
+    """Render a console block with the current output of its commands."""
     parts = []
     for one in played:
         lines = [line.rstrip() for line in one.output.splitlines()]
@@ -24,7 +24,7 @@ def renewed(block: Block, played: list[Played]) -> str:
 
 
 def play(page: Path) -> None:
-    """Run a page and write it anew; ends the program when a command fails."""
+    """Run a page's commands and rewrite its output blocks. Exit if a command fails."""
     played: dict[Block, list[Played]] = {}
     with console.temporary_home() as home:
         for one in console.play(page, home):
@@ -34,13 +34,14 @@ def play(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     for block, steps in played.items():
         text = text.replace(f"```{block.language}\n{block.text}```", renewed(block, steps))
-    text = re.sub(r"/tmp/raftos-docs-\w+", "~/.local/state/raftos", text)  # noqa: S108 - the home of this run
+    # This run's temporary home
+    text = re.sub(r"/tmp/raftos-docs-\w+", "~/.local/state/raftos", text)  # noqa: S108
     page.write_text(text, encoding="utf-8")
 
 
 def main() -> None:
-    wanted = [Path(name).resolve() for name in sys.argv[1:]]
-    for page in wanted or console.pages():
+    selected = [Path(name).resolve() for name in sys.argv[1:]]
+    for page in selected or console.pages():
         play(page)
 
 

@@ -1,8 +1,9 @@
-"""Dask distributed running `echo`: ten workers on this machine, two commands at once on each.
+"""The Dask distributed baseline: runs `echo` on ten local workers with two threads each.
 
-    python bench/peers/dask_tasks.py --tasks 1000 --rounds 3
+    python bench/peers/dask_tasks.py --tasks 1000
 
-Prints `ready`, and a rate as JSON for each line on stdin, so that it rests while others are measured.
+Prints `ready`, then runs one round for each line on stdin and prints its rate as JSON. It is idle between
+rounds, while raftos is measured.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def main() -> None:
         codes = client.gather(client.map(run_task, range(tasks), pure=False))
         took_s = time.perf_counter() - began_s
         print(json.dumps({"per_s": tasks / took_s, "failures": sum(map(bool, codes))}), flush=True)
-    # Its workers take seconds to say goodbye, and there is nothing to keep.
+    # A clean shutdown of the workers takes seconds, and they have no state to save.
     os.killpg(os.getpgid(0), 9)
 
 

@@ -27,7 +27,7 @@ MAX_HEAD_BYTES = 64 * 1024
 PIECE_BYTES = 64 * 1024
 
 _BAD_GATEWAY = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-_ANOTHER_HOST = b"The Host is not this page's; open the address that `raftos dashboard` gave.\n"
+_ANOTHER_HOST = b"Unexpected Host header; open the URL that `raftos dashboard` printed.\n"
 _FORBIDDEN = b"HTTP/1.1 403 Forbidden\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%b" % (
     len(_ANOTHER_HOST),
     _ANOTHER_HOST,

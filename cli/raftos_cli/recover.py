@@ -37,7 +37,7 @@ def recover(run: Invocation, config: Path, answer: str | None) -> None:
     It becomes the only voter. Acknowledged writes that it had not received are lost. All other members are
     removed and must rejoin with new ids. Stop the daemons of all members first.
     """
-    value = recovered(config, answer)
+    value = run_recovery(config, answer)
     run.output.data(value, lambda: None)
     lost = len(value["dropped"])
     run.output.say(
@@ -47,7 +47,7 @@ def recover(run: Invocation, config: Path, answer: str | None) -> None:
     )
 
 
-def recovered(config: Path, answer: str | None) -> dict[str, Any]:
+def run_recovery(config: Path, answer: str | None) -> dict[str, Any]:
     """Run the recovery, prompting for the cluster's name if `answer` is None. Raises RaftosError."""
     from raftos_cli.common.offline import run_offline
 

@@ -216,7 +216,7 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
     rejoin`.
     """
     from raftos_cli.dev import startup
-    from raftos_cli.recover import recovered
+    from raftos_cli.recover import run_recovery
 
     cluster = Place.of(run).current()
     _check_recoverable(cluster, cluster.member(number))
@@ -225,7 +225,7 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
         member = cluster.member(number)
         _check_recoverable(cluster, member)
         with _stopped(cluster, member), _others_removed(cluster, member):
-            recovered(cluster.home(member).config_file, name)
+            run_recovery(cluster.home(member).config_file, name)
         _refresh(cluster)
         cluster.spawn(member)
         startup.wait_until_back(cluster, member, run.timeout_s)

@@ -113,8 +113,8 @@ def run_scenario(scenario: Scenario, *, room: str | None = "general", timeout_s:
 @pytest.fixture(autouse=True)
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the session's polling intervals to speed up the tests."""
-    monkeypatch.setattr(session, "LOOK_S", 0.1)
-    monkeypatch.setattr(session, "MIND_S", 0.05)
+    monkeypatch.setattr(session, "POLL_INTERVAL_S", 0.1)
+    monkeypatch.setattr(session, "PRESENCE_INTERVAL_S", 0.05)
 
 
 @pytest.mark.usefixtures("cluster")

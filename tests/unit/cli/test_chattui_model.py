@@ -148,7 +148,7 @@ def test_prepend_extends_the_window_to_the_first_retained_message() -> None:
 def test_full_window_evicts_old_messages_at_the_bottom_and_otherwise_stops_following(
     monkeypatch: pytest.MonkeyPatch, at_bottom: bool
 ) -> None:
-    monkeypatch.setattr(models, "MOST_HELD", 10)
+    monkeypatch.setattr(models, "MAX_CACHED", 10)
     model = looking(1, 10)
     model.at_bottom = at_bottom
     model.append(several(11, 13), 13)
@@ -158,7 +158,7 @@ def test_full_window_evicts_old_messages_at_the_bottom_and_otherwise_stops_follo
 
 
 def test_paging_far_back_evicts_new_messages_and_stops_following(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(models, "MOST_HELD", 10)
+    monkeypatch.setattr(models, "MAX_CACHED", 10)
     model = looking(1, 20, low=11)
     model.prepend(several(6, 10))
     assert model.window is not None

@@ -239,11 +239,11 @@ def test_recover_records_other_members_as_removed_first(
     """A rejected recovery restores the record; a crash or an interrupt leaves them removed."""
     recorded = []
 
-    def recovered(*_: object) -> None:
+    def run_recovery(*_: object) -> None:
         recorded.append(removed(stopped))
         raise ending or AssertionError("simulated crash")
 
-    monkeypatch.setattr("raftos_cli.recover.recovered", recovered)
+    monkeypatch.setattr("raftos_cli.recover.run_recovery", run_recovery)
     raftos("dev", "recover", "1", "--yes", "dev")
     assert recorded == [[False, True, True]]
     assert removed(stopped) == ([False] * 3 if isinstance(ending, InvalidInput) else [False, True, True])

@@ -28,7 +28,7 @@ from raftos.client.events import Event
 from raftos.rpc.beacons import Beacon
 from raftos.state.domains.chat import Message, RoomInfo
 
-MOST_HELD = 2_000
+MAX_CACHED = 2_000
 TYPING = "typing"
 HERE = "here"
 
@@ -218,7 +218,7 @@ class Model:
         window.high = messages[-1].sequence
         self._learn_last(last)
         window.follows = window.follows or window.high >= last
-        surplus = len(window.messages) - MOST_HELD
+        surplus = len(window.messages) - MAX_CACHED
         if surplus > 0 and self.at_bottom:
             del window.messages[:surplus]
             window.low += surplus
@@ -233,8 +233,8 @@ class Model:
             return
         window.messages[:0] = messages
         window.low = messages[0].sequence
-        if len(window.messages) > MOST_HELD:
-            del window.messages[MOST_HELD:]
+        if len(window.messages) > MAX_CACHED:
+            del window.messages[MAX_CACHED:]
             window.high = window.messages[-1].sequence
             window.follows = False
 

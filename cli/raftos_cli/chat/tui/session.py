@@ -37,8 +37,8 @@ from raftos_cli.chat.tui.model import HERE, TYPING, Link, Model, Outgoing, Room
 
 PAGE = 100
 PAUSE_S = 0.5
-MIND_S = 0.5
-LOOK_S = 2.0
+PRESENCE_INTERVAL_S = 0.5
+POLL_INTERVAL_S = 2.0
 HERE_AGAIN_S, HERE_TTL_S = 20.0, 45.0
 TYPING_AGAIN_S, TYPING_TTL_S = 3.0, 6.0
 TYPING_FOR_S = 4.0
@@ -293,8 +293,8 @@ class Session:
                 raise
             except RaftosError:
                 # For example, the state is full. The chat still works without presence.
-                await asyncio.sleep(LOOK_S)
-            await asyncio.sleep(MIND_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(PRESENCE_INTERVAL_S)
 
     async def _announce(self) -> None:
         if self.model.window is None:
@@ -325,7 +325,7 @@ class Session:
 
     async def _poll_room(self) -> None:
         window, now = self.model.window, time.monotonic()
-        if window is None or now - self._polled_at < LOOK_S:
+        if window is None or now - self._polled_at < POLL_INTERVAL_S:
             return
         self._polled_at = now
         room, sequence = self.model.room, self.model.to_mark()
