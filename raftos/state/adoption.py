@@ -27,7 +27,7 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", uri=True)) as db:
             db.isolation_level = None
-            # Whole in the one file, with nothing beside it that would have to move along.
+            # Use a rollback journal, so that the state is a single file with no WAL to move along with it.
             db.execute("PRAGMA journal_mode = DELETE")
             db.execute("PRAGMA synchronous = FULL")
             [(found,)] = db.execute("SELECT format FROM machine")

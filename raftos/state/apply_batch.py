@@ -2,13 +2,14 @@
 
 For each request of an entry, in order:
 
-1. its id is looked up in the memory of recent requests: refused, answered as the first time, or new;
-2. a new command is held against its domain's limits and the space left, then applied by its domain;
-3. its result and its events are kept, in one row for each log entry.
+1. its id is looked up in the deduplication table: it is invalid, a retry (which gets the first result), or
+   new;
+2. a new command is checked against its domain's limits and the space quota, then applied by its domain;
+3. its result and its events are stored, in one row per log entry.
 
-Savepoints cost throughput and are needed almost never, so a turn is first tried without. When
-domain code raises, the machine rolls the turn back and takes it again `guarded`, with a savepoint
-around each command: the one that raises becomes `Failed`, all others are applied.
+Savepoints cost throughput and are rarely needed, so a batch is first applied without them. If domain code
+raises, the machine rolls the batch back and applies it again `guarded`, with a savepoint around each command:
+the command that raises becomes `Failed`, and all others are applied.
 """
 
 from __future__ import annotations
@@ -48,11 +49,11 @@ from raftos.state.tally import CLUSTER_LEVEL, STATE_BYTES, Tallies
 
 HASH_BYTES = 16
 STAMP_INDEXES = 64
-"""Every member notes its hash at the multiples of this, so that two can be compared also under load."""
+"""Every member records its state hash at multiples of this log index, for comparison under load."""
 STAMPS = 64
-"""How many of them it keeps, in memory."""
+"""The number of recorded state hashes that a member retains in memory."""
 MAX_TIME_MS = 2**47
-"""Far enough, and still within the 48 bits of a request id."""
+"""The maximum cluster time of an entry; it fits the 48-bit timestamp of a request id."""
 
 _OK_PREFIX = b"\x81\xa2ok"
 _ID_CONFLICT = encode_result(
@@ -77,7 +78,7 @@ Stamp = tuple[int, bytes]
 
 
 class Position(msgspec.Struct, frozen=True):
-    """Where the machine stands; saved in the transaction that brought it there."""
+    """The progress of the state machine; saved in the same transaction as the entries that it covers."""
 
     applied_index: int
     time_ms: int
@@ -87,7 +88,7 @@ class Position(msgspec.Struct, frozen=True):
 
 
 class CommandTable:
-    """What the machine's domains understand."""
+    """The decoder and the apply functions for the commands of all domains."""
 
     def __init__(self, domains: Sequence[Domain]) -> None:
         self.apply: dict[type, Apply] = {}
@@ -124,7 +125,7 @@ class ApplyBatch:
         """The additional rejections of the release that wrote the current entry."""
         self._grows = commands.grows
         self._decode = commands.decode
-        self._memory = memory
+        self._dedup = memory
         self._tallies = tallies
         self._is_guarded = guarded
         self._rows = rows or RowBuffer()
@@ -135,34 +136,34 @@ class ApplyBatch:
         self._index = start.applied_index
         self._hash = start.state_hash
         self.told: list[EventBatch] = []
-        """What to tell the watchers once the turn has succeeded."""
+        """The events to send to watchers once the batch has succeeded."""
         self.stamps: list[Stamp] = []
-        """What to remember of the hash once the turn has succeeded."""
+        """The state hashes to record once the batch has succeeded."""
         self.faults = 0
 
     def position(self) -> Position:
         context = self._context
         return Position(
-            self._index, context.time_ms, context.revision - 1, self._memory.horizon_ms, self._hash
+            self._index, context.time_ms, context.revision - 1, self._dedup.horizon_ms, self._hash
         )
 
     def entry(self, index: int, payload: bytes) -> list[bytes]:
         """Apply the entry at `index`, the next one; returns one encoded result for each request."""
         self._index = index
-        answers: list[bytes] = []
+        encoded_results: list[bytes] = []
         if payload:
-            answers = self._fill(payload)
+            encoded_results = self._apply_payload(payload)
         else:
-            self._stamp(b"", answers, b"")
+            self._update_hash(b"", encoded_results, b"")
         time_ms, revision = self._context.time_ms, self._context.revision - 1
-        self._memory.sweep(index, time_ms)
+        self._dedup.sweep(index, time_ms)
         if index % events.SWEEP_INDEXES == 0:
             events.sweep(self._db, time_ms, revision, self._context.counts)
         if index % STAMP_INDEXES == 0:
             self.stamps.append((index, self._hash))
-        return answers
+        return encoded_results
 
-    def _fill(self, payload: bytes) -> list[bytes]:
+    def _apply_payload(self, payload: bytes) -> list[bytes]:
         context = self._context
         time_ms, wall_ms, requests = _read(self._index, payload)
         if not time_ms or context.counts.get(recovery.RESTORED):
@@ -175,62 +176,62 @@ class ApplyBatch:
         if time_ms > context.time_ms:
             clock.note(self._db, context.counts, time_ms, wall_ms)
         context.time_ms = time_ms = max(time_ms, context.time_ms)
-        answers, ids = self._answer(requests)
+        encoded_results, ids = self._execute_requests(requests)
         body = events.encode_events(context.events)
         context.events.clear()
         if body is not events.EMPTY:
-            told = EventBatch(
+            batch = EventBatch(
                 context.revision - 1, time_ms, body, context.wall_of(time_ms), tuple(context.contents or ())
             )
-            events.append(self._db, told)
-            self.told.append(told)
+            events.append(self._db, batch)
+            self.told.append(batch)
             if context.contents:
                 context.contents.clear()
-        self._stamp(ids, answers, body)
-        return answers
+        self._update_hash(ids, encoded_results, body)
+        return encoded_results
 
-    def _answer(self, requests: Requests) -> tuple[list[bytes], bytes]:
-        """One result for each request, and the ids and checksums of those that were new."""
-        time_ms, known = self._context.time_ms, self._memory.known
-        execute, decode = self._guarded if self._is_guarded else self._plain, self._decode
-        lowest, highest = self._memory.window(time_ms)
-        answers: list[bytes] = []
-        fresh: dict[bytes, int] = {}
+    def _execute_requests(self, requests: Requests) -> tuple[list[bytes], bytes]:
+        """Execute the requests. Returns each one's result, and the ids and checksums of the new ones."""
+        time_ms, known = self._context.time_ms, self._dedup.known
+        execute, decode = self._execute_guarded if self._is_guarded else self._execute, self._decode
+        lowest, highest = self._dedup.window(time_ms)
+        encoded_results: list[bytes] = []
+        new_checksums: dict[bytes, int] = {}
         results: list[bytes] = []
         for request_id, body in requests:
             if (
                 lowest <= request_id <= highest
                 and request_id not in known
-                and request_id not in fresh
+                and request_id not in new_checksums
                 and len(request_id) == REQUEST_ID_BYTES
             ):
                 try:
                     command = decode(body)
                 except msgspec.MsgspecError as error:
                     raise _unreadable(self._index, str(error)) from error
-                fresh[request_id] = crc32(body)
+                new_checksums[request_id] = crc32(body)
                 result = execute(command)
                 results.append(result)
             else:
-                result = self._answer_again(request_id, body, fresh, results)
-            answers.append(result)
-        return answers, self._memory.remember(self._index, time_ms, fresh, results)
+                result = self._result_without_executing(request_id, body, new_checksums, results)
+            encoded_results.append(result)
+        return encoded_results, self._dedup.remember(self._index, time_ms, new_checksums, results)
 
-    def _answer_again(
-        self, request_id: bytes, body: msgspec.Raw, fresh: dict[bytes, int], results: list[bytes]
+    def _result_without_executing(
+        self, request_id: bytes, body: msgspec.Raw, new_checksums: dict[bytes, int], results: list[bytes]
     ) -> bytes:
-        """The answer to a request that is refused for its id, or was answered before."""
-        refusal = self._memory.refusal(request_id, self._context.time_ms)
+        """Return the rejection of an invalid request id, or the stored result of a retried request."""
+        refusal = self._dedup.refusal(request_id, self._context.time_ms)
         if refusal is not None:
             return encode_result(refusal)
-        if request_id in fresh:
-            checksum, result = fresh[request_id], results[list(fresh).index(request_id)]
+        if request_id in new_checksums:
+            checksum, result = new_checksums[request_id], results[list(new_checksums).index(request_id)]
         else:
-            checksum, result = self._memory.recall(request_id)
+            checksum, result = self._dedup.recall(request_id)
         return result if crc32(body) == checksum else _ID_CONFLICT
 
-    def _plain(self, command: Command) -> bytes:
-        """Apply one command; a bug in its domain raises, and leaves the tables half written."""
+    def _execute(self, command: Command) -> bytes:
+        """Apply one command without a savepoint; a bug in its domain raises and leaves partial writes."""
         kind, context, db = type(command), self._context, self._db
         if self._precheck is not None and (rejected := self._precheck(command, context.level)):
             return self._reject(rejected)
@@ -240,7 +241,7 @@ class ApplyBatch:
             return self._reject(Rejected(error.code, error.args[0]))
         if kind.since > FIRST_LEVEL and kind.since > context.counts[CLUSTER_LEVEL]:
             return encode_result(_not_enabled(kind))
-        if context.counts[STATE_BYTES] >= context.most[STATE_BYTES] and self._is_refused(command):
+        if context.counts[STATE_BYTES] >= context.most[STATE_BYTES] and self._command_grows(command):
             return _NO_SPACE
         apply = self._apply[kind]
         if (shortcut := self._buffered.get(apply)) and (ok := shortcut(self._rows, command, context)):
@@ -267,19 +268,19 @@ class ApplyBatch:
             rejected = Rejected(rejected.code, released_text(rejected.message))
         return encode_result(rejected)
 
-    def _is_refused(self, command: Command) -> bool:
+    def _command_grows(self, command: Command) -> bool:
         grows = self._grows.get(type(command))
         return grows is not None and grows(command)
 
-    def _guarded(self, command: Command) -> bytes:
+    def _execute_guarded(self, command: Command) -> bytes:
         """Apply one command in a savepoint; a bug in its domain makes it `Failed`."""
         context, events_before, revision = self._context, len(self._context.events), self._context.revision
         tallies = self._tallies.copy()
         self._db.execute("SAVEPOINT command")
         try:
-            answer = self._plain(command)
+            answer = self._execute(command)
             _encode(context.events[events_before:])
-        except Exception as error:  # Whatever a bug raises; this machine's own trouble goes on.
+        except Exception as error:  # Any bug in domain code; errors local to this member are re-raised.
             if isinstance(error, CannotApply) or is_own_trouble(error):
                 raise
             self._db.execute("ROLLBACK TO command")
@@ -296,7 +297,7 @@ class ApplyBatch:
     def _fault(self, command: Command, error: Exception) -> bytes:
         self.faults += 1
         tag = type(command).__struct_config__.tag
-        # As text, because a renderer of tracebacks might show local variables, and so what users store.
+        # Log the traceback as text: a traceback renderer might print local variables, and so user data.
         trace = "".join(format_exception(error))
         _log.error("fault: a command was rolled back", command=tag, log_index=self._index, traceback=trace)
         # The message is part of the replicated result: it must not hold what differs between members.
@@ -306,13 +307,15 @@ class ApplyBatch:
             )
         )
 
-    def _stamp(self, ids: bytes, answers: list[bytes], body: bytes) -> None:
-        """Roll the hash on. Commands count by their id and checksum: hashing them whole cost 6 % more."""
+    def _update_hash(self, ids: bytes, encoded_results: list[bytes], body: bytes) -> None:
+        """Update the state hash. It covers ids and checksums; hashing whole commands costs 6 % more."""
         context = self._context
         if context.counts[CLUSTER_LEVEL] >= ERROR_CODES_SINCE:
-            answers = [each if each.startswith(_OK_PREFIX) else _error_code(each) for each in answers]
+            encoded_results = [
+                each if each.startswith(_OK_PREFIX) else _error_code(each) for each in encoded_results
+            ]
         head = struct.pack(">QQQQ", self._index, context.time_ms, context.revision, len(ids))
-        parts = (self._hash, head, ids, join_results(answers), body)
+        parts = (self._hash, head, ids, join_results(encoded_results), body)
         self._hash = blake2b(b"".join(parts), digest_size=HASH_BYTES).digest()
 
 
@@ -339,7 +342,7 @@ def _read(index: int, payload: bytes) -> tuple[int, int, Requests]:
     except msgspec.MsgspecError as error:
         raise _unreadable(index, str(error)) from error
     if version != ENTRY_VERSION:
-        raise _unreadable(index, f"it has version {version}, this member knows {ENTRY_VERSION}")
+        raise _unreadable(index, f"it has version {version}, this member supports {ENTRY_VERSION}")
     if not 0 <= time_ms <= MAX_TIME_MS:
         raise _unreadable(index, f"its time is {time_ms}")
     return time_ms, wall_ms, requests
@@ -347,5 +350,5 @@ def _read(index: int, payload: bytes) -> tuple[int, int, Requests]:
 
 def _unreadable(index: int, reason: str) -> CannotApply:
     return CannotApply(
-        f"the log entry {index} cannot be read: {reason}; start this member with the leader's version"
+        f"log entry {index} cannot be read: {reason}; start this member with the leader's version"
     )

@@ -1,15 +1,15 @@
-"""Commands, and what they travel in through the log: requests, entries and results.
+"""Commands and their encoding in the log: requests, entries and results.
 
-A **command** is a frozen, tagged value (`"kv.put"`), as queries and events are. A **request** is a command
-with its request id. An **entry** is what one log entry carries: cluster time, the leader's wall clock, and
-a batch of requests. Applying an entry gives one **result** for each request, in order.
+A **command** is a frozen, tagged value (`"kv.put"`), as are queries and events. A **request** is a command
+with its request id. An **entry** is the payload of one log entry: cluster time, the leader's wall-clock time,
+and a batch of requests. Applying an entry gives one **result** for each request, in order.
 
-Request ids are RFC 9562 version 7 UUIDs: their first 48 bits are the creation time in
-milliseconds of *cluster time*, so that the machine can refuse, as `expired`, an id older than the
-results it still remembers. In msgpack they are 16 bytes, in JSON the usual hyphenated text.
+Request ids are RFC 9562 version 7 UUIDs. Their first 48 bits are the creation time in milliseconds of
+*cluster time*, so the state machine can reject as `expired` an id that is older than the results it still
+stores. In msgpack they are 16 bytes, in JSON the usual hyphenated text.
 
-Results are encoded as one-key maps, `{"ok": value}`, `{"rejected": {...}}`, `{"fault": {...}}`, so
-that an edge can pass a successful result on without decoding it (`is_ok`).
+Results are encoded as one-key maps, `{"ok": value}`, `{"rejected": {...}}`, `{"fault": {...}}`, so that the
+API can pass on a successful result without decoding it (`is_ok`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _OK_PREFIX = b"\x81\xa2ok"
 
 
 def tag_of(kind: type[msgspec.Struct]) -> str:
-    """`"kv.put"` for the command `Put` of the domain kv."""
+    """Return the tag of a command, query or event class, such as `"kv.put"`."""
     return str(kind.__struct_config__.tag)
 
 
@@ -46,15 +46,15 @@ class Command(msgspec.Struct, frozen=True, gc=False, tag_field="type", forbid_un
     """Base of every command. Subclasses set `tag="domain.verb"`."""
 
     since: ClassVar[int] = FIRST_LEVEL
-    """The feature level it came with; refused as `not_enabled` while the cluster is below it."""
+    """The feature level that introduced the command; below it the command is rejected as `not_enabled`."""
     internal: ClassVar[bool] = False
-    """Whether members alone propose it: the API does not offer it."""
+    """Whether only members propose the command, so that the API does not expose it."""
 
     def validate(self) -> None:
-        """Hold the fields to their limits. Raises InvalidInput, TooLarge."""
+        """Check the fields against their limits. Raises InvalidInput, TooLarge."""
 
     def value_level(self) -> int:
-        """The level that its values need. Override it if a later level accepts more of them."""
+        """Return the feature level that the field values require. Override it if a level adds values."""
         return FIRST_LEVEL
 
 
@@ -62,12 +62,12 @@ class Query(msgspec.Struct, frozen=True, tag_field="type", forbid_unknown_fields
     """Base of every query. Subclasses set `tag="domain.name"`; fields are the URL parameters."""
 
     point: ClassVar[bool] = False
-    """Whether it reads one row by its key: then it is answered on the event loop, without a thread."""
+    """Whether the query reads one row by key; it then runs on the event loop instead of a thread."""
     min_level: ClassVar[int] = FIRST_LEVEL
     """The feature level whose tables it reads; rejected as `not_enabled` below it."""
 
     def validate(self) -> None:
-        """Hold the fields to their limits. Raises InvalidInput, TooLarge."""
+        """Check the fields against their limits. Raises InvalidInput, TooLarge."""
 
 
 Answers = Mapping[type[Command | Query], type[msgspec.Struct]]
@@ -81,13 +81,13 @@ class Event(msgspec.Struct, frozen=True, gc=False, tag_field="type"):
 
 
 class Ok(msgspec.Struct, frozen=True, gc=False):
-    """The command was applied; `value` is the domain's answer."""
+    """The command was applied; `value` is the response that its domain returned."""
 
     value: Any = None
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """The domain refused the command and changed nothing. `code` is one of `errors.BY_CODE`."""
+    """The domain rejected the command and changed nothing. `code` is one of `errors.BY_CODE`."""
 
     code: str
     message: str
@@ -127,7 +127,7 @@ _decode_wire = msgspec.msgpack.Decoder(_Wire).decode
 
 
 def decode_result(encoded: bytes) -> Result:
-    """The result of `encode_result`, with `Ok.value` as plain dictionaries and lists."""
+    """Decode the output of `encode_result`, with `Ok.value` as plain dictionaries and lists."""
     wire = _decode_wire(encoded)
     if isinstance(wire.rejected, Rejected):
         return wire.rejected
@@ -141,9 +141,9 @@ def encode_request(request_id: bytes, command: Command) -> bytes:
 
 
 def encode_entry(time_ms: int, requests: Sequence[bytes], wall_ms: int | None = None) -> bytes:
-    """One log entry: `[version, time_ms, wall_ms, [request, ...]]`, from already encoded requests.
+    """Encode one log entry, `[version, time_ms, wall_ms, [request, ...]]`, from encoded requests.
 
-    `time_ms` is cluster time; `wall_ms` is what the leader's wall clock shows then, the same unless given.
+    `time_ms` is cluster time; `wall_ms` is the leader's wall-clock time, and defaults to `time_ms`.
     """
     head = (
         b"\x94" + _encode(ENTRY_VERSION) + _encode(time_ms) + _encode(time_ms if wall_ms is None else wall_ms)
@@ -160,14 +160,14 @@ def new_request_id(created_ms: int) -> bytes:
 
 
 class RequestIds:
-    """Request ids for whoever makes many of them.
+    """A fast generator of request ids.
 
-    The random bits are drawn once and then count up (RFC 9562, 6.2, method 2): asking the operating system
-    for each id would be the most expensive part of a small command.
+    The random bits are drawn once and then incremented (RFC 9562, 6.2, method 2): a system call for each id
+    would be the most expensive part of a small command.
     """
 
     def __init__(self) -> None:
-        # One bit is cleared for the ids to count up into.
+        # Clear a high bit, so that incrementing cannot overflow into the UUID's variant bits.
         self._tail = int.from_bytes(new_request_id(0), "big") & ~(1 << 61)
 
     def mint(self, created_ms: int) -> bytes:

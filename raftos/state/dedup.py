@@ -1,25 +1,25 @@
 """Request deduplication: stores recent request ids and their results, so that retries apply once.
 
-A client that did not hear an answer sends the same request again, with the same id. The machine
-then answers as it did the first time, rejections included, and changes nothing.
+A client that received no response retries the request with the same id. The machine then returns the first
+result, even if that was a rejection, and changes nothing.
 
-Remembering ends, and then a late repetition must not be taken for a new request. An id carries its
-creation time, so there is a **horizon**: an id created before it is refused as `expired`, and only
-ids created before it are forgotten. The horizon is the later of
+Results are eventually evicted, and a late retry must not then be mistaken for a new request. An id carries
+its creation time, so there is a **horizon**: an id created before it is rejected as `expired`, and only ids
+created before it are evicted. The horizon is the later of
 
-* cluster time less 10 minutes (results are remembered for 11), and
-* one past the newest creation time ever forgotten: at most 250 000 requests are remembered.
+* cluster time minus 10 minutes (results are retained for 11), and
+* 1 ms after the newest creation time ever evicted: at most 250 000 requests are retained.
 
-An id may run ahead of cluster time by a minute at most. Were such an id forgotten because of the
-count, the horizon would jump past the present and refuse everybody's new requests; so while the
-oldest row holds one, the memory is allowed to grow to twice its size before that happens.
+An id may be up to one minute ahead of cluster time. Evicting such an id for lack of room would move the
+horizon into the future and reject all new requests. So while the oldest row holds one, the table may grow to
+twice its limit before it evicts that row.
 
-The requests of one log entry are one row: their ids (16 bytes each) and then the checksums of their
-bodies (4 bytes each) in one blob, their results in another. In memory there is one dictionary,
-id -> anchor; an anchor stands for 16 neighbouring log indexes, so that few integers are kept alive,
-and the row itself is read only when a repetition really comes.
+The requests of one log entry share a row: one blob has their ids (16 bytes each) followed by the checksums of
+their bodies (4 bytes each), and another has their results. In memory, a dictionary maps each id to an anchor.
+An anchor stands for 16 consecutive log indexes, so that few integer objects stay alive. The row itself is
+read only when a retry arrives.
 
-Everything here is decided by the log alone, so all members forget the same rows at the same index.
+Eviction depends only on the log, so all members evict the same rows at the same index.
 """
 
 from __future__ import annotations
@@ -60,13 +60,13 @@ _decode_results = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 def split_ids(blob: bytes) -> list[bytes]:
-    """The request ids of one row."""
+    """Return the request ids in the `ids` blob of one row."""
     end = len(blob) // _ID_AND_CHECKSUM_BYTES * REQUEST_ID_BYTES
     return [blob[at : at + REQUEST_ID_BYTES] for at in range(0, end, REQUEST_ID_BYTES)]
 
 
 def _position(blob: bytes, request_id: bytes) -> int | None:
-    """Where the id stands in a row; a match across two ids is none."""
+    """Return the position of an id in a row's blob, or None. A match that straddles two ids is ignored."""
     at = blob.find(request_id)
     while at >= 0 and at % REQUEST_ID_BYTES:
         at = blob.find(request_id, at + 1)
@@ -92,26 +92,26 @@ class DedupTable:
         self._max_requests = max_requests
         self.horizon_ms = horizon_ms
         self.known: dict[bytes, int] = {}
-        """Id -> anchor of the row that holds it. What a running transaction forgot is still in it."""
+        """Maps a request id to the anchor of its row. Evicted ids stay until the transaction commits."""
         self._added: list[dict[bytes, int]] = []
-        self._dropped: list[bytes] = []
+        self._evicted: list[bytes] = []
         for index, ids in db.execute("SELECT log_index, ids FROM requests ORDER BY log_index"):
             self.known.update(dict.fromkeys(split_ids(ids), index - index % _ANCHOR_INDEXES))
         self._count = len(self.known)
-        self._settle()
+        self._reset_pending()
 
     def __len__(self) -> int:
         return self._count
 
     def window(self, time_ms: int) -> tuple[bytes, bytes]:
-        """The lowest and the highest id that may be new at this time; ids compare as bytes."""
+        """Advance the horizon; return the lowest and highest acceptable request id, compared as bytes."""
         self.horizon_ms = max(self.horizon_ms, time_ms - REFUSED_AFTER_MS)
         lowest = self.horizon_ms.to_bytes(6, "big")
         highest = (time_ms + AHEAD_MS).to_bytes(6, "big") + b"\xff" * (REQUEST_ID_BYTES - 6)
         return lowest, highest
 
     def refusal(self, request_id: bytes, time_ms: int) -> Rejected | None:
-        """Why an id cannot be taken at all, if so."""
+        """Return the rejection of a request id that is malformed, too old or too far ahead; else None."""
         if len(request_id) != REQUEST_ID_BYTES:
             return Rejected(
                 "invalid", f"a request id has {REQUEST_ID_BYTES} bytes, this one {len(request_id)}"
@@ -136,7 +136,7 @@ class DedupTable:
         return request_id in self.known
 
     def recall(self, request_id: bytes) -> tuple[int, bytes]:
-        """The checksum of the body and the first result of a known id, from the rows."""
+        """Read the body checksum and the stored result of a known request id from the database."""
         anchor = self.known[request_id]
         for ids, results in self._db.execute(_FIND, (anchor, anchor + _ANCHOR_INDEXES - 1, request_id)):
             position = _position(ids, request_id)
@@ -149,9 +149,9 @@ class DedupTable:
     def remember(
         self, index: int, time_ms: int, checksums: dict[bytes, int], results: Sequence[bytes]
     ) -> bytes:
-        """Keep the new requests of the entry at `index`: id -> checksum, and their results in order.
+        """Store the new requests of the entry at `index`: their checksums by id, and their results in order.
 
-        Returns the ids and checksums as they are kept, empty if there are none.
+        Returns the stored blob of ids and checksums, which is empty if there are no requests.
         """
         if not checksums:
             return b""
@@ -163,58 +163,62 @@ class DedupTable:
         return ids
 
     def sweep(self, index: int, time_ms: int) -> None:
-        """Forget what is old, every 64th index, and what is too much, at once; a bounded step."""
+        """Evict a bounded number of requests: expired ones every 64th index, excess ones immediately."""
         if self._count > self._max_requests or index % SWEEP_INDEXES == 0:
             self._forget(time_ms)
 
     def _forget(self, time_ms: int) -> None:
-        # Going a little below the limit saves a sweep at each following entry.
-        crowded = self._count > self._max_requests
-        wanted = self._max_requests - self._max_requests // 256 if crowded else self._count
+        # Evict to slightly below the limit, so that the next entries need no sweep.
+        over_limit = self._count > self._max_requests
+        target_count = self._max_requests - self._max_requests // 256 if over_limit else self._count
         last = None
-        for index, row_time_ms, blob in self._db.execute(_OLDEST, (max(SWEEP_ROWS, self._count - wanted),)):
+        for index, row_time_ms, blob in self._db.execute(
+            _OLDEST, (max(SWEEP_ROWS, self._count - target_count),)
+        ):
             ids = split_ids(blob)
             newest_ms = created_ms(max(ids))
-            too_many = self._count > wanted and (newest_ms < time_ms or self._count > 2 * self._max_requests)
+            too_many = self._count > target_count and (
+                newest_ms < time_ms or self._count > 2 * self._max_requests
+            )
             if not too_many and row_time_ms >= time_ms - FORGOTTEN_AFTER_MS:
                 break
             last = index
             self._count -= len(ids)
-            self._dropped += ids
+            self._evicted += ids
             self.horizon_ms = max(self.horizon_ms, newest_ms + 1)
         if last is not None:
             self._db.execute(_DELETE, (last,))
 
     def commit(self) -> None:
-        """The transaction is saved: what it forgot is gone."""
-        for request_id in self._dropped:
+        """Remove the evicted ids from memory, after the transaction has committed."""
+        for request_id in self._evicted:
             del self.known[request_id]
-        self._settle()
+        self._reset_pending()
 
     def rollback(self) -> None:
-        """The transaction is undone: so is what it added and forgot."""
+        """Undo the additions and evictions in memory, after the transaction was rolled back."""
         for request_id in (request_id for checksums in self._added for request_id in checksums):
             del self.known[request_id]
         self.horizon_ms, self._count = self._before
-        self._settle()
+        self._reset_pending()
 
     def check(self) -> Iterator[str]:
-        """The invariants: one sentence for each that does not hold."""
+        """Yield a message for each violated invariant."""
         rows = {
             request_id: index
             for index, ids in self._db.execute("SELECT log_index, ids FROM requests")
             for request_id in split_ids(ids)
         }
         if rows.keys() != self.known.keys():
-            yield "the remembered request ids are not those of the rows"
+            yield "the request ids in memory differ from those in the table"
         if any(
             self.known[request_id] != index - index % _ANCHOR_INDEXES for request_id, index in rows.items()
         ):
-            yield "a request id leads to the wrong row"
+            yield "a request id maps to the wrong row"
         if self._count != len(rows):
-            yield f"{self._count} request ids are counted, {len(rows)} are kept"
+            yield f"{self._count} request ids are counted, {len(rows)} are stored"
 
-    def _settle(self) -> None:
+    def _reset_pending(self) -> None:
         self._added.clear()
-        self._dropped.clear()
+        self._evicted.clear()
         self._before = (self.horizon_ms, self._count)

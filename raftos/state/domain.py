@@ -1,20 +1,19 @@
-"""What a domain is made of.
+"""The interface between the state machine and its domains.
 
-A domain is a folder in `domains/`: its vocabulary, which clients load as well, and the rest, down to the
-`DOMAIN = Domain(...)` that gathers all of it. Routes, documentation and SDK types are derived from that one
-value, so nothing about a domain is written twice.
+A domain is a package in `domains/`. It has types, which clients also import, and an implementation that ends
+in `DOMAIN = Domain(...)`. Routes, documentation and SDK types are all derived from that one value.
 
-The rules an apply function lives by:
+Rules for an apply function:
 
-* It is deterministic and total: no clock, randomness, environment or set order. Time is
-  `context.time_ms`, ids come in the command. It returns `Ok` or `Rejected`.
-* It checks everything, then writes: a `Rejected` must leave no write and no event behind.
-* It touches at most 1 000 rows; larger work is split into several commands, by `due` or by the client.
+* It is deterministic and total: it uses no clock, randomness, environment or set order. The time is
+  `context.time_ms`, and ids come in the command. It returns `Ok` or `Rejected`.
+* It validates everything before it writes: a `Rejected` must leave no write and no event behind.
+* It touches at most 1 000 rows; `due` or the client splits larger work into several commands.
 * Every table has an explicit primary key, so that a restored copy is identical.
 
-Limits are checked by `validate` of each command and query, at the edge before a command is proposed and
-once more by the machine before it is applied. They are *described* in the annotations (`described`)
-but not enforced by the decoder: a log entry from a member with other limits has to stay readable.
+The `validate` method of each command and query checks its limits, once in the API before a command is
+proposed and again in the machine before it is applied. The annotations document the limits (`described`), but
+the decoder does not enforce them: a log entry from a member with other limits must stay readable.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, LEADING_TERM, Tallies
 
 
 class Context:
-    """What an apply function may know and use besides its command and the tables."""
+    """The environment of an apply function: cluster time, revision, tallies and emitted events."""
 
     __slots__ = ("_db", "contents", "counts", "events", "most", "noted", "revision", "run", "time_ms")
 
@@ -56,19 +55,20 @@ class Context:
         self.time_ms = time_ms
         """Cluster time of the entry, in milliseconds."""
         self.revision = revision
-        """The revision this command gets if it ends `Ok`."""
+        """The revision that the current command gets if its result is `Ok`."""
         self.run = db.cursor().execute
-        """`db.execute` for a statement without rows, on one cursor: a twentieth of a small write less."""
+        """`db.execute` on a reused cursor, for statements that return no rows; saves 5 % of a small write."""
         self.noted = noted
-        """What the SQL function `noted(value)` was called with since it was emptied. It hands a value that
-        a statement computed over to Python, and is NULL itself; whoever uses it takes the values out."""
+        """The arguments of the SQL function `noted(value)`, which returns NULL and passes a value computed by
+        a statement to Python. The apply function that uses it must remove the values from this list.
+        """
         self.counts = tallies.values
-        """The machine's tallies, to read and to add to: `context.counts["kv.keys"] += 1`."""
+        """The machine's tallies, which apply functions read and update: `context.counts["kv.keys"] += 1`."""
         self.most = tallies.most
-        """How high each tally may be; only the quota domain changes it."""
+        """The limit of each tally; only the quota domain changes it."""
         self.events: list[tuple[int, Event]] = []
         self.contents = contents
-        """Beside each event what it is about, while a watcher wants that; never kept."""
+        """The content of each event, such as the new value, if a watcher wants contents. Never stored."""
 
     @property
     def level(self) -> int:
@@ -78,23 +78,23 @@ class Context:
     def enable(self, level: int) -> None:
         """Raise the feature level and run its migrations. Raises CannotApply for an unknown level."""
         if why := levels.unknown(level):
-            raise CannotApply(why)  # Not a refusal: the others enable it here and now.
+            raise CannotApply(why)  # Not a rejection: the other members enable the level at this index.
         migrate(self._db, level)
         self.counts[CLUSTER_LEVEL] = level
 
     def wall_of(self, time_ms: int) -> int:
-        """The wall clock at a present or coming moment of cluster time, for people (`state/clock.py`)."""
+        """Convert a present or future cluster time to wall-clock time, for display (`state/clock.py`)."""
         return time_ms + self.counts[CLOCK_AHEAD]
 
     def emit(self, event: Event, content: bytes | None = None) -> None:
-        """Tell the watchers; the event carries the command's revision, and `content` goes along in memory."""
+        """Emit an event at the command's revision. `content` goes to live watchers and is not stored."""
         self.events.append((self.revision, event))
         if self.contents is not None:
             self.contents.append(content)
 
 
 def deposed(term: int, context: Context) -> Rejected | None:
-    """The refusal of what a leader of `term` planned, once a later one has claimed to plan; else None."""
+    """Return a rejection if a leader of a later term than `term` has claimed planning; else None."""
     latest = context.counts[LEADING_TERM]
     if term >= latest:
         return None
@@ -117,7 +117,7 @@ ContentOf = Callable[[sqlite3.Connection, Mapping[str, Any], int], bytes | None]
 
 
 def rejecting(apply: Apply) -> Apply:
-    """For an apply function whose nested checks raise: the error becomes its `Rejected` result."""
+    """Wrap an apply function so that the client errors it raises become `Rejected` results."""
 
     def run(db: sqlite3.Connection, command: Command, context: Context) -> Result:
         try:
@@ -130,37 +130,40 @@ def rejecting(apply: Apply) -> Apply:
 
 @dataclass(frozen=True, kw_only=True)
 class Domain:
-    """Everything the rest of raftos knows about a domain."""
+    """The declaration of a domain: its tables, commands, queries, events and checks."""
 
     name: str
-    """Its tags begin with it, and its folder has it too."""
+    """The prefix of the domain's tags, and the name of its package."""
     schema: str
     """SQL statements that create what is missing (`IF NOT EXISTS`). Frozen: changes are migrations."""
     since: int = levels.FIRST_LEVEL
     """The level whose migration creates its tables; below it `due`, `check` and `kept_bytes` are skipped."""
     commands: Mapping[type[Command], Apply]
     queries: Mapping[type[Query], Ask]
-    """Each is one SELECT, so that it sees one state; raises NotFound or InvalidInput."""
+    """The function for each query: one SELECT, so it sees one state. Raises NotFound or InvalidInput."""
     answers: Answers
-    """What `Ok.value` of a command, or a query, looks like."""
+    """The response type of each command (its `Ok.value`) and of each query."""
     buffered: Mapping[Apply, BufferedApply] = field(default_factory=dict)
-    """Shortcuts for apply functions. Each has exactly the same effect, or does nothing and returns None."""
+    """Fast paths for apply functions. Each has exactly the same effect, or does nothing and returns None."""
     events: Sequence[type[Event]] = ()
     contents: Mapping[type[Event], ContentOf] = field(default_factory=dict)
-    """Events emitted with their content, and how to read that later, by the event's fields and its revision:
-    None if it has been replaced since."""
+    """For each event type with content, a function that reads the content later, given the event's fields and
+    revision. The function returns None if the content has been replaced since.
+    """
     tallies: Mapping[str, Tally] = field(default_factory=dict)
-    """What the domain counts in `context.counts`, by name."""
+    """The tallies that the domain maintains in `context.counts`, by name."""
     kept_bytes: Callable[[sqlite3.Connection], int] | None = None
-    """The domain's share of the tally `state.bytes`, summed up from its tables anew; for checks only."""
+    """Recomputes the domain's share of the tally `state.bytes` from its tables; for checks only."""
     grows: Mapping[type[Command], Callable[[Any], bool]] = field(default_factory=dict)
-    """Commands that may store something, with whether this one does: then it is refused for lack of space."""
+    """For each command type that may store data, whether a given command does; a full state rejects it."""
     due: Due | None = None
-    """What has to be proposed because time passed: `due(db, now_ms)` only reads, and names what it saw."""
+    """`due(db, now_ms)` returns the commands to propose as time passes, such as expiries. It only reads, and
+    each command names the version that it saw.
+    """
     upgrades: Mapping[int, str] = field(default_factory=dict)
     """For domains defined outside raftos: by format below 10, the SQL that leads to the next one."""
     check: Callable[[sqlite3.Connection], Iterable[str]]
-    """The invariants: one sentence for each that does not hold."""
+    """Checks the domain's tables, and yields a message for each violated invariant."""
     validate: Mapping[type[Command | Query], Callable[[Any], None]] = field(default_factory=dict)
     """Validators as the first release declared them; each becomes the `validate` method of its class."""
 
@@ -174,12 +177,12 @@ class Domain:
 
     @property
     def offered(self) -> list[type[Command]]:
-        """The commands that anybody may propose."""
+        """The commands that the API exposes to clients."""
         return [kind for kind in self.commands if not kind.internal]
 
 
 def limits_of(domains: Iterable[Domain]) -> dict[type, Callable[[Any], None]]:
-    """The validator of each command and query, as the first release offered them."""
+    """The validator of each command and query, by type; kept for the first release's API."""
     kinds: list[type[Command | Query]] = []
     for domain in domains:
         kinds += [*domain.commands, *domain.queries]
@@ -187,7 +190,7 @@ def limits_of(domains: Iterable[Domain]) -> dict[type, Callable[[Any], None]]:
 
 
 def upgrades_of(domains: Iterable[Domain]) -> dict[int, str]:
-    """By format of the state, the SQL that leads all these domains to the next one."""
+    """Return, for each state format, the SQL that upgrades all these domains to the next format."""
     steps: dict[int, str] = {}
     for domain in domains:
         for number, statements in domain.upgrades.items():
@@ -196,5 +199,5 @@ def upgrades_of(domains: Iterable[Domain]) -> dict[int, str]:
 
 
 def decoder_of(kinds: Iterable[type[msgspec.Struct]]) -> msgspec.msgpack.Decoder[Any]:
-    """A msgpack decoder that tells these tagged kinds apart."""
+    """Return a msgpack decoder for the union of these tagged types."""
     return msgspec.msgpack.Decoder(reduce(or_, kinds))

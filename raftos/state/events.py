@@ -1,14 +1,14 @@
-"""What watchers are told, kept for a while.
+"""The bounded history of events that watches are served from.
 
-An event says what changed, not the new content. That goes along in memory to the watchers of the moment that
-want it, and later ones are given what is still there (`with_contents`). All events of a command carry its
-revision. The events of one log entry are stored as one blob row, a msgpack
-array of `[revision, event]`, because a row for each command would cost most of the throughput; its key
-is the last revision in it, so that a watcher's place is found without an index.
+An event says what changed, but does not hold the new content. Live watchers that want the content get it from
+memory; later ones get it if it is still current (`with_contents`). All events of a command carry its
+revision. The events of one log entry are stored as one row, a msgpack array of `[revision, event]`, because a
+row per command would cost most of the throughput. The row's key is its last revision, so a watch can resume
+without a secondary index.
 
-Events are dropped once they are older than the last 100 000 revisions, or than 24 hours of cluster
-time. Dropping happens while applying, at fixed log indexes, so that all members hold the same rows; the
-tally `events.dropped` remembers how far, so that nobody resumes across the gap unawares.
+Events are dropped once they are older than the last 100 000 revisions or than 24 hours of cluster time. This
+happens during apply, at fixed log indexes, so all members hold the same rows. The tally `events.dropped` has
+the last dropped revision, so that a watcher cannot miss events without noticing.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ CREATE TABLE IF NOT EXISTS events (
 KEEP_REVISIONS = 100_000
 KEEP_MS = 24 * 3_600_000
 SWEEP_INDEXES = 64
-"""Old rows are dropped at every log index that this divides."""
+"""Old events are dropped at multiples of this log index."""
 SWEEP_ROWS = 1_000
 
 _INSERT = "INSERT INTO events VALUES (?, ?, ?)"
@@ -45,7 +45,8 @@ _OLD = """
 """
 _DELETE = "DELETE FROM events WHERE last_revision <= ?"
 _AFTER = (
-    f"SELECT last_revision, time_ms, body, {wall_of('time_ms')} FROM events "  # noqa: S608 - no user's text
+    # Contains no user input
+    f"SELECT last_revision, time_ms, body, {wall_of('time_ms')} FROM events "  # noqa: S608
     "WHERE last_revision > ? ORDER BY last_revision"
 )
 _DROPPED = "SELECT value FROM tallies WHERE name = ?"
@@ -69,13 +70,13 @@ class EventBatch(NamedTuple):
     body: bytes
     """A msgpack array of `[revision, event]`."""
     wall_ms: int
-    """What the wall clocks showed."""
+    """The wall-clock time of the entry."""
     contents: Sequence[bytes | None] = ()
-    """Beside each event what it is about, where that was asked for: None if it has none, or not any more."""
+    """The content of each event, if requested: None if the event has none, or it has been replaced."""
 
 
 class Page(NamedTuple):
-    """Some of the events kept, and whether more follow. What came up to `dropped` is kept no more."""
+    """A page of stored events. `more` says whether others follow; revisions up to `dropped` have expired."""
 
     entries: list[EventBatch]
     more: bool
@@ -86,13 +87,13 @@ def encode_events(events: Sequence[Stamped]) -> bytes:
     return _encode(events) if events else EMPTY
 
 
-def append(db: sqlite3.Connection, told: EventBatch) -> None:
-    """Keep the events of one entry that has some."""
-    db.execute(_INSERT, told[:3])
+def append(db: sqlite3.Connection, batch: EventBatch) -> None:
+    """Store the events of one log entry; the batch must not be empty."""
+    db.execute(_INSERT, batch[:3])
 
 
 def sweep(db: sqlite3.Connection, time_ms: int, revision: int, counts: MutableMapping[str, int]) -> None:
-    """Drop at most `SWEEP_ROWS` rows that are old enough."""
+    """Delete at most `SWEEP_ROWS` rows of expired events."""
     limits = (SWEEP_ROWS, revision - KEEP_REVISIONS, time_ms - KEEP_MS)
     (last,) = db.execute(_OLD, limits).fetchone()
     if last is not None:
@@ -100,30 +101,31 @@ def sweep(db: sqlite3.Connection, time_ms: int, revision: int, counts: MutableMa
         counts[EVENTS_DROPPED] = last
 
 
-def page(db: sqlite3.Connection, after_revision: int, most_bytes: int) -> Page:
-    """The entries after a revision, until their bodies reach `most_bytes`; one at least, if there is one.
+def page(db: sqlite3.Connection, after_revision: int, max_bytes: int) -> Page:
+    """Return the event batches after a revision, until they reach `max_bytes`, but at least one if any
+    exists.
 
-    Of an entry that the revision lies in, there is only what follows.
+    If the revision lies inside a batch, only the later events of that batch are returned.
     """
     entries: list[EventBatch] = []
     size_bytes, more = 0, False
     for row in db.execute(_AFTER, (after_revision,)):
-        if size_bytes >= most_bytes:
+        if size_bytes >= max_bytes:
             more = True
             break
         entries.append(EventBatch(*row) if entries else _following(EventBatch(*row), after_revision))
         size_bytes += len(row[2])
-    # Last, so that nothing can be dropped unnoticed before the events are read.
+    # Read this last, so that events dropped while the page was read are noticed.
     (dropped,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
     return Page(entries, more, dropped)
 
 
-def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | None], most_bytes: int) -> Page:
-    """The page with the contents that `read(revision, event)` finds; it ends once they reach `most_bytes`."""
+def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | None], max_bytes: int) -> Page:
+    """Add the contents that `read(revision, event)` finds; cut the page once they reach `max_bytes`."""
     entries: list[EventBatch] = []
     size_bytes = 0
     for entry in found.entries:
-        if size_bytes >= most_bytes:
+        if size_bytes >= max_bytes:
             return Page(entries, more=True, dropped=found.dropped)
         contents = [read(*stamped) for stamped in _decode_plain(entry.body)]
         entries.append(entry._replace(contents=contents))
@@ -132,14 +134,14 @@ def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | Non
 
 
 def _following(entry: EventBatch, revision: int) -> EventBatch:
-    """What of an entry comes after a revision."""
+    """Return the part of an event batch that comes after `revision`."""
     stamped = _decode(entry.body)
     following = [each for each in stamped if each[0] > revision]
     return entry if len(following) == len(stamped) else entry._replace(body=_encode(following))
 
 
 def check(db: sqlite3.Connection, revision: int) -> Iterator[str]:
-    """The invariants: one sentence for each that does not hold."""
+    """Yield a message for each violated invariant."""
     (before,) = db.execute(_DROPPED, (EVENTS_DROPPED,)).fetchone()
     for last_revision, _, body, _ in db.execute(_AFTER, (0,)):
         revisions = [stamped[0] for stamped in msgspec.msgpack.decode(body)]

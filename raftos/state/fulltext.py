@@ -1,17 +1,17 @@
-"""Search for words in what a domain keeps, with SQLite's FTS5.
+"""Full-text search over a domain's texts, with SQLite's FTS5.
 
-To index a text costs more than to keep it, most of all where commands come one by one. So commands do not
-index what they store: the domain proposes steps (`steps`) that index what came since, and a search first
-looks through that tail itself, so that it is never behind. How far the index is, a tally says.
+Indexing a text costs more than storing it, especially one command at a time. So commands do not index what
+they store. The domain proposes indexing steps (`steps`) later, and a search scans the unindexed tail itself,
+so that its results are always current. A tally holds the last indexed id.
 
-Texts have an integer id that grows with time, so that newest first is the order of the ids backwards, and
-belong to a part (a room), whose number is a word of the index: so a common word is found in a rare part
-without reading all its other places. For a prefix FTS5 gathers every place of every word that begins so,
-before it names the first. A common one is sure to occur among the newest texts, so those are looked through
-as well, and the index is asked for rare ones only.
+Texts have an integer id that grows with time, so descending id order is newest first. Each belongs to a part
+(a chat room), whose number is indexed as a token: a common word is found in a small part without reading all
+its other occurrences. For a prefix, FTS5 collects every occurrence of every matching word before it returns
+the first. A common prefix is sure to occur in the newest texts, so those are scanned too, and the index is
+needed only for rare prefixes.
 
-FTS5 writes what it holds in memory when a transaction ends. Where transactions end differs between members,
-and the pieces on disk would: so everything here that changes an index ends by having it written.
+FTS5 flushes its in-memory data when a transaction ends. Transaction boundaries differ between members, and so
+would the segments on disk. Every function here that changes an index therefore ends with a flush.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from raftos.state.search_query import SearchQuery, understood
 
 STEP_TEXTS = 500
 STEP_BYTES = 256 * 1024
-"""One step ends once its texts reach this: about 25 ms of work."""
+"""An indexing step ends once its texts reach this size: about 25 ms of work."""
 MAX_STEPS = 10
-"""The most steps proposed at once."""
+"""The maximum number of indexing steps proposed together."""
 NEWEST_TEXTS = 2_000
-"""So many are looked through for a prefix."""
+"""The number of newest texts that a prefix search scans before it uses the index."""
 MAX_TAIL = 10_000
 MAX_TAIL_CHARACTERS = 4 * 1024 * 1024
-"""The most that is looked through besides the index. Only a flood leaves more of them to be indexed."""
+"""The maximum amount of unindexed text that a search scans. Only a flood of writes exceeds it."""
 BATCH_TEXTS = 100
 
 _TOKENS = "columnsize = 0, tokenize = 'unicode61 remove_diacritics 2'"
-# The defaults of FTS5 merge more eagerly: a fifth more work for each text, for searches that are fast anyway.
+# FTS5's default merge settings cost 20 % more work per text, to speed up searches that are already fast.
 _SCHEMA = """
 CREATE VIEW IF NOT EXISTS {name}_texts AS SELECT id, part, text FROM ({texts})
     WHERE id <= (SELECT value FROM tallies WHERE name = '{tally}');
@@ -52,11 +52,11 @@ _TALLY = "SELECT value FROM tallies WHERE name = ?"
 
 
 class FullText:
-    """The index `name`; `texts` is a SELECT of `id`, `part`, `place` and `text`, with what can be searched.
+    """The FTS5 index `name` over `texts`, a SELECT of the columns `id`, `part`, `place` and `text`.
 
-    In a part, `place` grows with `id`, and SQLite has an index of both. `tally` counts how far this index
-    is: every text with an id up to that is in it. The SQL here is put together from names that the domain
-    chose, and none that a user did.
+    Within a part, `place` grows with `id`, and SQLite must have an index on `(part, place)`. The tally named
+    `tally` holds the id up to which all texts are indexed. The SQL is built from names that the domain chose,
+    never from user input.
     """
 
     def __init__(self, name: str, texts: str, tally: str) -> None:
@@ -81,33 +81,33 @@ class FullText:
         self._compare = f"INSERT INTO {name} ({name}, rank) VALUES ('integrity-check', 1)"  # noqa: S608
 
     def remove(self, db: sqlite3.Connection, context: Context, ids: Iterable[int]) -> None:
-        """Take texts out of the index, before they change or go; those not indexed yet are passed over."""
+        """Remove texts from the index before they are changed or deleted. Unindexed texts are skipped."""
         for at in ids:
             text = db.execute(self._text, (at,)).fetchone() if at <= context.counts[self.tally] else None
-            # Not by `INSERT ... SELECT`: after each of those FTS5 writes a piece, which 500 times is slow.
+            # Avoid `INSERT ... SELECT`: FTS5 writes a segment after each one, which is slow for 500 texts.
             if text is not None:
                 context.run(self._remove, text)
-        _write(context)
+        _flush(context)
 
     def restore(self, context: Context, at: int) -> None:
-        """Index a text again that has changed, if its turn had come."""
+        """Reindex the changed text with the id `at`, unless indexing has not reached it yet."""
         if at <= context.counts[self.tally]:
             context.run(self._add, (at - 1, at))
-            _write(context)
+            _flush(context)
 
     def advance(self, db: sqlite3.Connection, context: Context, through: int) -> bool:
-        """Take one step, no further than `through`. False, and nothing done, if there is no text."""
+        """Index the next step of texts, up to the id `through`. Returns False if there are none."""
         after = context.counts[self.tally]
         last = self._step(db, after, through)
         if last is None:
             return False
         context.run(self._add, (after, last))
-        _write(context)
+        _flush(context)
         context.counts[self.tally] = last
         return True
 
     def steps(self, db: sqlite3.Connection) -> Iterator[tuple[int, int]]:
-        """The next steps, each as `(after, through)`."""
+        """Yield the next indexing steps, each as the id range `(after, through)`."""
         (after,) = db.execute(_TALLY, (self.tally,)).fetchone()
         for _ in range(MAX_STEPS):
             through = self._step(db, after, 2**62)
@@ -118,17 +118,17 @@ class FullText:
 
     def find(self, db: sqlite3.Connection, text: str, part: int | list[int] | None, limit: int) -> list[int]:
         """The ids of the texts that match, the newest first. Raises InvalidInput, TooLarge."""
-        sought = understood(text, part)
-        found = self._among_the_newest(db, sought, part if isinstance(part, int) else None, limit)
+        query = understood(text, part)
+        found = self._scan_newest(db, query, part if isinstance(part, int) else None, limit)
         if len(found) < limit:
-            # Some may have been indexed since the tail was looked through: they are found twice.
-            found.update(at for (at,) in db.execute(self._find, (sought.expression, limit)))
+            # A text that was indexed after the tail was scanned is found twice; the set removes duplicates.
+            found.update(at for (at,) in db.execute(self._find, (query.expression, limit)))
         return sorted(found, reverse=True)[:limit]
 
-    def _among_the_newest(
-        self, db: sqlite3.Connection, sought: SearchQuery, part: int | None, limit: int
+    def _scan_newest(
+        self, db: sqlite3.Connection, query: SearchQuery, part: int | None, limit: int
     ) -> set[int]:
-        """What is found in the texts that are not indexed, and for a prefix in those before as well."""
+        """Return the ids that match in the unindexed tail and, for a prefix, in the newest texts."""
         rows = db.execute(self._newest) if part is None else db.execute(self._newest_of_part, (part,))
         (indexed,) = db.execute(_TALLY, (self.tally,)).fetchone()
         found: set[int] = set()
@@ -136,53 +136,53 @@ class FullText:
         characters = 0
         for count, row in enumerate(rows):
             characters += len(row[2])
-            is_tail = row[0] > indexed or (sought.has_prefix and count < NEWEST_TEXTS)
+            is_tail = row[0] > indexed or (query.has_prefix and count < NEWEST_TEXTS)
             if not is_tail or characters > MAX_TAIL_CHARACTERS:
                 break
-            if sought.may_match(row[2]):
+            if query.may_match(row[2]):
                 batch.append(row)
             if len(batch) == BATCH_TEXTS:
-                found |= _matching(batch, sought.expression)
+                found |= _matching(batch, query.expression)
                 batch.clear()
                 if len(found) >= limit:
                     break
-        return found | _matching(batch, sought.expression)
+        return found | _matching(batch, query.expression)
 
     def _step(self, db: sqlite3.Connection, after: int, through: int) -> int | None:
-        """The last id of one step; None if there is no text."""
+        """Return the last id of the indexing step that starts after `after`; None if no text is left."""
         rows = until(STEP_BYTES, db.execute(self._sizes, (after, through, STEP_TEXTS)))
         return rows[-1][0] if rows else None
 
     def check(self, db: sqlite3.Connection) -> Iterator[str]:
-        """One sentence if the index does not hold what a new one would."""
+        """Yield a message if the index does not match its texts."""
         try:
             db.execute(self._compare)
         except sqlite3.DatabaseError as error:
             if error.sqlite_errorcode != sqlite3.SQLITE_CORRUPT_VTAB:
                 raise
-            yield "the index does not find what the texts say"
+            yield "the full-text index does not match its texts"
 
 
-def _write(context: Context) -> None:
-    """Have the indexes write what they hold in memory: a savepoint makes them."""
+def _flush(context: Context) -> None:
+    """Flush the in-memory data of all FTS5 indexes, which a savepoint forces."""
     context.run("SAVEPOINT written")
     context.run("RELEASE written")
 
 
-def until(most_bytes: int, rows: Iterable[Any]) -> list[Any]:
-    """The first of these rows, until their sizes, which stand in the last column, reach this."""
+def until(max_bytes: int, rows: Iterable[Any]) -> list[Any]:
+    """Return the leading rows until their sizes, given in the last column, add up to `max_bytes`."""
     taken = []
     size_bytes = 0
     for row in rows:
         taken.append(row)
         size_bytes += row[-1]
-        if size_bytes >= most_bytes:
+        if size_bytes >= max_bytes:
             break
     return taken
 
 
 def _matching(texts: list[tuple[int, int, str]], expression: str) -> set[int]:
-    """The ids of those `(id, part, text)` that match: a small index in memory understands all the same."""
+    """Return the ids of the `(id, part, text)` rows that match, using a temporary in-memory FTS5 index."""
     if not texts:
         return set()
     with closing(sqlite3.connect(":memory:")) as memory:

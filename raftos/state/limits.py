@@ -1,7 +1,7 @@
-"""The checks that domains share: text, numbers, counts.
+"""Validation of text, numbers and counts, shared by all domains.
 
-Each raises InvalidInput or TooLarge with a sentence that names what is wrong and what is allowed. They
-run at the edge before a command is proposed, and once more in the machine before it is applied.
+Each check raises InvalidInput or TooLarge with a message that says what is wrong and what is allowed. The
+checks run in the API before a command is proposed, and again in the machine before it is applied.
 """
 
 from __future__ import annotations
@@ -14,27 +14,27 @@ from raftos.errors import InvalidInput, TooLarge
 from raftos.state.compat.messages import reworded
 
 MAX_INTEGER = 2**53 - 1
-"""The largest integer every JSON reader keeps exactly."""
+"""The largest integer that every JSON parser represents exactly."""
 LEAST_COLUMN, MOST_COLUMN = -(2**63), 2**63 - 1
-"""What an integer column of the state holds."""
+"""The range of a SQLite integer column."""
 
 _CONTROL_CHARACTERS = re.compile("[\x00-\x1f\x7f-\x9f]")
 _CONTROL_CHARACTERS_BUT_LAYOUT = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
-_MOST_SHOWN = 64
+_MAX_SHOWN = 64
 
 
 def shown(name: str) -> str:
-    """A name as a message quotes it: its first 64 characters.
+    """Quote a name for an error message, truncated to 64 characters.
 
-    Not `repr`: what that escapes differs between versions of Python, and refusals are the same everywhere.
+    `repr` is avoided: its escaping differs between Python versions, and rejections must match on all members.
     """
-    return f"'{name}'" if len(name) <= _MOST_SHOWN else f"'{name[:_MOST_SHOWN]}...'"
+    return f"'{name}'" if len(name) <= _MAX_SHOWN else f"'{name[:_MAX_SHOWN]}...'"
 
 
 def check_name(what: str, text: str, most_bytes: int) -> None:
-    """One character at least, `most_bytes` of UTF-8 at most, no control characters."""
-    # Of an ASCII text `isprintable` means the same in every version of Python.
+    """Require a non-empty name of at most `most_bytes` of UTF-8, without control characters."""
+    # For ASCII text, `isprintable` gives the same result in every Python version.
     if text.isascii() and text.isprintable() and 0 < len(text) <= most_bytes:
         return
     if not text:
@@ -43,7 +43,7 @@ def check_name(what: str, text: str, most_bytes: int) -> None:
 
 
 def check_text(what: str, text: str, most_bytes: int, *, layout: bool = False) -> None:
-    """`most_bytes` of UTF-8 at most, no control characters; with `layout`, tabs and line feeds may be."""
+    """Require at most `most_bytes` of UTF-8 and no control characters; `layout` allows tab and newline."""
     if layout:
         if _CONTROL_CHARACTERS_BUT_LAYOUT.search(text):
             raise InvalidInput(
@@ -65,7 +65,7 @@ def check_number(name: str, value: int, least: int, most: int = MAX_INTEGER) -> 
 
 
 def check_integers(request: msgspec.Struct) -> None:
-    """Whether the state can hold every integer of a request whose protocol knows no narrower limits."""
+    """Require that every integer field fits a SQLite column; for protocols with no narrower limits."""
     for name in request.__struct_fields__:
         value = getattr(request, name)
         if type(value) is int:

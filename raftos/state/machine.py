@@ -1,24 +1,23 @@
-"""The replicated state machine: log entries in, results out, everything kept in SQLite.
+"""The replicated state machine: applies log entries to SQLite and returns their results.
 
-The same entries give the same tables, the same results and the same `state_hash` on every member,
-whether they are applied one by one or many at once, and wherever the process was restarted.
+The same entries give the same tables, results and `state_hash` on every member, however they are batched and
+wherever the process was restarted.
 
 A transaction holds whole entries with their position, revision and hash (`writer.py`). By default each call
 of `apply` commits. With `write_behind` the transaction stays open until `save`, so there are two positions:
 `applied_index`, which `local_reader` sees, and `saved_index`, which other connections see and a restart
 resumes from. The journal has every entry in between.
 
-What can go wrong, and what becomes of it:
-
-| what                                   | becomes                                                    |
+| failure                                | outcome                                                    |
 |----------------------------------------|------------------------------------------------------------|
-| the domain refuses                     | `Rejected`: nothing written, nothing emitted               |
+| the domain rejects the command         | `Rejected`: nothing written, nothing emitted               |
 | domain code raises (a bug)             | `Failed`: that one command rolled back, `faults` counts it |
-| disk full, I/O error, corruption, lock | `CannotApply`: nothing of the call happened; try it again  |
+| disk full, I/O error, corruption, lock | `CannotApply`: the call had no effect; retry it            |
 | an entry this version cannot read      | `CannotApply`: upgrade this member                         |
 
-A snapshot begins with `copy_to` and ends with `replace`, on this member or on another: there everything in
-memory is read anew from the new file. `sync` says what of the log is needed no more after a crash.
+`copy_to` creates the state for a snapshot, and `replace` installs it on this member or another, reloading
+everything in memory from the new file. `sync` returns the index up to which crash recovery no longer needs
+the log.
 """
 
 from __future__ import annotations
@@ -52,10 +51,10 @@ Seen = TypeVar("Seen")
 
 
 class Machine:
-    """The state of one member, in the directory `path`. Readers may live on other threads.
+    """The state of one member, in the directory `path`. Its readers may run on other threads.
 
-    Raises StartupError for the state of another cluster, of a newer format or of a level to come, for damage,
-    and when the directory cannot be used; StateIncomplete where a snapshot can mend it. `max_requests` has to
+    Raises StartupError if the state belongs to another cluster, has an unknown format or feature level, or is
+    damaged, or if the directory is unusable; StateIncomplete if a snapshot can repair it. `max_requests` must
     be equal on all members; tests make it small.
     """
 
@@ -84,19 +83,19 @@ class Machine:
         self._copy_lock = threading.Lock()
         self._long_reads = LongReads()
         self._view_request: tuple[int, Callable[[Viewed], None]] | None = None
-        self._carried: list[list[bytes]] = []
-        """Results of the entries before a view, while those after it in the same call cannot be applied."""
+        self._held_results: list[list[bytes]] = []
+        """Results of the entries before a requested view, held until the rest of the call can be applied."""
         self.pause_reason: str | None = None
-        """While it is set, `apply` raises CannotApply with it."""
+        """If set, `apply` raises CannotApply with this message."""
         self._lock_wanted = threading.Event()
         self._synced_folder_of: Path | None = None
         self._sync_trouble = ""
         self._disk_lock = threading.Lock()
-        """A sync beside another one that fails could succeed without what that one lost."""
+        """Serializes syncs: one that overlaps a failing sync could report success although data was lost."""
         self._listeners: list[Callable[[Sequence[EventBatch]], None]] = []
         self._replaced_listeners: list[Callable[[], None]] = []
         self.tells_contents = False
-        """Whether listeners are given what events are about, too: as long as somebody wants to know."""
+        """Whether listeners also receive the events' contents; set while any watcher wants them."""
         self.write_behind = False
         """Whether `apply` leaves the commit to `save`, which the owner then calls regularly."""
         self.faults = 0
@@ -106,12 +105,12 @@ class Machine:
         self.space = SpaceMeter(self._place)
         try:
             self._load(self._place.path)
-        except BaseException:  # Whatever it is, nobody else can close what this one has opened.
+        except BaseException:  # The caller gets no Machine to close, so close the connection on any error.
             self._db.close()
             raise
 
     def _load(self, path: Path) -> None:
-        """Read into memory what is kept there, from the file that is open. Raises StartupError."""
+        """Load the in-memory state from the open database. Raises StartupError."""
         with storage.startup_sentences(path):
             declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
             self._writer = StateWriter(
@@ -121,7 +120,7 @@ class Machine:
 
     @property
     def folder(self) -> Path:
-        """Where the state is kept, and files may be put that shall take its place."""
+        """The directory of the state; a file for `replace` must be put here."""
         return self._place.folder
 
     @property
@@ -136,7 +135,7 @@ class Machine:
 
     @property
     def is_save_urgent(self) -> bool:
-        """Whether a checkpoint waits for the open transaction's lock."""
+        """Whether a checkpoint is waiting for the lock that the open transaction holds."""
         return self._lock_wanted.is_set()
 
     @property
@@ -151,12 +150,12 @@ class Machine:
 
     @property
     def ahead_ms(self) -> int:
-        """How far wall clocks are ahead of cluster time, as of the last applied entry (`state/clock.py`)."""
+        """The offset of wall-clock time from cluster time at the last applied entry (`state/clock.py`)."""
         return self.tallies[tally.CLOCK_AHEAD]
 
     @property
     def revision(self) -> int:
-        """How many commands have succeeded."""
+        """The number of commands that have succeeded."""
         return self._writer.applied.revision
 
     @property
@@ -166,12 +165,12 @@ class Machine:
 
     @property
     def tallies(self) -> Mapping[str, int]:
-        """What is counted (`state/tally.py`), as of the last applied entry."""
+        """The value of each tally (`state/tally.py`), as of the last applied entry."""
         return self._writer.tallies.values
 
     @property
     def limits(self) -> Mapping[str, int]:
-        """How high each tally may be."""
+        """The limit of each tally."""
         return self._writer.tallies.most
 
     @property
@@ -181,12 +180,12 @@ class Machine:
 
     @property
     def stamps(self) -> Sequence[Stamp]:
-        """Indexes with the `state_hash` there: that of this start, and the last of those all members note."""
+        """Recent `(index, state_hash)` pairs: one from startup, then those that every member records."""
         return tuple(self._stamps)
 
     @property
     def known_damage(self) -> str | None:
-        """The corruption that a read, write or copy has met, if any."""
+        """A description of the corruption that a read, write or copy has found, if any."""
         return self._place.damage
 
     @property
@@ -195,7 +194,7 @@ class Machine:
         return file_bytes(beside(path, "-wal")) > storage.wal_limit_bytes(path)
 
     def measure_space(self) -> DiskSpace:
-        """Call it where `apply` is called. Raises OSError, sqlite3.Error."""
+        """Measure the state's disk usage, on the thread that calls `apply`. Raises OSError, sqlite3.Error."""
         return self.space.measure(self._db)
 
     def grows(self, command: Command) -> bool:
@@ -208,35 +207,35 @@ class Machine:
         return request_id in self._writer.requests
 
     def on_events(self, listener: Callable[[Sequence[EventBatch]], None]) -> None:
-        """Call `listener(told)` with the events of each turn, right after it was applied."""
+        """Register a listener that receives the events of each batch, right after it was applied."""
         self._listeners.append(listener)
 
     def on_replaced(self, listener: Callable[[], None]) -> None:
-        """Call `listener()` when another state took the place of this one: what lies between was not told."""
+        """Register a listener that is called after `replace`, which skips events without reporting them."""
         self._replaced_listeners.append(listener)
 
     def apply(self, entries: Sequence[tuple[int, bytes]]) -> list[list[bytes]]:
-        """Apply entries of consecutive indexes, the first being `applied_index + 1`.
+        """Apply entries with consecutive indexes, starting at `applied_index + 1`.
 
-        Returns, for each entry, one encoded result for each of its requests. Raises CannotApply when
-        this member cannot: then the same call may be made again, also with further entries.
+        Returns, for each entry, one encoded result per request. Raises CannotApply if this member cannot
+        apply them; the call may then be retried, also with further entries appended.
         """
         if self.pause_reason:
             raise CannotApply(self.pause_reason)
-        if self._view_request is None and not self._carried:
+        if self._view_request is None and not self._held_results:
             return self._apply(entries)
         if self._view_request is not None:
-            head = [each for each in entries[len(self._carried) :] if each[0] <= self._view_request[0]]
-            self._carried += self._apply(head)
+            head = [each for each in entries[len(self._held_results) :] if each[0] <= self._view_request[0]]
+            self._held_results += self._apply(head)
             self._serve_view_request()
-        results = self._carried + self._apply(entries[len(self._carried) :])
-        self._carried = []
+        results = self._held_results + self._apply(entries[len(self._held_results) :])
+        self._held_results = []
         return results
 
     def request_view(self, index: int, receive: Callable[[Viewed], None]) -> bool:
-        """Call `receive` once exactly `index` is applied; it closes the view. False if that is past.
+        """Pass a view of the state at `index` to `receive`, which must close it. False if `index` has passed.
 
-        It replaces an earlier request. Call it where `apply` is called.
+        The request replaces an earlier one. Call it on the thread that calls `apply`.
         """
         if index < self.applied_index:
             return False
@@ -262,17 +261,17 @@ class Machine:
         if not entries:
             return []
         try:
-            results, told = self._take_turn(entries, guarded=False)
+            results, event_batches = self._apply_batch(entries, guarded=False)
         except CannotApply:
             raise
-        except Exception:  # noqa: BLE001 - A bug in domain code, whatever it raises; the guarded turn logs it.
-            results, told = self._take_turn(entries, guarded=True)
-        # Not within the turn: it is applied, and what a listener raises must not have it taken again.
-        for listener in self._listeners if told else ():
-            listener(told)
+        except Exception:  # noqa: BLE001 - Any bug in domain code; the guarded retry logs it.
+            results, event_batches = self._apply_batch(entries, guarded=True)
+        # Notify outside the `try`: a listener's exception must not cause the batch to be applied again.
+        for listener in self._listeners if event_batches else ():
+            listener(event_batches)
         return results
 
-    def _take_turn(
+    def _apply_batch(
         self, entries: Sequence[tuple[int, bytes]], *, guarded: bool
     ) -> tuple[list[list[bytes]], Sequence[EventBatch]]:
         may_defer = self.write_behind and not self.is_save_urgent
@@ -284,11 +283,13 @@ class Machine:
         return results, batch.told
 
     def save(self) -> None:
-        """Commit what is applied. Call it where `apply` is called. Raises CannotApply, and may be retried."""
+        """Commit the applied entries, on the thread that calls `apply`. Raises CannotApply; may be
+        retried.
+        """
         self._writer.save()
 
     def try_save(self) -> str | None:
-        """`save`, returning why it failed instead of raising."""
+        """Call `save`; return its error message instead of raising, or None on success."""
         try:
             self.save()
         except CannotApply as error:
@@ -296,11 +297,11 @@ class Machine:
         return None
 
     def reader(self) -> Reader:
-        """Another connection, which sees what is saved; the caller closes it."""
+        """Open a reader on its own connection, which sees only saved entries. The caller closes it."""
         return Reader(self._place, self._domains)
 
     def local_reader(self) -> Reader:
-        """A reader that also sees unsaved entries. Use it only where `apply` is called."""
+        """Return a reader that also sees unsaved entries. Use it only on the thread that calls `apply`."""
         return LocalReader(self._place, self._domains, self._connection)
 
     def _connection(self) -> sqlite3.Connection:
@@ -310,26 +311,27 @@ class Machine:
         """Move the write-ahead log into the database file; call it on a thread. Raises CannotApply."""
         with self._disk_lock:
             path = self._place.path
-            # What the log lacks on the disk must not be moved: a power cut would leave half of it.
-            self._refuse_unsynced()
+            # After a failed sync the WAL may be incomplete on disk; a power cut would then tear the
+            # checkpoint.
+            self._raise_if_sync_failed()
             try:
                 storage.checkpoint(
                     path, in_full=not self._long_reads.count, before_locking=self._lock_wanted.set
                 )
             except (sqlite3.Error, OSError) as error:
                 if path != self._place.path:
-                    return  # Replaced meanwhile: there is nothing to move in the old one.
+                    return  # The file was replaced meanwhile, and needs no checkpoint.
                 self._note_error(error)
                 raise CannotApply(f"cannot write the state to disk: {error}; free some space") from error
             finally:
                 self._lock_wanted.clear()
 
     def copy_to(self, path: Path) -> Copied:
-        """Copy the state as of one moment into the file `path`; call it on a thread, while others apply.
+        """Write a consistent copy of the state to `path`. Call it on a thread; `apply` may run meanwhile.
 
-        Where the copy stands is what it says itself. Raises CannotApply, and leaves no file, when the disk
-        does not take it. One copy is made at a time; `path` has to be on no other's way, `COPY_NAME` in the
-        folder of the state is removed when that is opened.
+        Returns the position recorded in the copy. Raises CannotApply, and leaves no file, on a disk error.
+        Copies are made one at a time, and nothing else may use `path`. A file named `COPY_NAME` in the
+        state's directory is removed when the state is opened.
         """
         with self._copy_lock, self._long_reads.running():
             return self._copy(path)
@@ -340,7 +342,7 @@ class Machine:
             try:
                 return snapshot.copy_state(source, path)
             except (sqlite3.Error, OSError) as error:
-                # Replaced meanwhile: then the old file is gone, and the new one is copied.
+                # If the file was replaced meanwhile, the old one is gone: copy the new one.
                 if source != self._place.path:
                     continue
                 if storage.is_damage(error):
@@ -349,13 +351,13 @@ class Machine:
                 raise CannotApply(f"cannot copy the state: {error}; free some space") from error
 
     def sync(self) -> int:
-        """Make durable what is saved; up to which log index it is. Call it on a thread.
+        """Sync the saved state to disk, and return the log index that is now durable. Call it on a thread.
 
-        Raises CannotApply. After a failed sync it does so for ever, as `checkpoint` does: see `sync_trouble`.
+        Raises CannotApply. After one failed sync, it and `checkpoint` always raise: see `sync_trouble`.
         """
         with self._disk_lock:
             while True:
-                self._refuse_unsynced()
+                self._raise_if_sync_failed()
                 path, index = self._place.path, self.saved_index
                 try:
                     storage.sync_log(path)
@@ -373,10 +375,10 @@ class Machine:
 
     @property
     def sync_trouble(self) -> str:
-        """Why the process has to end: a sync failed, whoever asked for it. Else empty.
+        """The error of a failed sync, after which the process must exit; empty if there was none.
 
-        What the disk lost looks written from then on, and later syncs succeed without it: this process never
-        again knows what of the state is durable.
+        After a failed fsync the lost pages look clean and later syncs succeed without them, so this process
+        can no longer know which part of the state is durable.
         """
         return self._sync_trouble
 
@@ -389,29 +391,28 @@ class Machine:
         if storage.is_lost_sync(error):
             self._sync_trouble = f"cannot sync the state: {error}; check the disk and start again"
 
-    def _refuse_unsynced(self) -> None:
+    def _raise_if_sync_failed(self) -> None:
         if self._sync_trouble:
             raise CannotApply(self._sync_trouble)
 
     def replace(self, incoming: Path) -> None:
-        """Go on from the state in `incoming`, a closed and synced file in this folder (`restore_file`).
+        """Switch to the state in `incoming`, a closed and synced file in this directory (`restore_file`).
 
-        Durable when it returns; wherever it is interrupted, the folder holds the old state or the new one.
-        Call it where `apply` is called. Readers go over by themselves. Nobody is told of the events between
-        the two, only that there may be some (`on_replaced`).
+        The switch is atomic, and durable on return. Call it on the thread that calls `apply`. Readers switch
+        automatically. The events between the two states are not reported; `on_replaced` listeners are called
+        instead.
 
-        Raises StartupError and changes nothing for another cluster, for a format or a level that this version
-        does not know, and for a position that is not newer. Any error after that, which may be a StartupError
-        too, leaves the machine closed: the process has to end, and opens one of the two states when it starts
-        again.
+        Raises StartupError and changes nothing if the file belongs to another cluster, has an unknown format
+        or feature level, or is not newer. Any later error, which may also be a StartupError, leaves the
+        machine closed: the process must exit, and opens one of the two states when it restarts.
         """
         self._switch_to(incoming, snapshot.refuse_unfit(incoming, self._cluster_id, self.applied_index))
-        self._view_request, self._carried = None, []
+        self._view_request, self._held_results = None, []
         for listener in self._replaced_listeners:
             listener()
 
     def replace_by_copy(self, copy: Path) -> None:
-        """Continue in a synced copy of the applied state. Fails as `replace` does; see `sync_trouble`."""
+        """Switch to a synced copy of the applied state. Fails as `replace` does; see `sync_trouble`."""
         stamps, found = self._stamps, snapshot.refuse_unfit(copy, self._cluster_id, self.applied_index - 1)
         try:
             self._switch_to(copy, found)
@@ -427,49 +428,49 @@ class Machine:
             path = put_in_place(self._place.folder, incoming)
             self._db = storage.open_file(path, self._cluster_id, self._schema, self._upgrades, found.format)
             self._load(path)
-        except BaseException:  # Whatever it is: nobody goes on with a state that may be either.
+        except BaseException:  # Either file may now be current, so the machine must not be used again.
             old.close()
             self._db.close()
             raise
         self._place.path = path
         old.close()
-        with suppress(OSError):  # Opening the state removes what is left.
+        with suppress(OSError):  # The next start removes any leftover files.
             remove(old_path)
 
     def tables(self) -> list[str]:
-        """What `damage` can be asked about; call both on a thread."""
-        return self._look(storage.tables)
+        """Return the table names that `damage` accepts. Call both on a thread."""
+        return self._inspect_file(storage.tables)
 
     def damage(self, table: str) -> str | None:
-        """One sentence when a table is damaged on the disk. Raises sqlite3.Error where it cannot look."""
-        return self._look(lambda path: storage.damage(path, table))
+        """Describe the on-disk corruption of a table, or return None. Raises sqlite3.Error if unreadable."""
+        return self._inspect_file(lambda path: storage.damage(path, table))
 
-    def _look(self, look: Callable[[Path], Seen]) -> Seen:
-        """What is seen in the file of the state, not in one that was replaced meanwhile and lost its log."""
+    def _inspect_file(self, inspect: Callable[[Path], Seen]) -> Seen:
+        """Call `inspect` with the current state file, and retry if the file was replaced meanwhile."""
         while True:
             path = self._place.path
             try:
                 with self._long_reads.running():
-                    seen = look(path)
+                    result = inspect(path)
             except sqlite3.Error:
                 if path == self._place.path:
                     raise
             else:
                 if path == self._place.path:
-                    return seen
+                    return result
 
     def check(self) -> None:
-        """Raise AssertionError with one sentence for each invariant that does not hold."""
+        """Raise AssertionError with a message for each violated invariant."""
         self.save()
-        wrong = [*self._writer.requests.check(), *events.check(self._db, self.revision)]
+        violations = [*self._writer.requests.check(), *events.check(self._db, self.revision)]
         domains = [domain for domain in self._domains if domain.since <= tally.enabled_level(self._db)]
         for domain in domains:
-            wrong += [f"{domain.name}: {sentence}" for sentence in domain.check(self._db)]
+            violations += [f"{domain.name}: {message}" for message in domain.check(self._db)]
         kept_bytes = sum(domain.kept_bytes(self._db) for domain in domains if domain.kept_bytes)
         if kept_bytes != self.tallies[tally.STATE_BYTES]:
-            wrong.append(f"{self.tallies[tally.STATE_BYTES]} bytes are counted, {kept_bytes} are kept")
-        if wrong:
-            raise AssertionError("; ".join(wrong))
+            violations.append(f"{self.tallies[tally.STATE_BYTES]} bytes are counted, {kept_bytes} are stored")
+        if violations:
+            raise AssertionError("; ".join(violations))
 
     def close(self) -> None:
         """Close the file, without saving."""

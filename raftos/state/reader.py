@@ -1,12 +1,12 @@
-"""Queries on a connection of their own, which cannot write.
+"""Runs queries on a separate, read-only connection.
 
-A reader sees what was last saved, never half a turn, and does not hold the writer up. It may live on
-another thread than the machine, but is used by one thread at a time. When the state is replaced by another
-file, a reader finishes what it does in the old one and goes over at its next query, on its own thread.
+A reader sees the last saved state, never a partial batch, and does not block the writer. It may run on
+another thread than the machine, but only one thread may use it at a time. When the state file is replaced, a
+reader finishes its current query in the old file and reopens at its next query.
 
-A query is bounded twice: its SELECT names the most rows it returns, and a budget of SQLite's virtual
-machine steps ends one that searches too much. Steps and not seconds, because they are the same on a
-slow machine: a query that works once works always.
+A query has two bounds: its SELECT limits the rows returned, and a budget of SQLite virtual machine steps
+aborts one that scans too much. The budget counts steps instead of seconds, so that a query that succeeds once
+also succeeds on a slower host.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Seen = TypeVar("Seen")
 
 STEPS_PER_TICK = 10_000
 MOST_TICKS = 1_000
-"""Ten million steps: about a second."""
+"""The budget of one query, in ticks: ten million SQLite steps, or about one second."""
 
 
 class Reader:
@@ -48,48 +48,49 @@ class Reader:
         self._ticks = 0
         self._place = place
         self._path: Path | None = place.path
-        """The file that is open; None after one could not be opened."""
-        self._db = self._opened()
+        """The open state file; None if opening it failed."""
+        self._db = self._connect()
 
     def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
-        """The answer as the domain's Struct. Raises NotFound, InvalidInput, NotReady (disk trouble).
+        """Run a query; return the domain's response. Raises NotFound, InvalidInput, NotReady (disk errors).
 
-        `guard(db, ask)` wraps the domain's function `ask`, and sees one state throughout.
+        `guard(db, ask)` wraps the domain's query function `ask`, and runs in one read transaction.
         """
         self._ticks = 0
         kind = type(query)
         try:
             query.validate()
-            self._follow()
+            self._reopen_if_replaced()
             if guard is None:
                 return self._ask[kind](self._db, query)
             with nullcontext() if self._db.in_transaction else self.together():
                 return guard(self._db, self._ask[kind])
         except sqlite3.Error as error:
-            raise self._sentence(query, error) from error
+            raise self._query_error(query, error) from error
         except OverflowError as error:
             raise InvalidInput("a number in the query is too large") from error
 
     @contextmanager
     def together(self) -> Iterator[None]:
-        """Answer the queries made meanwhile from one state, which spares each of them half of its time."""
+        """Run the enclosed queries in one read transaction, which halves the cost of each."""
         begun = None
-        with suppress(sqlite3.Error, NotReady):  # Then each query says by itself what is wrong.
-            self._follow()
+        with suppress(sqlite3.Error, NotReady):  # If this fails, each query reports its own error.
+            self._reopen_if_replaced()
             if not self._db.in_transaction:
                 begun = self._db.execute("BEGIN").connection
         try:
             yield
         finally:
             with suppress(sqlite3.Error):
-                if begun is self._db and self._db.in_transaction:  # Not if the state was replaced meanwhile.
+                # The connection changes if the state is replaced
+                if begun is self._db and self._db.in_transaction:
                     self._db.execute("ROLLBACK")
 
     def due(self, now_ms: int) -> list[Command]:
-        """What the domains want proposed because it is `now_ms` of cluster time. Raises NotReady."""
+        """Return the commands, such as expiries, that are due at cluster time `now_ms`. Raises NotReady."""
         self._ticks = 0
         try:
-            self._follow()
+            self._reopen_if_replaced()
             level = enabled_level(self._db)
             return [
                 command for since, due in self._due if since <= level for command in due(self._db, now_ms)
@@ -98,11 +99,11 @@ class Reader:
             raise self._unreadable(error) from error
 
     def events(
-        self, after_revision: int, most_bytes: int, wants: Callable[[dict[str, Any]], bool] | None = None
+        self, after_revision: int, max_bytes: int, wants: Callable[[dict[str, Any]], bool] | None = None
     ) -> events.Page:
-        """The events kept after a revision, about `most_bytes` of them. Raises NotReady.
+        """Return about `max_bytes` of the stored events after a revision. Raises NotReady.
 
-        With `wants`, those it accepts come with their content, about `most_bytes` of that.
+        Events that `wants` accepts come with their contents, which are limited to about `max_bytes` too.
         """
 
         def content(revision: int, event: dict[str, Any]) -> bytes | None:
@@ -111,20 +112,20 @@ class Reader:
 
         self._ticks = 0
         try:
-            self._follow()
-            page = events.page(self._db, after_revision, most_bytes)
-            return events.with_contents(page, content, most_bytes) if wants else page
+            self._reopen_if_replaced()
+            page = events.page(self._db, after_revision, max_bytes)
+            return events.with_contents(page, content, max_bytes) if wants else page
         except sqlite3.Error as error:
             raise self._unreadable(error) from error
 
     def at_once(self, read: Callable[[sqlite3.Connection], Seen]) -> tuple[int, Seen]:
-        """Read several things from one state; the result has its revision. Raises NotReady.
+        """Call `read` in one read transaction; return the state's revision and the result. Raises NotReady.
 
-        For members alone: there is no limit to it.
+        For internal use only, because no step budget applies.
         """
         self._ticks = -sys.maxsize
         try:
-            self._follow()
+            self._reopen_if_replaced()
             begins = not self._db.in_transaction
             if begins:
                 self._db.execute("BEGIN")
@@ -137,28 +138,28 @@ class Reader:
         except sqlite3.Error as error:
             raise self._unreadable(error) from error
 
-    def _follow(self) -> None:
-        """Go over to the file that holds the state now, if it is another one."""
+    def _reopen_if_replaced(self) -> None:
+        """Reopen the connection if the state file has been replaced."""
         while self._place.path != self._path:
             self._db.close()
             self._path = self._place.path
             try:
-                self._db = self._opened()
-                # SQLite opens the rest of a database only when it is read.
+                self._db = self._connect()
+                # SQLite opens the WAL and shared-memory files only on the first read.
                 self._db.execute("SELECT 1 FROM machine").fetchone()
             except sqlite3.Error:
-                # Replaced once more meanwhile: then the next one is tried.
+                # If the file was replaced again meanwhile, try the newer one.
                 if self._place.path == self._path:
                     self._path = None
                     raise
 
-    def _opened(self) -> sqlite3.Connection:
+    def _connect(self) -> sqlite3.Connection:
         assert self._path is not None
         db = storage.connect_reader(self._path)
         db.set_progress_handler(self._tick, STEPS_PER_TICK)
         return db
 
-    def _sentence(self, query: Query, error: sqlite3.Error) -> RaftosError:
+    def _query_error(self, query: Query, error: sqlite3.Error) -> RaftosError:
         tag = type(query).__struct_config__.tag
         if self._ticks > MOST_TICKS:
             return InvalidInput(f"{tag} searches too many rows; narrow the query")
@@ -178,7 +179,7 @@ class Reader:
 
 
 class LocalReader(Reader):
-    """Reads through the writer's connection, between two turns. Only scanning queries have a budget."""
+    """Reads on the writer's connection, between apply batches. Only scanning queries have a step budget."""
 
     def __init__(
         self, place: Place, domains: Sequence[Domain], connection: Callable[[], sqlite3.Connection]
@@ -189,7 +190,7 @@ class LocalReader(Reader):
     def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
         if query.point:
             return super().query(query, guard)
-        db = self._opened()  # This may write, and the budget must never interrupt a write.
+        db = self._connect()  # This may write, and the budget must never interrupt a write.
         with suppress(sqlite3.Error):  # On a closed connection, the query reports the error.
             db.set_progress_handler(self._tick, STEPS_PER_TICK)
         try:
@@ -198,14 +199,14 @@ class LocalReader(Reader):
             with suppress(sqlite3.Error):
                 db.set_progress_handler(None, 0)
 
-    def _opened(self) -> sqlite3.Connection:
+    def _connect(self) -> sqlite3.Connection:
         try:
             return self._connection()
         except storage.CannotApply as error:
             raise NotReady(f"{error}; try another member") from error
 
-    def _follow(self) -> None:
-        self._db, self._path = self._opened(), self._place.path
+    def _reopen_if_replaced(self) -> None:
+        self._db, self._path = self._connect(), self._place.path
 
     def close(self) -> None:
         """Do nothing: the machine owns the connection."""

@@ -18,16 +18,16 @@ _TERM = re.compile(r'(-?)(?:"([^"]*)"|([^\s"]+))')
 
 
 class SearchQuery(NamedTuple):
-    """What somebody searches for."""
+    """A parsed search query."""
 
     expression: str
-    """As FTS5 wants it, every word quoted."""
+    """The FTS5 match expression, with every word quoted."""
     words: list[str]
-    """Lower-case letters and digits that an ASCII text must have somewhere."""
+    """The lower-case alphanumeric words that an ASCII text must contain to match."""
     has_prefix: bool
 
     def may_match(self, text: str) -> bool:
-        """Whether it is worth asking FTS5; most texts are not."""
+        """Whether `text` could match: a cheap filter that spares FTS5 most texts."""
         if not text.isascii():
             return True
         lower = text.lower()
@@ -46,25 +46,25 @@ class _Term(NamedTuple):
 
 
 def understood(text: str, part: int | list[int] | None = None) -> SearchQuery:
-    """What is searched for, in some parts or in all. Raises InvalidInput, TooLarge."""
+    """Parse a search, restricted to `part` (chat room numbers) if given. Raises InvalidInput, TooLarge."""
     check_text("search", text, MAX_SEARCH_BYTES)
     if text.count('"') % 2:
         raise InvalidInput('a quotation mark is not closed; write "a phrase" with both, or leave it out')
     terms = [_term(*match.groups()) for match in _TERM.finditer(text)]
-    wanted = [term for term in terms if not term.leave_out]
-    unwanted = [term.quoted() for term in terms if term.leave_out]
-    if not wanted:
+    included = [term for term in terms if not term.leave_out]
+    excluded = [term.quoted() for term in terms if term.leave_out]
+    if not included:
         raise InvalidInput("there is nothing to search for; give at least one word without a - before it")
     if len(terms) > MAX_TERMS or sum(term.is_prefix for term in terms) > MAX_PREFIXES:
         raise InvalidInput(
             f"a search has at most {MAX_TERMS} words and phrases, and {MAX_PREFIXES} that end in *; "
             "leave some out"
         )
-    without = f" NOT ({' OR '.join(unwanted)})" if unwanted else ""
+    without = f" NOT ({' OR '.join(excluded)})" if excluded else ""
     parts = f"({' OR '.join(map(str, part))})" if isinstance(part, list) else f'"{part}"'
     within = "" if part is None else f"{{part}}: {parts} AND "
-    expression = f"{within}{{text}}: (({' AND '.join(term.quoted() for term in wanted)}){without})"
-    plain = [word for term in wanted if term.words.isascii() for word in _PLAIN.findall(term.words.lower())]
+    expression = f"{within}{{text}}: (({' AND '.join(term.quoted() for term in included)}){without})"
+    plain = [word for term in included if term.words.isascii() for word in _PLAIN.findall(term.words.lower())]
     return SearchQuery(expression, plain, any(term.is_prefix for term in terms))
 
 

@@ -1,13 +1,13 @@
 """Copies the state for a snapshot, and restores it from one.
 
-A copy is made on a thread by `VACUUM INTO`, which reads in one transaction and releases the interpreter's
-lock. It holds only live rows, so nothing that was deleted. The source is checked first, because the copy of a
-damaged tree can be well-formed and lack rows. The copy is not synced.
+A copy is made on a thread by `VACUUM INTO`, which reads in one transaction and releases the GIL. It holds
+only live rows, and no deleted data. The source is checked first, because the copy of a damaged B-tree can be
+well-formed and still lack rows. The copy is not synced.
 
-Until it is done, the write-ahead log cannot begin again, and grows by what is applied meanwhile.
+Until the copy is done the WAL cannot restart, so it grows by everything applied meanwhile.
 
-The thread keeps its priority. A lower one was no faster for those who apply, and on busy cores the longest
-wait grew: the thread may be held up at the moment when it has Python's lock.
+The thread runs at normal priority. A lower priority does not speed up apply, and on busy cores it raises the
+worst latency, because the thread may be descheduled while it holds the GIL.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from raftos.state.tally import enabled_level
 
 _STAMP = "SELECT applied_index, {}, revision, state_hash, format, cluster_id FROM machine"
 _SYNC_BYTES = 8 * 2**20
-"""So much is written between syncs: one large sync at the end would hold up those of the journal."""
+"""Bytes written between syncs during a restore; one large sync would stall the journal's syncs."""
 
 
 class Copied(NamedTuple):
-    """Where the state in a file stands, as that file says."""
+    """The position, format and cluster recorded in a state file, with the file's size."""
 
     applied_index: int
     time_ms: int
-    """What the wall clocks showed."""
+    """The wall-clock time of the last applied entry."""
     revision: int
     state_hash: bytes
     format: int
@@ -48,7 +48,7 @@ class Copied(NamedTuple):
 
 
 def copied(path: Path) -> Copied:
-    """Where a state file stands that nobody has open. Raises sqlite3.Error, OSError."""
+    """Read the position of a state file that no process has open. Raises sqlite3.Error, OSError."""
     with closing(_connect_closed(path)) as db:
         # The first release has no table `clock`.
         has_clock = db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'clock'").fetchone()
@@ -61,7 +61,7 @@ def copied(path: Path) -> Copied:
 
 
 def _connect_closed(path: Path) -> sqlite3.Connection:
-    # Immutable: otherwise SQLite makes a write-ahead log beside it, even to read.
+    # Without `immutable`, SQLite creates a WAL beside the file even for reading.
     return sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)
 
 
@@ -72,9 +72,9 @@ class DamagedState(sqlite3.DatabaseError):
 
 
 def copy_state(source: Path, target: Path) -> Copied:
-    """Check and copy a state that is in use; a file `target` is replaced.
+    """Check a live state database and copy it to `target`, replacing any file there.
 
-    Raises sqlite3.Error and OSError, and then leaves no copy.
+    Raises sqlite3.Error or OSError, and then leaves no copy.
     """
     db_files.remove(target)
     try:
@@ -86,16 +86,16 @@ def copy_state(source: Path, target: Path) -> Copied:
             state.execute("PRAGMA synchronous = OFF")
             state.execute("VACUUM INTO ?", (str(target.resolve()),))
         return copied(target)
-    except BaseException:  # Whatever it is, half a copy takes no space.
+    except BaseException:  # Never leave a partial copy on the disk.
         db_files.remove(target)
         raise
 
 
 def restore_file(pieces: Iterable[bytes], folder: Path, *, index: int, state_hash: bytes) -> Path:
-    """Extract the state from a snapshot's pieces into `folder`, durably, as `Machine.replace` takes it.
+    """Durably write a snapshot's pieces to a file in `folder`, and return its path for `Machine.replace`.
 
-    Raises StartupError when the disk does not allow it, and when the state does not stand where the
-    snapshot's header says (`index`, `state_hash`); what the pieces raise goes on. Then nothing is left.
+    Raises StartupError on a disk error, or if the state does not match the `index` and `state_hash` of the
+    snapshot's header. Errors from `pieces` propagate. No file is left after an error.
     """
     path = folder / db_files.INCOMING_NAME
     try:
@@ -106,13 +106,14 @@ def restore_file(pieces: Iterable[bytes], folder: Path, *, index: int, state_has
         sync_folder(folder.parent)
         with closing(_connect_closed(path)) as db:
             _require_intact(db)  # Versions before 0.4.0 wrote snapshots of damaged states.
-        _compare(copied(path), index, state_hash)
+        _require_position(copied(path), index, state_hash)
     except (sqlite3.Error, OSError) as error:
         db_files.remove(path)
         if is_damage(error):
             raise StartupError(f"the state in the snapshot of index {index} is damaged: {error}") from error
         raise StartupError(f"cannot restore a state into {folder}: {error}; free some space") from error
-    except BaseException:  # What the pieces raise, a wrong stamp, or a bug: nothing of it may be left.
+    # Remove the file on any other error too: from `pieces`, a header mismatch, or a bug.
+    except BaseException:
         db_files.remove(path)
         raise
     return path
@@ -123,7 +124,7 @@ def _require_intact(db: sqlite3.Connection) -> None:
         raise DamagedState(damage)
 
 
-def _compare(found: Copied, index: int, state_hash: bytes) -> None:
+def _require_position(found: Copied, index: int, state_hash: bytes) -> None:
     if (found.applied_index, found.state_hash) != (index, state_hash):
         raise StartupError(
             f"the state in the snapshot of index {index} is at index {found.applied_index} with hash "
@@ -146,10 +147,12 @@ def _write(path: Path, pieces: Iterable[bytes]) -> None:
 
 
 def refuse_unfit(path: Path, cluster_id: str, newer_than: int = -1) -> Copied:
-    """Where a state file stands that is to become that of a member. Raises StartupError if it must not."""
+    """Return the position of a state file that a member is about to use. Raises StartupError if it is
+    unfit.
+    """
     try:
         found = copied(path)
-        _refuse_unreadable(path, found.format)
+        _require_readable(path, found.format)
     except (sqlite3.Error, OSError) as error:
         raise StartupError(f"cannot read the state in {path}: {error}; extract it again") from error
     if found.cluster_id != cluster_id:
@@ -160,13 +163,13 @@ def refuse_unfit(path: Path, cluster_id: str, newer_than: int = -1) -> Copied:
     if found.applied_index <= newer_than:
         raise StartupError(
             f"the state in {path} is at index {found.applied_index}, this member has applied {newer_than}; "
-            "it is kept, nothing was changed"
+            "the current state was left unchanged"
         )
     return found
 
 
-def _refuse_unreadable(path: Path, state_format: int) -> None:
-    """The state of another version is read if its format is known, and all that came with its level."""
+def _require_readable(path: Path, state_format: int) -> None:
+    """Raise StartupError unless this version supports the file's format and its feature level."""
     if why := unreadable(state_format):
         raise StartupError(f"the state in {path} {why}")
     with closing(_connect_closed(path)) as db:

@@ -1,19 +1,18 @@
-"""The SQLite file of one member: how it is opened, and which of its errors mean what.
+"""Opens, checkpoints and syncs a member's SQLite database, and classifies its errors.
 
-The writer, the readers and the checkpoints each use a connection of their own. The file is in WAL
-mode with `synchronous=NORMAL`: a crash may lose the last transactions but never half of one, and
-the log replays what was lost, because the applied index is saved in the same transaction.
+The writer, the readers and checkpoints each use their own connection. The file is in WAL mode with
+`synchronous=NORMAL`: a crash may lose the last transactions, but never part of one. The Raft log replays what
+was lost, because the applied index is saved in the same transaction.
 
-Errors divide in two. A *deterministic* one (a constraint, wrong SQL) happens on every member alike
-and is a bug in domain code. Everything else is this machine's own trouble (full disk, I/O error,
-corruption, a lock): then the member cannot apply, and must never pretend that it did.
+There are two kinds of error. A *deterministic* one (a constraint, bad SQL) occurs on every member and is a
+bug in domain code. All others are *local* to this member (full disk, I/O error, corruption, a lock): the
+member then cannot apply the entry, and must never skip it.
 
-**What is durable.** A commit is written to the write-ahead log and not synced. A checkpoint syncs the log
-before it moves anything, and SQLite writes over the log from its beginning only after *everything* in it was
-moved and the database file synced. At any moment the synced database file and the log as it is now make up
-the whole state, however far a checkpoint has come and whether a reader held it up. So to have durable what
-was committed it is enough to sync the log (`sync_log`). The database file need not be synced, and must not be
-opened for it: closing any descriptor of it would drop the locks that SQLite holds on it in this process.
+**Durability.** A commit is written to the WAL and not synced. A checkpoint syncs the WAL before it moves any
+page, and SQLite restarts the WAL only after *all* of it was moved and the database file was synced. So the
+synced database file and the current WAL always make up the whole state, however far a checkpoint got, and
+syncing the WAL (`sync_log`) makes all commits durable. The database file need not be synced, and must not be
+opened for that: closing any descriptor of it would drop this process's SQLite locks on it.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ SHORT_REST_FRAMES = 500
 READER_WAITS, READER_WAIT_S = 100, 0.005
 """How long a checkpoint that blocks the writer waits for readers of older transactions."""
 LIST_OF_TABLES = "sqlite_schema"
-"""The table in which SQLite keeps what tables there are."""
+"""SQLite's catalog table, which lists all other tables."""
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS machine (
@@ -63,7 +62,7 @@ _WRITER_PRAGMAS = (
     "synchronous = NORMAL",
     "wal_autocheckpoint = 0",
     f"cache_size = -{CACHE_KIB}",
-    # Debian's build overwrites deleted content with zeros unless told otherwise.
+    # Debian's SQLite build overwrites deleted content with zeros by default.
     "secure_delete = OFF",
 )
 _DETERMINISTIC = frozenset(
@@ -78,15 +77,15 @@ _DETERMINISTIC = frozenset(
 
 
 class StateIncomplete(StartupError):
-    """The state came from a snapshot and is not whole: extract the snapshot again, and put it in place."""
+    """The state restored from a snapshot is incomplete; the snapshot must be extracted again."""
 
 
 class CannotApply(Exception):
-    """This member cannot go on at this index now: it keeps the entry, and tries again later."""
+    """This member cannot apply an entry now. It keeps the entry and retries later."""
 
 
 def is_own_trouble(error: BaseException) -> bool:
-    """Whether an error comes from this machine, so that other members may not see it."""
+    """Whether an error is local to this member (disk, memory, lock), so that others may not see it."""
     if isinstance(error, sqlite3.Error):
         # Errors raised by the binding itself (a wrong number of parameters) carry no code.
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
@@ -95,17 +94,17 @@ def is_own_trouble(error: BaseException) -> bool:
 
 
 def is_lost_sync(error: BaseException) -> bool:
-    """Whether a sync failed: what it was to write may be lost, and looks written from then on."""
+    """Whether an error is a failed fsync, after which unwritten pages may look clean."""
     if isinstance(error, OSError):
-        return error.errno not in {errno.EMFILE, errno.ENFILE, errno.ENOMEM}  # Those are of opening a file.
+        return error.errno not in {errno.EMFILE, errno.ENFILE, errno.ENOMEM}  # these errors come from `open`
     code = getattr(error, "sqlite_errorcode", 0)
     return code in {sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC}
 
 
-def _forget_cached_log(path: Path) -> None:
-    """Have the log of a state read from the disk: pages that an earlier process failed to sync look written.
+def _drop_cached_wal(path: Path) -> None:
+    """Drop the WAL from the page cache, where pages that an earlier process failed to sync look written.
 
-    Those of the database file do no harm: what failed to get there is still in the log.
+    Such pages of the database file are harmless, because their data is still in the WAL.
     """
     with suppress(FileNotFoundError):
         descriptor = os.open(db_files.beside(path, "-wal"), os.O_RDONLY | os.O_CLOEXEC)
@@ -116,12 +115,12 @@ def _forget_cached_log(path: Path) -> None:
 
 
 def is_damage(error: BaseException) -> bool:
-    """Whether an error says that a database is not whole, rather than that it cannot be used now."""
+    """Whether an error means that the database is corrupt, as opposed to temporarily unusable."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """A writing connection. Transactions are begun and ended by hand."""
+    """Open a read-write connection. The caller begins and ends transactions explicitly."""
     db = sqlite3.connect(path, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False)
     try:
         for pragma in (*_WRITER_PRAGMAS, f"journal_size_limit = {wal_limit_bytes(path)}"):
@@ -152,7 +151,7 @@ def connect_reader(path: Path) -> sqlite3.Connection:
 
 @contextmanager
 def startup_sentences(path: Path) -> Iterator[None]:
-    """What goes wrong with a state file is a StartupError, StateIncomplete where a snapshot can mend it."""
+    """Convert errors on a state file to StartupError, or to StateIncomplete if a snapshot can repair it."""
     try:
         yield
     except (sqlite3.Error, OSError) as error:
@@ -177,7 +176,7 @@ def _damaged(path: Path, error: Exception) -> StartupError:
 def open_state(
     directory: Path, cluster_id: str, schema: str, upgrades: Mapping[int, str] = MappingProxyType({})
 ) -> sqlite3.Connection:
-    """Open or create the state of `cluster_id`. Raises StartupError and leaves a foreign file as it was."""
+    """Open or create the state of `cluster_id`. Raises StartupError; another cluster's file is untouched."""
     migrations.check_sequence()
     with startup_sentences(directory):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -192,16 +191,16 @@ def stored_format(directory: Path, cluster_id: str) -> int:
     with startup_sentences(directory):
         if not directory.is_dir() or not (path := db_files.current_file(directory)).exists():
             return levels.BASE_FORMAT
-        _forget_cached_log(path)
-        return _refuse_foreign(path, cluster_id)
+        _drop_cached_wal(path)
+        return _require_own_state(path, cluster_id)
 
 
 def open_file(
     path: Path, cluster_id: str, schema: str, upgrades: Mapping[int, str], found: int
 ) -> sqlite3.Connection:
-    """Open a state file of the format `found`. Raises StartupError.
+    """Open a state file whose format is `found`. Raises StartupError.
 
-    That of the first release is migrated in one transaction, so a crash leaves the old format, whole.
+    A file of the first release is migrated in one transaction, so a crash leaves the old format intact.
     """
     migration = migrations.FROM_FIRST_RELEASE if found == levels.OLDEST_FORMAT else ""
     external = " ".join(upgrades.get(number, "") for number in range(found, levels.BASE_FORMAT))
@@ -213,16 +212,16 @@ def open_file(
                 "INSERT OR IGNORE INTO machine VALUES (1, ?, ?, 0, 0, 0, 0, zeroblob(16))",
                 (levels.BASE_FORMAT, cluster_id),
             )
-        except BaseException:  # Nobody has the connection yet who could close it.
+        except BaseException:  # The caller gets no connection to close.
             db.close()
             raise
         return db
 
 
-def _refuse_foreign(path: Path, cluster_id: str) -> int:
-    """The format of a file that is ours."""
-    # A connection that may write would, on closing, fold a write-ahead log that is not ours into the
-    # file; and where there is none, only an immutable one does not leave an empty one behind.
+def _require_own_state(path: Path, cluster_id: str) -> int:
+    """Return a state file's format. Raises StartupError for another cluster or an unknown format or level."""
+    # Open read-only: on closing, a writable connection would checkpoint another cluster's WAL into the file.
+    # If there is no WAL, `immutable` avoids leaving an empty one behind.
     immutable = "" if db_files.beside(path, "-wal").exists() else "&immutable=1"
     db = sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro{immutable}", uri=True)
     try:
@@ -251,16 +250,17 @@ def _refuse_foreign(path: Path, cluster_id: str) -> int:
 
 
 def tables(path: Path) -> list[str]:
-    """The names of all tables that have pages of their own; that of their list alone where it is damaged.
+    """Return the names of all tables that have their own pages; only `sqlite_schema` if that is damaged.
 
-    Raises sqlite3.Error where it cannot look.
+    Raises sqlite3.Error if the file cannot be read now.
     """
     try:
         with closing(connect_reader(path)) as db:
             rows = db.execute(
                 "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name"
             )
-            return [LIST_OF_TABLES, *(name for (name,) in rows)]  # The first includes the free list.
+            # Checking `sqlite_schema` covers the free list
+            return [LIST_OF_TABLES, *(name for (name,) in rows)]
     except sqlite3.DatabaseError as error:
         if not is_damage(error):
             raise
@@ -268,7 +268,7 @@ def tables(path: Path) -> list[str]:
 
 
 def damage(path: Path, table: str) -> str | None:
-    """What is wrong with the pages of one table, which are read from the disk anew; or None.
+    """Describe the corruption in one table's pages, read on a new connection; None if they are intact.
 
     Finds broken pages, trees and indexes. A value that merely changed is found by comparing digests
     (`digest.py`). Raises sqlite3.Error if the file cannot be read now.
@@ -292,7 +292,7 @@ def _incomplete(path: Path, reason: str) -> StateIncomplete:
 
 
 def sync_log(path: Path) -> None:
-    """Make durable what has been committed to a state file. Raises OSError."""
+    """Sync the WAL, which makes all commits to the state file durable. Raises OSError."""
     descriptor = os.open(db_files.beside(path, "-wal"), os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fdatasync(descriptor)
@@ -303,19 +303,18 @@ def sync_log(path: Path) -> None:
 def checkpoint(
     path: Path, *, in_full: bool = True, before_locking: Callable[[], None] = lambda: None
 ) -> None:
-    """Move the WAL into the database file, on a connection of its own.
+    """Move the WAL into the database file, on a separate connection.
 
-    A passive checkpoint holds nobody up, but SQLite starts the WAL again from its beginning only when
-    *nothing* is left in it, and under steady writing something always is: it would grow without bound.
-    Past `WAL_KEEP_BYTES` passive checkpoints are therefore repeated, each with less to do than the one
-    before, and the short rest is moved while the writer waits.
+    A passive checkpoint does not block the writer, but SQLite restarts the WAL only when *all* of it has been
+    moved. Under steady writes that never happens, and the WAL would grow without bound. Above
+    `WAL_KEEP_BYTES`, passive checkpoints are therefore repeated, each shorter than the last, and the small
+    remainder is moved while the writer is blocked.
 
-    While somebody reads for long, the rest cannot be moved, and the writer would wait in vain until a lock
-    times out: then `in_full` has to be false, and the log grows. `before_locking` asks the writer to end
-    its transaction.
+    During a long read the remainder cannot be moved, and the writer would be blocked until a lock times out.
+    Pass `in_full=False` then, and let the WAL grow. `before_locking` asks the writer to end its transaction.
 
-    SQLite before 3.51.3 can lose committed pages if the writer restarts the log just as a checkpoint begins
-    (the WAL-reset bug). So a second connection holds a transaction during each checkpoint. If the log has
+    SQLite before 3.51.3 can lose committed pages if the writer restarts the WAL just as a checkpoint begins
+    (the WAL-reset bug). So a second connection holds a transaction during each checkpoint. If the WAL has
     frames to move, its read lock prevents a restart; otherwise it prevents the checkpoint from moving any.
     """
     limit_bytes = wal_limit_bytes(path)
@@ -332,7 +331,7 @@ def checkpoint(
                 break
         try:
             if _move_rest(db, guard):
-                # The next commit restarts the log and truncates it. An idle member would make none.
+                # The next commit restarts and truncates the WAL. Force one, because the member may be idle.
                 guard.execute(f"PRAGMA journal_size_limit = {limit_bytes}")
                 guard.execute("PRAGMA user_version = 0")
         except sqlite3.OperationalError as error:
@@ -341,7 +340,7 @@ def checkpoint(
 
 
 def _connect_existing(path: Path) -> sqlite3.Connection:
-    """A checkpoint must not create the file that a replacement has just removed."""
+    """Connect without creating the file, which a replacement of the state may have just removed."""
     uri = f"{path.resolve().as_uri()}?mode=rw"
     db = sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_S, isolation_level=None)
     try:
@@ -354,7 +353,7 @@ def _connect_existing(path: Path) -> sqlite3.Connection:
 
 
 def _move_guarded(db: sqlite3.Connection, guard: sqlite3.Connection) -> int:
-    """One checkpoint beside the writer; returns the number of frames in the log."""
+    """Run one passive checkpoint while `guard` holds a read lock; return the number of WAL frames."""
     with guard:
         guard.execute("BEGIN")
         guard.execute("SELECT 1 FROM machine").fetchone()
@@ -374,9 +373,10 @@ def _move_rest(db: sqlite3.Connection, guard: sqlite3.Connection) -> bool:
 
 
 def close_unmoved(db: sqlite3.Connection) -> None:
-    """Close the last connection without moving the WAL, as SQLite does otherwise.
+    """Close the last connection without the checkpoint that SQLite normally runs on close.
 
-    Before Python 3.12 there is no way to tell it: then it stays open until the process ends, at once.
+    Python before 3.12 has no such option, so there the connection stays open until the process exits, which
+    it is about to do.
     """
     if sys.version_info >= (3, 12):
         db.setconfig(sqlite3.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, True)
@@ -384,6 +384,6 @@ def close_unmoved(db: sqlite3.Connection) -> None:
 
 
 def _move(db: sqlite3.Connection) -> tuple[int, int]:
-    """How many frames the log had when the checkpoint began, and how many of them are moved now."""
+    """Run a passive checkpoint; return the number of frames in the WAL, and how many of them are moved."""
     _, frames, moved = db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
     return int(frames), int(moved)

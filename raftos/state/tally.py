@@ -1,24 +1,25 @@
-"""What the machine counts, and how much of it there may be.
+"""Tallies: replicated counters and their limits.
 
-A tally is a named number that commands change: how many keys there are, how many bytes are kept. It
-follows the log exactly, so a limit on it refuses the same command on every member. In memory it is a
-dictionary; what a turn changed is saved with the turn, in one row for each tally.
+A tally is a named number that commands update, such as the number of keys. It depends only on the log, so its
+limit rejects the same command on every member. Tallies are cached in a dictionary, and those that an apply
+batch changed are saved with that batch, one row each.
 
-| tally             | counts                                                             |
-|-------------------|--------------------------------------------------------------------|
-| `state.bytes`     | what users keep: keys, values, texts, and a little for each row    |
-| `events.dropped`  | the last revision whose events are no longer kept                  |
-| `cluster.level`   | the feature level that is enabled, 0 before the first was          |
-| `cluster.term`    | the term of the leader that plans; see the domain `agents`         |
-| `clock.ahead`     | how far the wall clocks are ahead of cluster time; `state/clock.py` |
-| `kv.keys`, ...    | what a domain names in `Domain.tallies`                            |
+| tally             | value                                                                |
+|-------------------|----------------------------------------------------------------------|
+| `state.bytes`     | bytes of user data (keys, values, texts), plus an overhead per row   |
+| `events.dropped`  | the last revision whose events have expired                          |
+| `cluster.level`   | the enabled feature level; 0 until one is enabled                    |
+| `cluster.term`    | the term of the leader that runs the planners; see domain `agents`   |
+| `clock.ahead`     | the offset of wall-clock time from cluster time; `state/clock.py`    |
+| `kv.keys`, ...    | declared by a domain in `Domain.tallies`                             |
 
-A tally whose limit is `UNLIMITED` is bookkeeping. Every other limit is a quota: operators list and set it,
-once the feature level that the tally came with is enabled. So members of two versions know the same quotas.
+A tally whose limit is `UNLIMITED` is bookkeeping. Every other limit is a quota. Operators can list and set a
+quota once the feature level that introduced it is enabled, so members of different versions agree on which
+quotas exist.
 
-Once `state.bytes` has reached its limit, commands that store something (`Domain.grows`) are refused as
-`no_space`; reads and deletes go on, and writes again as soon as something was deleted. A command that is
-taken may exceed the limit by its own size.
+Once `state.bytes` has reached its limit, commands that store data (`Domain.grows`) are rejected as
+`no_space`. Reads and deletes continue, and writes resume as soon as space is freed. An accepted command may
+exceed the limit by its own size.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from raftos.levels import FIRST_LEVEL
 
 if TYPE_CHECKING:
-    import sqlite3  # Clients name quotas, and need no SQLite.
+    import sqlite3  # Clients import the quota names from here, and should not load SQLite.
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS tallies (
@@ -49,18 +50,18 @@ SCHEDULING = "tasks.scheduling"
 """A quota that only a state restored from a backup has. While its limit is 0, the leader assigns no task."""
 MAX_STATE_BYTES = 8 * 2**30
 ROW_BYTES = 64
-"""What a row costs besides the user's own bytes, roughly."""
+"""The approximate overhead of one row, in addition to the user's data."""
 
 UNLIMITED = 2**62
 
 
 class Tally(NamedTuple):
-    """Something counted, as a domain declares it."""
+    """The declaration of a replicated counter."""
 
     most: int = UNLIMITED
-    """How much there may be until an operator says otherwise."""
+    """The default limit, which an operator can change."""
     since: int = FIRST_LEVEL
-    """The feature level it came with."""
+    """The feature level that introduced the tally."""
 
 
 DEFAULTS: Mapping[str, Tally] = {
@@ -83,7 +84,7 @@ def enabled_level(db: sqlite3.Connection) -> int:
 
 
 class Tallies:
-    """The tallies of one machine, in the middle of a turn and as they were saved."""
+    """The values and limits of a machine's tallies, with their committed state for rollback."""
 
     def __init__(self, db: sqlite3.Connection, declared: Mapping[str, Tally]) -> None:
         db.executemany(_ADD, sorted((name, *tally) for name, tally in {**DEFAULTS, **declared}.items()))
@@ -94,10 +95,12 @@ class Tallies:
             self.values[name] = value
             self.most[name] = most
         self._saved = self.written = self.copy()
-        """As committed, and as in the open transaction."""
+        """Copies of the tallies as committed (`_saved`) and as written in the open transaction
+        (`written`).
+        """
 
     def save(self) -> None:
-        """Write what the turn changed."""
+        """Write the tallies that changed to the open transaction."""
         values, most = self.written
         if self.values != values or self.most != most:
             changed = [
@@ -119,7 +122,7 @@ class Tallies:
         return dict(self.values), dict(self.most)
 
     def restore(self, copied: tuple[dict[str, int], dict[str, int]]) -> None:
-        # In place: the context of a turn holds both.
+        # Update in place, because the batch's `Context` refers to both dictionaries.
         values, most = copied
         self.values.clear()
         self.values.update(values)

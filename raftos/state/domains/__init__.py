@@ -1,10 +1,10 @@
 """The domains of the replicated state. Each package exports its types, such as `kv.Put`.
 
-    types.py        limits, commands, queries, answers, events: all that clients know, and load
-    apply.py        what each command does
-    queries.py      what each query reads, and what is due
-    domain.py       tables, invariants, and `DOMAIN`, which gathers all of it
+    types.py        limits, commands, queries, responses and events; the only module that clients import
+    apply.py        the apply function of each command
+    queries.py      the function of each query, and `due`
+    domain.py       the schema, the invariants and `DOMAIN`
 
-Each file imports only from those above it. While a domain is small, `domain.py` has what would be in the two
-files before it. `table.py` names all domains. docs/decisions/domain-folders.md says why.
+Each file imports only from those above it. In a small domain, `domain.py` also holds the apply and query
+functions. `table.py` lists all domains. See docs/decisions/domain-folders.md.
 """

@@ -1,7 +1,8 @@
-"""The domains this version knows, and all that is derived from them.
+"""The list of all domains, and the lookup tables derived from it.
 
-A new domain is its own folder and one name in `DOMAINS`. The API's routes, the documentation and the SDK's
-types come from `OFFERED`, `QUERIES` and `Domain.answers`. Clients do not load this: they know vocabularies.
+To add a domain, create its package and add it to `DOMAINS`. The API's routes, the documentation and the SDK's
+types come from `OFFERED`, `QUERIES` and `Domain.answers`. Clients import only each domain's types, not this
+module.
 """
 
 from __future__ import annotations
@@ -55,10 +56,10 @@ OFFERED: dict[str, type[Command]] = {tag_of(kind): kind for domain in DOMAINS fo
 EVENTS: dict[str, str] = {
     tag_of(kind): kind.__struct_fields__[0] for domain in DOMAINS for kind in domain.events
 }
-"""Every type of event, with the name of its subject, which watchers filter by."""
+"""For each event tag, the name of its subject field, which watchers filter by."""
 
 CONTENTS = frozenset(tag_of(kind) for domain in DOMAINS for kind in domain.contents)
-"""The types of events that come with what they are about, for watchers that want it."""
+"""The tags of events that can carry content, such as the new value, for watchers that request it."""
 
 command_decoder = decoder_of(COMMANDS.values())
 """Decodes one msgpack command of any domain."""

@@ -1,4 +1,4 @@
-"""The tables of users and tokens, what commands do to them, and `DOMAIN`."""
+"""The schema, apply functions, queries and invariants of users and tokens."""
 
 from __future__ import annotations
 
@@ -70,12 +70,13 @@ CREATE INDEX IF NOT EXISTS tokens_by_user ON tokens (user, created) WHERE user I
 CREATE INDEX IF NOT EXISTS tokens_by_source ON tokens (source, created) WHERE source IS NOT NULL;
 CREATE INDEX IF NOT EXISTS tokens_expiry ON tokens (expires_ms) WHERE expires_ms IS NOT NULL;
 """
-"""`created` is the revision; `used_by` has a space between any two, as names have none; `source` is the token
-that another one is derived from, which is never a derived one itself."""
+"""`created` is a revision. `used_by` is a space-separated list of names. `source` is the parent of a derived
+token, and is never a derived token itself.
+"""
 
 
 KEPT_MS = 24 * 3600 * 1000
-"""How much longer than it was good a revoked invitation is known: clocks differ."""
+"""How long a revoked invitation is retained after its expiry, to allow for clock skew."""
 
 # Apply
 
@@ -92,7 +93,7 @@ SELECT id FROM tokens WHERE user = ? AND source IS NULL ORDER BY created DESC, i
 _OLDEST_DERIVED = "SELECT id FROM tokens WHERE source = ? ORDER BY created DESC, id LIMIT -1 OFFSET ?"
 _OF_AGENT = "SELECT id FROM tokens WHERE name = ? AND role = 'agent' ORDER BY id LIMIT ?"
 _SOURCE = "SELECT name, role, user, expires_ms, source FROM tokens WHERE id = ?"
-_NAMESAKE = """
+_TOKENS_NAMED = """
 SELECT id FROM tokens WHERE name = ? AND name != role AND user IS NULL AND source IS NULL
 AND role NOT IN ('member', 'agent') ORDER BY id
 """
@@ -101,8 +102,8 @@ _USED = "UPDATE tokens SET used_by = ? WHERE id = ?"
 _EXPIRED = "DELETE FROM tokens WHERE id = ? AND expires_ms <= ?"
 
 
-def _changed(context: Context) -> None:
-    """Members look anew at every credential that they remember."""
+def _invalidate_credentials(context: Context) -> None:
+    """Make all members revalidate their cached credentials."""
     context.counts[CHANGES] += 1
 
 
@@ -110,7 +111,7 @@ def _conflicting_tokens(db: sqlite3.Connection, name: str, context: Context) -> 
     """The tokens of this name that would exchange `{user}` grants with a user who is added or removed."""
     if context.level < POLICIES_SINCE:
         return []
-    tokens = [token_id for (token_id,) in db.execute(_NAMESAKE, (name,))]
+    tokens = [token_id for (token_id,) in db.execute(_TOKENS_NAMED, (name,))]
     if context.level < TOKEN_NAMES_SINCE:
         return tokens
     return [token_id for token_id in tokens if policies.uses_name(db, f"token:{token_id}")]
@@ -133,7 +134,7 @@ def apply_put_user(db: sqlite3.Connection, command: PutUser, context: Context) -
         context.counts[USERS] += 1
     password = command.password or (known[1] if known else None)
     db.execute(_PUT_USER, (command.name, command.role, password))
-    _changed(context)
+    _invalidate_credentials(context)
     return Ok(User(command.name, command.role, password is not None))
 
 
@@ -148,7 +149,7 @@ def apply_remove_user(db: sqlite3.Connection, command: RemoveUser, context: Cont
     policies.delete_attached(db, f"user:{command.name}", context)
     context.counts[USERS] -= 1
     context.counts[TOKENS] -= db.execute(_DELETE_LOGINS, (command.name,)).rowcount
-    _changed(context)
+    _invalidate_credentials(context)
     return Ok(User(command.name, known[0], known[1] is not None))
 
 
@@ -185,7 +186,7 @@ def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Co
             ),
         )
     if command.user is not None:
-        _make_room(db, _OLDEST_LOGINS, (command.user, MAX_LOGINS - 1), context)
+        _evict_oldest(db, _OLDEST_LOGINS, (command.user, MAX_LOGINS - 1), context)
     expires_ms = None if command.ttl_ms is None else context.time_ms + command.ttl_ms
     row = (command.id, command.hash, name, command.role, command.user, context.revision)
     db.execute(_INSERT, (*row, expires_ms, command.uses, None))
@@ -195,9 +196,9 @@ def apply_create_token(db: sqlite3.Connection, command: CreateToken, context: Co
     return Ok(Token(command.id, name, role, expires_ms, command.uses))
 
 
-def _make_room(db: sqlite3.Connection, oldest: str, given: tuple[str, int], context: Context) -> None:
-    """Make room for one more of a kind: the oldest goes."""
-    for (token_id,) in db.execute(oldest, given).fetchall():
+def _evict_oldest(db: sqlite3.Connection, oldest: str, parameters: tuple[str, int], context: Context) -> None:
+    """Delete the oldest logins or derived tokens, as selected by `oldest`, to make room for a new one."""
+    for (token_id,) in db.execute(oldest, parameters).fetchall():
         _delete(db, token_id, context)
 
 
@@ -206,7 +207,7 @@ def _delete(db: sqlite3.Connection, token_id: str, context: Context) -> None:
     principals.retire(db, f"token:{token_id}", context, cancel_tasks=True)
     context.counts[TOKENS] -= db.execute(_DELETE, (token_id,)).rowcount
     policies.delete_attached(db, f"token:{token_id}", context)
-    _changed(context)
+    _invalidate_credentials(context)
 
 
 def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Context) -> Result:
@@ -237,18 +238,18 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
                 count=context.counts[TOKENS],
             ),
         )
-    most = MAX_LOGINS if source == CLUSTER_LOGIN else MAX_DERIVED
-    _make_room(db, _OLDEST_DERIVED, (source, most - 1), context)
+    limit = MAX_LOGINS if source == CLUSTER_LOGIN else MAX_DERIVED
+    _evict_oldest(db, _OLDEST_DERIVED, (source, limit - 1), context)
     expires_ms = context.time_ms + command.ttl_ms
     expires_ms = expires_ms if until_ms is None else min(expires_ms, until_ms)
     row = (command.id, command.hash, name, role, user, context.revision, expires_ms, None, source)
     db.execute(_INSERT, row)
     context.counts[TOKENS] += 1
-    return Ok(_shown(db, _LISTED_ONE, (command.id,))[0])
+    return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
 
 
 def apply_revoke_token(db: sqlite3.Connection, command: RevokeToken, context: Context) -> Result:
-    found = _shown(db, _LISTED_ONE, (command.id,))
+    found = _read_tokens(db, _LISTED_ONE, (command.id,))
     if not found and (invitation := INVITATION.fullmatch(command.id)):
         until_s = int.from_bytes(base64.b32decode(invitation[1].upper()), "big")
         row = (
@@ -264,8 +265,8 @@ def apply_revoke_token(db: sqlite3.Connection, command: RevokeToken, context: Co
         )
         db.execute(_INSERT, row)
         context.counts[TOKENS] += 1
-        _changed(context)
-        return Ok(_shown(db, _LISTED_ONE, (command.id,))[0])
+        _invalidate_credentials(context)
+        return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
     if not found:
         return Rejected("not_found", f"there is no token {shown(command.id)}; `raftos token ls` lists them")
     _delete(db, command.id, context)
@@ -291,7 +292,7 @@ def apply_use(db: sqlite3.Connection, command: Use, context: Context) -> Result:
                 "denied", reworded("token_used_up", "this token has no uses left; ask an admin for a new one")
             )
         db.execute(_USED, (" ".join((*names, command.by)), command.id))
-    return Ok(_shown(db, _LISTED_ONE, (command.id,))[0])
+    return Ok(_read_tokens(db, _LISTED_ONE, (command.id,))[0])
 
 
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
@@ -304,7 +305,7 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
     principals.delete_expired(db, context)
     context.counts[TOKENS] -= expired
     if expired:
-        _changed(context)
+        _invalidate_credentials(context)
     return Ok(Expired(expired))
 
 
@@ -321,31 +322,31 @@ SELECT hash, tokens.name, ifnull(users.role, tokens.role), expires_ms,
     iif(source = 'admin', 'cluster', ifnull('user:' || tokens.user, 'token:' || ifnull(source, tokens.id)))
 FROM tokens LEFT JOIN users ON users.name = tokens.user WHERE tokens.id = ?
 """
-_PASSWORD = "SELECT password FROM users WHERE name = ?"  # noqa: S105 - it says where to find a hash
+_PASSWORD = "SELECT password FROM users WHERE name = ?"  # noqa: S105 - an SQL statement, not a password
 _USERS = "SELECT name, role, password IS NOT NULL FROM users ORDER BY name"
 _DUE = "SELECT id FROM tokens WHERE expires_ms <= ? ORDER BY expires_ms, id LIMIT ?"
 
 
-def _shown(db: sqlite3.Connection, statement: str, given: tuple[str | int, ...]) -> list[Token]:
+def _read_tokens(db: sqlite3.Connection, statement: str, parameters: tuple[str | int, ...]) -> list[Token]:
     return [
         Token(token_id, name, role, expires_ms, None if uses is None else uses - len(used_by.split()))
-        for token_id, name, role, expires_ms, uses, used_by in db.execute(statement, given)
+        for token_id, name, role, expires_ms, uses, used_by in db.execute(statement, parameters)
     ]
 
 
 def find(db: sqlite3.Connection, token_id: str) -> Credential | None:
-    """The credential of a token, for members to compare what they are shown."""
+    """Return the stored credential of a token, for authenticating a client; None if there is none."""
     row = db.execute(_CREDENTIAL, (token_id,)).fetchone()
     return Credential(*row) if row else None
 
 
 def list_tokens(db: sqlite3.Connection, _query: ListTokens) -> Tokens:
-    found = _shown(db, _NEWEST, (MAX_ROWS + 1,))
+    found = _read_tokens(db, _NEWEST, (MAX_ROWS + 1,))
     return Tokens(found[:MAX_ROWS], len(found) > MAX_ROWS)
 
 
 def password_of(db: sqlite3.Connection, name: str) -> str | None:
-    """The hash of a user's password; None without a user, or without one."""
+    """Return a user's password hash; None if the user does not exist or has no password."""
     row = db.execute(_PASSWORD, (name,)).fetchone()
     return row[0] if row else None
 
@@ -355,7 +356,7 @@ def list_users(db: sqlite3.Connection, _query: ListUsers) -> Users:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Forget tokens whose time is over; nobody was let in with them since."""
+    """Return the command that deletes expired tokens, which authentication already rejects."""
     expired = tuple(token_id for (token_id,) in db.execute(_DUE, (now_ms, MAX_EXPIRING)))
     return [Expire(expired)] if expired else []
 
@@ -376,13 +377,13 @@ WHERE derived.expires_ms > source.expires_ms OR source.source IS NOT NULL
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
     for name, statement in ((TOKENS, _COUNT_TOKENS), (USERS, _COUNT_USERS)):
-        there, counted = db.execute(statement, (name,)).fetchone()
-        if there != counted:
-            yield f"{name} is {counted}, and there are {there}"
+        row_count, counted = db.execute(statement, (name,)).fetchone()
+        if row_count != counted:
+            yield f"the tally {name} is {counted}, but there are {row_count} rows"
     for (token_id,) in db.execute(_ORPHANS):
         yield f"token {token_id} belongs to no user"
     for (token_id,) in db.execute(_OUTLIVING):
-        yield f"token {token_id} may outlive the one it is derived from"
+        yield f"token {token_id} may outlive its parent token"
     yield from policies.check(db)
 
 

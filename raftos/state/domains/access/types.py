@@ -1,27 +1,27 @@
-"""Users and tokens: who may do what in this cluster.
+"""Users, tokens and their roles.
 
-A **token** is a credential that was made once and is shown once: the cluster keeps its SHA-256 alone. It has
-a role of its own, or belongs to a user and has the user's, whatever that is by now. It lasts until it is
-revoked, expires, or is used up. Revoked, it opens nothing any more as soon as a member has applied that.
+A **token** is a credential that is shown once, when it is created: the cluster stores only its SHA-256. It
+has its own role, or belongs to a user and has that user's current role. It is valid until it is revoked,
+expires or is used up. A revocation takes effect on each member as soon as that member has applied it.
 
-| role       | what it may do                                                            |
-|------------|---------------------------------------------------------------------------|
-| `viewer`   | read everything but secrets                                               |
-| `user`     | and write data, submit tasks                                              |
-| `operator` | and run the cluster: members, leadership, quotas, commands on its machines |
-| `admin`    | and say who may                                                           |
-| `member`   | only let a machine join as a member, which learns the cluster's secret    |
-| `agent`    | only report on the tasks of one machine                                   |
+| role       | permissions                                                                 |
+|------------|-----------------------------------------------------------------------------|
+| `viewer`   | read everything except secrets                                              |
+| `user`     | also write data and submit tasks                                            |
+| `operator` | also manage members, leadership and quotas, and run commands on nodes       |
+| `admin`    | also manage access                                                          |
+| `member`   | only join a host as a member, which then receives the cluster secret        |
+| `agent`    | only report on the tasks of one node                                        |
 
-A token with a number of uses is spent by `access.use`, which names who used it: the same one again counts
-once, so that an interrupted join can be repeated. A user who logs in 101 times loses the oldest login.
+`access.use` spends one use of a limited token and records who used it. Repeated uses under one name count
+once, so an interrupted join can be retried. A user's 101st login evicts the oldest one.
 
-A token can be **derived** from another one, as a browser's is: it may do the same, and ends with that one at
-the latest. Each token has five such at most, then the oldest goes.
+A token can be **derived** from a parent token, as a browser's is. It has the same permissions and expires no
+later than its parent. A token has at most five derived tokens; a sixth evicts the oldest.
 
-The token of one machine that runs tasks is named by the machine's id, and revoked before that is forgotten.
-An **invitation** follows from the cluster's secret (`security/keys.py`), so the cluster keeps none; of a
-revoked one it keeps the id, as a token that is used up.
+An agent's token is named after the agent's id, and is revoked before the agent is removed. An **invitation**
+is derived from the cluster secret (`security/keys.py`), so it is not stored. Only the id of a revoked
+invitation is stored, as a used-up token.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ MAX_NAME_BYTES = 64
 MAX_ID_BYTES = 16
 MAX_PASSWORD_BYTES = 256
 INVITATION = re.compile("join([a-z2-7]{8})")
-"""The id of an invitation: the second until which it is good, in base32."""
+"""Matches the id of an invitation; the group is its expiry in Unix seconds, in base32."""
 CLUSTER_PRINCIPAL = "cluster"
 """The principal of the holder of the cluster secret. The others are `user:NAME` and `token:ID`."""
 _HASH = re.compile("[0-9a-f]{64}")
@@ -66,7 +66,7 @@ POLICY_ROLES = frozenset({"viewer", "user", "operator"})
 """The roles that can have policies. For an operator, only secret grants and the rate apply."""
 USER_ROLES: tuple[UserRole, ...] = ("viewer", "user", "operator", "admin")
 CLUSTER_LOGIN = "admin"
-"""The id of the credential that follows from the cluster secret. It can be the source of a derived token."""
+"""The id of the credential derived from the cluster secret. It can be the parent of a derived token."""
 
 Name = Annotated[
     str,
@@ -129,7 +129,7 @@ class PutUser(Command, frozen=True, tag="access.put_user"):
 
 
 class RemoveUser(Command, frozen=True, tag="access.remove_user"):
-    """Remove a user, and every login of that name. Rejected with `not_found`."""
+    """Remove a user and all of the user's logins. Rejected with `not_found`."""
 
     since: ClassVar[int] = ACCESS_SINCE
 
@@ -149,7 +149,7 @@ class CreateToken(Command, frozen=True, tag="access.create_token"):
     since: ClassVar[int] = ACCESS_SINCE
 
     id: TokenId
-    hash: Annotated[str, described("The SHA-256 of its secret part, as 64 hexadecimal digits.")]
+    hash: Annotated[str, described("The SHA-256 of the token's secret, as 64 hexadecimal digits.")]
     name: Annotated[
         str, described("The display name of the token's owner.", minLength=1, maxLength=MAX_NAME_BYTES)
     ]
@@ -197,8 +197,8 @@ class DeriveToken(Command, frozen=True, tag="access.derive_token"):
     internal: ClassVar[bool] = True
 
     id: TokenId
-    hash: Annotated[str, described("The SHA-256 of its secret part, as 64 hexadecimal digits.")]
-    source: Annotated[str, described("The id of the token that it is derived from.")]
+    hash: Annotated[str, described("The SHA-256 of the token's secret, as 64 hexadecimal digits.")]
+    source: Annotated[str, described("The id of the parent token.")]
     ttl_ms: Annotated[int, described("The lifetime, limited by that of the parent token.", minimum=1)]
 
     def validate(self) -> None:
@@ -224,7 +224,7 @@ class RevokeAgent(Command, frozen=True, tag="access.revoke_agent"):
     since: ClassVar[int] = ACCESS_SINCE
     internal: ClassVar[bool] = True
 
-    agent: Annotated[str, described("The generated id of its agent.")]
+    agent: Annotated[str, described("The generated id of the agent.")]
 
     def validate(self) -> None:
         check_name("agent", self.agent, MAX_NAME_BYTES)
@@ -260,14 +260,14 @@ class Expire(Command, frozen=True, tag="access.expire"):
 
 
 class ListTokens(Query, frozen=True, tag="access.tokens"):
-    """The newest 1 000 tokens, logins among them. None of them can be shown again."""
+    """List the newest 1 000 tokens, including logins. Their secrets are never returned."""
 
 
 class ListUsers(Query, frozen=True, tag="access.users"):
     """All users by name."""
 
 
-# Answers
+# Responses
 
 
 class Token(msgspec.Struct, frozen=True):
@@ -334,4 +334,4 @@ ANSWERS: Answers = {
     ListTokens: Tokens,
     ListUsers: Users,
 }
-"""The answer to each command and query."""
+"""The response type of each command and query."""

@@ -1,4 +1,4 @@
-"""The table of agents, what commands do to it, and `DOMAIN`."""
+"""The schema, apply functions, queries and invariants of the agent registry."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ CREATE TABLE IF NOT EXISTS agents (
 
 
 class Details(msgspec.Struct, frozen=True, array_like=True):
-    """The parts that nobody searches by, in one column."""
+    """The fields of an agent that no query filters by, stored in one msgpack column."""
 
     capacity: dict[str, int]
     labels: dict[str, str]
@@ -70,7 +70,8 @@ decode_details = msgspec.msgpack.Decoder(Details).decode
 
 _BY_ID = "SELECT name FROM agents WHERE id = ?"
 _ALL = (
-    f"SELECT name, id, endpoint, version, state, draining, {wall_of('since_ms')}, more "  # noqa: S608 - ours
+    # Constants
+    f"SELECT name, id, endpoint, version, state, draining, {wall_of('since_ms')}, more "  # noqa: S608
     "FROM agents"
 )
 _BY_NAME = _ALL + " WHERE name = ?"
@@ -140,25 +141,25 @@ def apply_lead(_db: sqlite3.Connection, command: Lead, context: Context) -> Resu
 
 
 def apply_register(db: sqlite3.Connection, command: Register, context: Context) -> Result:
-    if refusal := deposed(command.term, context):
-        return refusal
-    named = db.execute(_BY_ID, (command.id,)).fetchone()
-    if named and named[0] != command.name:
+    if rejected := deposed(command.term, context):
+        return rejected
+    registered = db.execute(_BY_ID, (command.id,)).fetchone()
+    if registered and registered[0] != command.name:
         return Rejected(
             "conflict",
             reworded(
                 "agent_renamed",
                 "this node is registered as {name}; to rename it, stop it and run `raftos node "
                 "remove` for that name",
-                name=shown(named[0]),
+                name=shown(registered[0]),
             ),
         )
-    known = found(db, command.name)
-    if known and known.id != command.id and known.state == "alive":
+    agent = found(db, command.name)
+    if agent and agent.id != command.id and agent.state == "alive":
         return Rejected(
             "conflict", f"the name {shown(command.name)} belongs to another machine; choose another name"
         )
-    if known is None:
+    if agent is None:
         if context.counts[AGENTS] >= context.most[AGENTS]:
             return Rejected(
                 "limit_reached",
@@ -169,7 +170,7 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
                 ),
             )
         context.counts[AGENTS] += 1
-    draining = known is not None and known.draining
+    draining = agent is not None and agent.draining
     optional = takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address))
     more = _encode((command.capacity, command.labels, *optional))  # A `Details`; arrays cannot encode UNSET.
     row = (command.name, command.id, command.endpoint, command.version, draining, context.time_ms, more)
@@ -179,26 +180,26 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
 
 
 def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Result:
-    if refusal := deposed(command.term, context):
-        return refusal
-    known = found(db, command.name)
-    if known is None:
+    if rejected := deposed(command.term, context):
+        return rejected
+    agent = found(db, command.name)
+    if agent is None:
         return _missing(command.name)
-    if known.state == command.state:
+    if agent.state == command.state:
         return Rejected("conflict", f"{shown(command.name)} is {command.state} already")
     db.execute(_MARK, (command.state, context.time_ms, command.name))
     context.emit(AgentMarked(command.name, command.state))
-    return Ok(msgspec.structs.replace(known, state=command.state, since_ms=context.wall_of(context.time_ms)))
+    return Ok(msgspec.structs.replace(agent, state=command.state, since_ms=context.wall_of(context.time_ms)))
 
 
 def _apply_draining(db: sqlite3.Connection, name: str, context: Context, *, draining: bool) -> Result:
-    known = found(db, name)
-    if known is None:
+    agent = found(db, name)
+    if agent is None:
         return _missing(name)
-    if known.draining != draining:
+    if agent.draining != draining:
         db.execute(_DRAIN, (draining, name))
         context.emit(AgentDrained(name, draining))
-    return Ok(msgspec.structs.replace(known, draining=draining))
+    return Ok(msgspec.structs.replace(agent, draining=draining))
 
 
 def apply_drain(db: sqlite3.Connection, command: Drain, context: Context) -> Result:
@@ -210,10 +211,10 @@ def apply_undrain(db: sqlite3.Connection, command: Undrain, context: Context) ->
 
 
 def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> Result:
-    known = found(db, command.name)
-    if known is None:
+    agent = found(db, command.name)
+    if agent is None:
         return _missing(command.name)
-    if known.state == "alive":
+    if agent.state == "alive":
         return Rejected(
             "conflict", f"{shown(command.name)} is alive; stop it first, or drain it to keep tasks away"
         )
@@ -227,7 +228,7 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
 
 
 def everyone(db: sqlite3.Connection) -> list[Agent]:
-    """All agents, for a new leader."""
+    """Return all agents, without paging; a new leader loads them this way."""
     return [_agent(*row) for row in db.execute(_ALL)]
 
 
@@ -246,7 +247,7 @@ def get(db: sqlite3.Connection, query: Get) -> Agent:
 
 
 def name_if_alive(db: sqlite3.Connection, agent_id: str) -> str | None:
-    """The name of the machine with an id, if it is alive."""
+    """Return the name of the agent with this id, or None unless it is alive."""
     row = db.execute(_ALIVE, (agent_id,)).fetchone()
     return row[0] if row else None
 
@@ -255,7 +256,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     [(count,)] = db.execute("SELECT count(*) FROM agents")
     [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (AGENTS,))
     if count != tallied:
-        yield f"{tallied} agents are counted, {count} are known"
+        yield f"{tallied} agents are counted, {count} are stored"
 
 
 DOMAIN = Domain(

@@ -1,7 +1,7 @@
-"""The machines that run tasks: what they have, whether they are there, and whether they take more.
+"""The registry of nodes that run tasks: their capacity, liveness and drain status.
 
-An agent is a daemon's part that runs tasks; that of a member has the member's id. Its name is what tasks and
-people call the machine by, so an id keeps its name until it is forgotten.
+An agent is the part of a daemon that runs tasks; a member's agent has the member's id. Tasks and users refer
+to a node by name, so an id keeps its name until the agent is removed (`agents.forget`).
 
 | state | register | mark down  | mark alive | forget     |
 |-------|----------|------------|------------|------------|
@@ -9,11 +9,11 @@ people call the machine by, so an id keeps its name until it is forgotten.
 | alive | alive    | down       | `conflict` | `conflict` |
 | down  | alive    | `conflict` | alive      | -          |
 
-The name of an agent that is down may be taken by another one: a container that comes back has a new id.
+Another agent may take over the name of one that is down, because a restarted container has a new id.
 
-Beside it the domain keeps the **term of the leader** that plans (tally `cluster.term`). A leader claims its
-term (`agents.lead`) before it promises anything to an agent. What planners propose carries their term, and is
-refused once a later one was claimed: whatever an earlier leader had in mind cannot harm any more.
+The domain also stores the **term of the leader** that runs the planners (tally `cluster.term`), as a fencing
+token. A leader claims its term (`agents.lead`) before it promises anything to an agent. Planner commands
+carry their term and are rejected once a later term was claimed, so a deposed leader's plans have no effect.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ AGENTS = "agents.known"
 MAX_AGENTS = 10_000
 MAX_TEXT_BYTES = 256
 MAX_NAMES = 64
-"""Resources, or labels, of one agent."""
+"""The maximum number of resources, and of labels, of one agent."""
 
 ENCRYPTED = "disk_encrypted"
 """The label, `yes`, of a node whose data directory is encrypted with fscrypt."""
@@ -46,19 +46,22 @@ ENFORCES = "enforces"
 """The label that lists the limits which a node's kernel enforces; at most ALL_LIMITS."""
 ALL_LIMITS = "cpu,memory,pids"
 ISOLATED = "isolated"
-"""The label, `yes`, of a machine whose tasks run as another user than its daemon. Elsewhere a task could read
-the daemon's files, the cluster's secret among them: so only an admin's tasks run there."""
+"""The label, `yes`, of a node whose tasks run as a different user than its daemon. On other nodes a task
+could read the daemon's files, including the cluster secret, so only an admin's tasks run there.
+"""
 
 State = Literal["alive", "down"]
-Term = Annotated[int, described("The term of the leader that proposes it.", minimum=1)]
+Term = Annotated[int, described("The term of the leader that proposes the command.", minimum=1)]
 Name = Annotated[str, described("The name of the node; unique.", minLength=1, maxLength=MAX_TEXT_BYTES)]
 Level = Annotated[
     int | msgspec.UnsetType,
-    described("The feature level of the tasks it can run; 2 if absent."),
+    described("The feature level of the tasks that the node can run; 2 if absent."),
     since(AGENT_LEVELS_SINCE),
 ]
 Address = Annotated[
-    str | msgspec.UnsetType, described("The IP address at which its tasks are reached."), since(GROUPS_SINCE)
+    str | msgspec.UnsetType,
+    described("The IP address at which the node's tasks are reached."),
+    since(GROUPS_SINCE),
 ]
 _ADDRESS = re.compile("[0-9a-f:.]{2,45}")
 
@@ -71,7 +74,7 @@ def _check_name(request: Mark | Drain | Undrain | Forget | Get) -> None:
 
 
 class Lead(Command, frozen=True, tag="agents.lead"):
-    """Claim the right to plan, for the leader of a term. Rejected with `conflict` when a later one has it."""
+    """Claim planning for the leader of a term. Rejected with `conflict` if a later term has claimed it."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
@@ -95,8 +98,8 @@ class Register(Command, frozen=True, tag="agents.register"):
     term: Term
     id: Annotated[str, described("The generated id, which never changes.")]
     name: Name
-    endpoint: Annotated[str, described("The URL of its API; empty if it does not listen.")] = ""
-    version: Annotated[str, described("The version of raftos it runs.")] = ""
+    endpoint: Annotated[str, described("The URL of the agent's API; empty if it does not listen.")] = ""
+    version: Annotated[str, described("The agent's raftos version.")] = ""
     capacity: Annotated[dict[str, int], described("The resources available to tasks, by name.")] = (
         msgspec.field(default_factory=dict)
     )
@@ -114,7 +117,7 @@ class Register(Command, frozen=True, tag="agents.register"):
         for what in ("id", "name"):
             text = getattr(self, what)
             check_name(what, text, MAX_TEXT_BYTES)
-            # Visible ASCII only, so that a name looks like itself in every table and URL.
+            # Allow only printable ASCII, so that a name is displayed unambiguously in tables and URLs.
             if not text.isascii() or " " in text:
                 raise InvalidInput(
                     reworded(
@@ -199,7 +202,7 @@ class List(Query, frozen=True, tag="agents.list"):
 
 
 class Get(Query, frozen=True, tag="agents.get"):
-    """One node. `not_found` when none has the name."""
+    """Get one node by name. `not_found` if there is none."""
 
     point: ClassVar[bool] = True
 
@@ -208,7 +211,7 @@ class Get(Query, frozen=True, tag="agents.get"):
     validate = _check_name
 
 
-# Answers and events
+# Responses and events
 
 
 class Leading(msgspec.Struct, frozen=True):
@@ -279,4 +282,4 @@ ANSWERS: Answers = {
     List: Agents,
     Get: Agent,
 }
-"""The answer to each command and query."""
+"""The response type of each command and query."""

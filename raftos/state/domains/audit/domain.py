@@ -1,4 +1,4 @@
-"""The table of entries, chained by their hashes, and `DOMAIN`."""
+"""The schema, apply functions, queries and invariants of the hash-chained audit log."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ CREATE TABLE IF NOT EXISTS audit (
     hash BLOB NOT NULL
 ) STRICT;
 """
-"""The last entry is never forgotten: the next one's hash covers it."""
+"""The last entry is never deleted, because the next entry's hash covers it."""
 
 _LAST = "SELECT number, hash FROM audit ORDER BY number DESC LIMIT 1"
 _ADD = "INSERT INTO audit VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
@@ -84,7 +84,7 @@ def list_entries(db: sqlite3.Connection, query: List) -> Entries:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Forget what is too old, or too much."""
+    """Return the command that trims entries beyond the maximum age or count, if there are any."""
     first, last = db.execute(_SPAN).fetchone()
     if first is None or first == last:
         return []
@@ -98,7 +98,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     expected = 0
     for *row, found in db.execute(_ALL):
         if before is not None and (row[0] != expected or _hash(before, tuple(row)) != found):
-            yield f"entry {row[0]} of the audit does not follow from the one before it"
+            yield f"audit entry {row[0]} breaks the hash chain"
         before, expected = found, row[0] + 1
 
 

@@ -1,8 +1,8 @@
 """The audit log: administrative actions, their origin and their outcome.
 
-Every entry has a number without gaps, and a hash over itself and the one before it (SHA-256). So nobody takes
-one out, or changes one, without it being found: `check` recomputes the chain. Entries are kept for 90 days,
-and at most 100 000 of them; the oldest go first.
+Entries are numbered without gaps, and each has a SHA-256 over itself and the previous entry's hash. `check`
+recomputes this chain, and so detects a removed or modified entry. Entries are retained for 90 days, up to 100
+000 of them; the oldest are deleted first.
 """
 
 from __future__ import annotations
@@ -60,10 +60,10 @@ class Trim(Command, frozen=True, tag="audit.trim"):
 
 
 class List(Query, frozen=True, tag="audit.list"):
-    """Entries in their order, a page at a time."""
+    """List audit entries, oldest first, a page at a time."""
 
-    after: Annotated[int, described("Only those after this number.", minimum=0)] = 0
-    since_ms: Annotated[int, described("Only those since this cluster time.", minimum=0)] = 0
+    after: Annotated[int, described("Only entries with a greater number.", minimum=0)] = 0
+    since_ms: Annotated[int, described("Only entries from this cluster time on.", minimum=0)] = 0
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
 
     def validate(self) -> None:
@@ -89,7 +89,7 @@ class Entries(msgspec.Struct, frozen=True):
 
 
 class Added(msgspec.Struct, frozen=True):
-    """The number of the last entry."""
+    """The number of the last audit entry that was appended."""
 
     number: int
 

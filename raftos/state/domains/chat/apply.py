@@ -1,4 +1,4 @@
-"""What the commands do to the tables: each checks everything, then writes."""
+"""The apply functions of the chat commands. Each validates everything before it writes."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ ROOM_BY_NAME = "SELECT number, last, trimmed, archived, keep_messages, keep_ms F
 
 _CREATE = "INSERT INTO chat_rooms VALUES (?, ?, 0, 0, 0, NULL, FALSE, ?, ?)"
 _ARCHIVE = "UPDATE chat_rooms SET archived = TRUE WHERE room = ?"
-# Takes the next sequence, if the room takes the message. `noted` brings back the room's number and, in the
-# lower 40 bits, the sequence; a SELECT before it would cost half as much as the post once more.
+# Allocates the next sequence number, if the room accepts the message. `noted` returns the room's number and,
+# in the low 40 bits, the sequence; a separate SELECT would make a post 50 % more expensive.
 _NEXT = """
     UPDATE chat_rooms SET last = ifnull(noted(number << 40 | last + 1), last + 1),
     posted_ms = ?2, oldest_ms = iif(last = trimmed, ?2, oldest_ms)
@@ -124,7 +124,7 @@ def apply_post(db: sqlite3.Connection, command: Post, context: Context) -> Resul
     room, sender, text, reply_to = command.room, command.sender, command.text, command.reply_to
     context.run(_NEXT, (room, context.time_ms, reply_to or 0))
     if not context.noted:
-        return _unwilling(db, command)
+        return _post_rejection(db, command)
     noted = context.noted.pop()
     number, sequence = noted >> 40, noted & 0xFF_FFFF_FFFF
     row = (context.revision, number, sequence, sender, context.time_ms, reply_to, text)
@@ -137,8 +137,8 @@ def apply_post(db: sqlite3.Connection, command: Post, context: Context) -> Resul
     return Ok(Posted(room, sequence, context.revision))
 
 
-def _unwilling(db: sqlite3.Connection, command: Post) -> Rejected:
-    """Why the room did not take a post."""
+def _post_rejection(db: sqlite3.Connection, command: Post) -> Rejected:
+    """Return the reason why a post's room rejected it."""
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
         return missing(command.room)
@@ -159,9 +159,9 @@ def _unwilling(db: sqlite3.Connection, command: Post) -> Rejected:
 
 def apply_edit(db: sqlite3.Connection, command: Edit, context: Context) -> Result:
     row = db.execute(_MESSAGE, (command.sequence, command.room)).fetchone()
-    refusal = _untouchable(row, command)
-    if refusal is not None:
-        return refusal
+    rejected = _check_sender(row, command)
+    if rejected is not None:
+        return rejected
     revision, _, text, archived = row
     if archived:
         return Rejected("conflict", "the room is archived: its messages can be redacted, but not edited")
@@ -175,7 +175,7 @@ def apply_edit(db: sqlite3.Connection, command: Edit, context: Context) -> Resul
                 "the state is full, so the message cannot grow; shorten it, or delete other data",
             ),
         )
-    _rewrite(db, context, (revision, text), command.text, context.time_ms)
+    _replace_text(db, context, (revision, text), command.text, context.time_ms)
     if context.level >= POLICIES_SINCE:
         context.run(_SET_LOGIN, (command.login or None, revision))
     context.emit(MessageEdited(command.room, command.sequence))
@@ -184,17 +184,17 @@ def apply_edit(db: sqlite3.Connection, command: Edit, context: Context) -> Resul
 
 def apply_redact(db: sqlite3.Connection, command: Redact, context: Context) -> Result:
     row = db.execute(_MESSAGE, (command.sequence, command.room)).fetchone()
-    refusal = _untouchable(row, command)
-    if refusal is not None:
-        return refusal
+    rejected = _check_sender(row, command)
+    if rejected is not None:
+        return rejected
     if row[2]:
-        _rewrite(db, context, (row[0], row[2]), "", None)
+        _replace_text(db, context, (row[0], row[2]), "", None)
         context.emit(MessageRedacted(command.room, command.sequence))
     return Ok(Posted(command.room, command.sequence, context.revision))
 
 
-def _untouchable(row: Any, command: Edit | Redact) -> Rejected | None:
-    """Why this sender may not change this message, if so."""
+def _check_sender(row: Any, command: Edit | Redact) -> Rejected | None:
+    """Return a rejection unless the message exists and the command comes from its sender."""
     if row is None:
         return missing(command.room)
     if row[0] is None:
@@ -214,10 +214,10 @@ def _untouchable(row: Any, command: Edit | Redact) -> Rejected | None:
     return None
 
 
-def _rewrite(
+def _replace_text(
     db: sqlite3.Connection, context: Context, message: tuple[int, str], text: str, edited_ms: int | None
 ) -> None:
-    """Give the message, of this revision and with this text, another text."""
+    """Replace the text of `message`, given as `(revision, old text)`, and update the search index."""
     revision, old = message
     FULL_TEXT.remove(db, context, [revision])
     context.run(_CHANGE, (text, edited_ms, revision))
@@ -244,9 +244,9 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
     read = row[0] if row else 0
     if 0 < command.sequence <= read or command.sequence == read:
         return Ok(Marked(command.room, command.reader, read))
-    refusal = None if row else _crowded(db, number, context)
-    if refusal is not None:
-        return refusal
+    rejected = None if row else _check_marker_limit(db, number, context)
+    if rejected is not None:
+        return rejected
     if command.sequence:
         context.run(_MARK, (number, command.reader, command.sequence))
     else:
@@ -257,8 +257,8 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
     return Ok(Marked(command.room, command.reader, command.sequence))
 
 
-def _crowded(db: sqlite3.Connection, number: int, context: Context) -> Rejected | None:
-    """Why a room takes no other reader, if so."""
+def _check_marker_limit(db: sqlite3.Connection, number: int, context: Context) -> Rejected | None:
+    """Return a rejection if the state or the room has no space for another read marker."""
     if _is_full(context):
         return Rejected(
             "no_space",
@@ -288,18 +288,18 @@ def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Resul
     surplus = trimmed if keep_messages is None else last - keep_messages
     old_ms = -1 if keep_ms is None else context.time_ms - keep_ms
     oldest = db.execute(_OLDEST, (number, command.before_sequence, MAX_TRIM))
-    taken = until(STEP_BYTES, takewhile(lambda row: row[0] <= surplus or row[1] <= old_ms, oldest))
-    if not taken:
+    trimmed_rows = until(STEP_BYTES, takewhile(lambda row: row[0] <= surplus or row[1] <= old_ms, oldest))
+    if not trimmed_rows:
         return Rejected(
             "conflict", reworded("nothing_to_trim", "no message in the room is old enough to be trimmed")
         )
-    through = taken[-1][0]
-    FULL_TEXT.remove(db, context, [row[2] for row in taken])
+    through = trimmed_rows[-1][0]
+    FULL_TEXT.remove(db, context, [row[2] for row in trimmed_rows])
     context.run(_DELETE, (number, through))
     context.run(_TRIM, (number, through))
-    context.counts[STATE_BYTES] -= sum(ROW_BYTES + row[3] + row[4] for row in taken)
+    context.counts[STATE_BYTES] -= sum(ROW_BYTES + row[3] + row[4] for row in trimmed_rows)
     context.emit(RoomTrimmed(command.room, through + 1))
-    return Ok(Trimmed(command.room, len(taken), through + 1))
+    return Ok(Trimmed(command.room, len(trimmed_rows), through + 1))
 
 
 def apply_index(db: sqlite3.Connection, command: Index, context: Context) -> Result:

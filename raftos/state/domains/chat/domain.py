@@ -1,4 +1,4 @@
-"""The tables of rooms, messages and markers, what always holds of them, and `DOMAIN`, which gathers all."""
+"""The schema and invariants of chat rooms, messages and read markers, and `DOMAIN`."""
 
 from __future__ import annotations
 
@@ -84,19 +84,19 @@ _KEPT_BYTES = f"""
         SELECT room AS kept FROM chat_rooms UNION ALL SELECT sender || text FROM chat_messages
         UNION ALL SELECT reader FROM chat_markers
     )
-"""  # noqa: S608 - Put together from what stands here.
-_NONE = {
-    "rooms do not hold what they say": """
+"""  # noqa: S608 - constants only
+_VIOLATIONS = {
+    "rooms have a sequence range that does not match their messages": """
         SELECT count(*) FROM (
             SELECT trimmed + 1 AS first, last, oldest_ms, count(sequence) AS held, min(sequence) AS least,
             max(sequence) AS most, min(sent_ms) AS sent_ms
             FROM chat_rooms LEFT JOIN chat_messages ON chat_messages.room = number GROUP BY number
         ) WHERE held <> last - first + 1 OR held AND (first, last, oldest_ms) <> (least, most, sent_ms)
     """,
-    "messages are in no room": """
+    "messages belong to no room": """
         SELECT count(*) FROM chat_messages WHERE room NOT IN (SELECT number FROM chat_rooms)
     """,
-    "messages came before the one before them": """
+    "messages are older than their predecessor": """
         SELECT count(*) FROM chat_messages AS later JOIN chat_messages AS earlier
         ON earlier.room = later.room AND earlier.sequence = later.sequence - 1
         WHERE earlier.sent_ms > later.sent_ms OR earlier.revision >= later.revision
@@ -105,7 +105,7 @@ _NONE = {
         SELECT count(*) FROM chat_markers LEFT JOIN chat_rooms ON number = chat_markers.room
         WHERE sequence NOT BETWEEN 1 AND ifnull(last, 0)
     """,
-    "rooms are not counted, or counted twice": """
+    "rooms are miscounted in the tally": """
         SELECT abs(count(*) - (SELECT value FROM tallies WHERE name = 'chat.rooms')) FROM chat_rooms
     """,
 }
@@ -117,10 +117,10 @@ def kept_bytes(db: sqlite3.Connection) -> int:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
-    for sentence, count_of in _NONE.items():
-        (count,) = db.execute(count_of).fetchone()
+    for message, statement in _VIOLATIONS.items():
+        (count,) = db.execute(statement).fetchone()
         if count:
-            yield f"{count} {sentence}"
+            yield f"{count} {message}"
     yield from FULL_TEXT.check(db)
 
 

@@ -1,4 +1,4 @@
-"""What is read: rooms, histories, markers, what was searched for, and what a room no longer keeps."""
+"""The chat queries (rooms, history, markers, search), and the trimming and indexing that is due."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ def _at(column: str) -> str:
 _ROOMS = f"""
     SELECT room, trimmed + 1, last, archived, keep_messages, keep_ms, {_at("posted_ms")}
     FROM chat_rooms WHERE room > ? ORDER BY room
-"""  # noqa: S608 - Put together from what stands here.
+"""  # noqa: S608 - constants only
 _COLUMNS = f"""
     sequence, sender, text, {_at("sent_ms")}, reply_to, {_at("edited_ms")}, {{login}},
     length(CAST(text AS BLOB))
 """
-# The last message sent before a time. In a room, cluster time only grows and sequences have no gaps: so it is
-# found by halving, in about twenty steps and without an index of times.
+# Finds the last message sent before a time. In a room, cluster time never decreases and sequences have no
+# gaps, so a binary search takes about twenty steps and needs no index on time.
 _OLDER = """
     WITH RECURSIVE halves (number, low, high) AS (
         SELECT number, trimmed, last + 1 FROM chat_rooms WHERE room = :room UNION ALL
@@ -67,7 +67,7 @@ _HISTORY = f"""
     SELECT trimmed + 1, last, {_COLUMNS} FROM chat_rooms LEFT JOIN chat_messages
     ON chat_messages.room = number AND sequence > {{}} AND sequence < :before
     WHERE chat_rooms.room = :room ORDER BY sequence {{}} LIMIT :limit
-"""  # noqa: S608 - Put together from what stands here.
+"""  # noqa: S608 - constants only
 _MARKERS = """
     SELECT last, reader, sequence, last - max(sequence, trimmed)
     FROM chat_rooms LEFT JOIN chat_markers ON chat_markers.room = number
@@ -76,7 +76,7 @@ _MARKERS = """
 _FOUND = f"""
     SELECT chat_rooms.room, {_COLUMNS} FROM chat_messages JOIN chat_rooms ON number = chat_messages.room
     WHERE revision IN (SELECT value FROM json_each(?)) AND text <> '' ORDER BY revision DESC
-"""  # noqa: S608 - Put together from what stands here.
+"""  # noqa: S608 - constants only
 _FULL = """
     SELECT room, trimmed, last - keep_messages FROM chat_rooms WHERE last - trimmed - keep_messages > 0
     ORDER BY last - trimmed - keep_messages DESC LIMIT ?
@@ -147,14 +147,14 @@ def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None
         if not number:
             return FoundPage([], more=False)
     found = FULL_TEXT.find(db, query.text, number, query.limit + 1)
-    # What was redacted since the SELECT before is left out; what was edited is shown as it is now.
+    # A message that was redacted since the search is omitted; an edited one is shown with its new text.
     rows = db.execute(_FOUND.format(login=_login_column(db)), (str(found[: query.limit]),))
     items = [Found(**_fields(row[1:]), room=row[0]) for row in until(MAX_PAGE_BYTES, rows)]
     return FoundPage(items, more=len(found) > query.limit or rows.fetchone() is not None)
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Forget what its room does not want to keep, and index what was posted."""
+    """Return the commands that enforce the rooms' retention and index new messages."""
     steps = [Index(after, through) for after, through in FULL_TEXT.steps(db)]
     return [*islice(_trims(db, now_ms), MAX_TRIMS), *steps]
 

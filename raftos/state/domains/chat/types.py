@@ -1,9 +1,9 @@
 """Chat rooms, with messages in the same order on all members.
 
-A room numbers its messages from 1, in the order in which they were committed, without gaps: a refused post
-takes no number. What somebody wrote, only that sender may edit or redact, and neither changes its number.
-A text is 1 to 65 536 bytes of UTF-8, in which tabs and line feeds are the only control characters.
-It has one visible character at least, which is one that is not in `BLANKS`.
+A room numbers its messages from 1, in commit order and without gaps: a rejected post takes no number. Only
+the sender may edit or redact a message, and neither changes its number. A text is 1 to 65 536 bytes of UTF-8,
+in which tabs and line feeds are the only control characters. It needs at least one visible character, meaning
+one that is not in `BLANKS`.
 
 | a room that | create     | post         | edit        | redact, mark | archive     | time passes          |
 |-------------|------------|--------------|-------------|--------------|-------------|----------------------|
@@ -11,19 +11,19 @@ It has one visible character at least, which is one that is not in `BLANKS`.
 | is open     | `conflict` | next message | new text    | yes          | is archived | leader's `chat.trim` |
 | is archived | `conflict` | `conflict`   | `conflict`  | yes          | `conflict`  | leader's `chat.trim` |
 
-| a message that | edit, by its sender | redact, by its sender | by another | retention |
-|----------------|---------------------|-----------------------|------------|-----------|
-| is kept        | has a new text      | is redacted           | `denied`   | is gone   |
-| is redacted    | `conflict`          | stays redacted        | `denied`   | is gone   |
-| is gone        | `not_found`         | `not_found`           | `not_found`| -         |
+| a message that | edit, by its sender | redact, by its sender | by another | retention  |
+|----------------|---------------------|-----------------------|------------|------------|
+| exists         | has a new text      | is redacted           | `denied`   | is deleted |
+| is redacted    | `conflict`          | stays redacted        | `denied`   | is deleted |
+| is deleted     | `not_found`         | `not_found`           | `not_found`| -          |
 
-Retention keeps the last `keep_messages`, and those younger than `keep_ms`. It forgets from the oldest on, so
-a room always holds the sequences `first` to `last`. The leader proposes `chat.trim`, which looks again at
-what the room allows.
+Retention deletes messages beyond the newest `keep_messages` or older than `keep_ms`. It deletes the oldest
+first, so a room always holds the sequences `first` to `last`. The leader proposes `chat.trim`, which checks
+the room's retention again when it is applied.
 
-Messages are kept by the revision of their post, which orders them over all rooms; an index finds them by
-room and sequence. Posts write nothing to the index of words: the leader's `chat.index` adds what came
-since, and a search looks through that besides (`state/fulltext.py`, docs/decisions/chat-search.md).
+Messages are keyed by the revision of their post, which orders them across rooms; an index finds them by room
+and sequence. A post does not update the full-text index. The leader's `chat.index` adds new messages later,
+and a search also scans the unindexed ones (`state/fulltext.py`, docs/decisions/chat-search.md).
 """
 
 from __future__ import annotations
@@ -47,21 +47,21 @@ _BLANK_RANGES = (
     *((0x2028, 0x202F), (0x205F, 0x206F), (0x3000, 0x3000), (0xFEFF, 0xFEFF)),
 )
 BLANKS = "".join(chr(each) for first, last in _BLANK_RANGES for each in range(first, last + 1))
-"""Spaces and characters that only direct others: a text of nothing else is refused.
+"""Whitespace and invisible formatting characters; a message with nothing else is rejected.
 
-They stand here because what Python takes for a space follows the Unicode of its version.
+They are listed explicitly because Python's idea of whitespace depends on its Unicode version.
 """
 MAX_KEEP_MESSAGES = 1_000_000_000
 MAX_KEEP_MS = 10 * 365 * 24 * 3_600_000
 ROOMS = "chat.rooms"
-"""The quota of rooms."""
+"""The tally and quota of chat rooms."""
 MAX_ROOMS = 10_000
 MAX_READERS = MAX_ROWS
 MAX_FOUND = 100
 MAX_PAGE_BYTES = 4 * 1024 * 1024
-"""A page ends early once its texts reach this."""
+"""A page of messages ends early once its texts reach this size."""
 MAX_TRIM = 500
-"""The most messages that one `chat.trim` forgets; it ends early once their texts reach `STEP_BYTES`."""
+"""The maximum number of messages that one `chat.trim` deletes; it also stops at `STEP_BYTES` of text."""
 MAX_TRIMS = 50
 
 _NAME = f"1 to {MAX_NAME_BYTES} bytes of UTF-8, no control characters."
@@ -97,7 +97,7 @@ _NUMBERS: dict[str, tuple[int, int]] = {
 
 
 def _check_text(text: str) -> None:
-    # Of an ASCII text these mean the same in every version of Python, and say it soonest.
+    # Fast path: for ASCII text these methods behave the same in every Python version.
     if text.isascii() and text.isprintable() and not text.isspace() and 0 < len(text) <= MAX_TEXT_BYTES:
         return
     if not text.strip(BLANKS):
@@ -108,7 +108,7 @@ def _check_text(text: str) -> None:
 
 
 def _check_fields(request: Command | Query) -> None:
-    """Fields of one name have one limit; what needs more or less than that checks by itself."""
+    """Validate each field by the limit that goes with its name. Requests with other limits do their own."""
     for name in request.__struct_fields__:
         value = getattr(request, name)
         if value is None or value is msgspec.UNSET:
@@ -152,7 +152,7 @@ class Archive(Command, frozen=True, tag="chat.archive"):
 class Post(Command, frozen=True, tag="chat.post"):
     """Post a message to a room; it gets the room's next sequence number.
 
-    Rejected with `not_found` without this room, or message `reply_to` in it, `conflict` when it is archived.
+    Rejected with `not_found` if the room or the message `reply_to` is missing, `conflict` if it is archived.
     """
 
     room: Room
@@ -201,7 +201,8 @@ class Redact(Command, frozen=True, tag="chat.redact"):
 class Mark(Command, frozen=True, tag="chat.mark"):
     """Set a read marker. A marker only moves forward; 0 removes it.
 
-    Rejected with `not_found` without this room or message, `limit_reached` beyond 1 000 readers of a room.
+    Rejected with `not_found` if the room or message is missing, `limit_reached` beyond 1 000 readers of a
+    room.
     """
 
     room: Room
@@ -223,15 +224,16 @@ class Trim(Command, frozen=True, tag="chat.trim"):
     internal: ClassVar[bool] = True
 
     room: Room
-    before_sequence: Annotated[int, described("Keep this one and those after it.", minimum=1)]
+    before_sequence: Annotated[int, described("The first message to retain.", minimum=1)]
 
     validate = _check_fields
 
 
 class Index(Command, frozen=True, tag="chat.index"):
-    """Add messages to the index for searching: at most 500 in one step.
+    """Add up to 500 messages to the full-text index.
 
-    The leader proposes it. Rejected with `conflict` if the index does not exist.
+    The leader proposes it. Rejected with `conflict` if the index is not at `after`, or there is nothing to
+    add.
     """
 
     internal: ClassVar[bool] = True
@@ -261,9 +263,9 @@ class History(Query, frozen=True, tag="chat.history"):
     """
 
     room: Room
-    since: Annotated[int, described("Only those with a greater sequence.", minimum=0)] = 0
-    before: Annotated[int | None, described("Only those with a smaller sequence.", minimum=1)] = None
-    since_ms: Annotated[int | None, described("Only those of this time or later (Unix, ms).", minimum=0)] = (
+    since: Annotated[int, described("Only messages with a greater sequence.", minimum=0)] = 0
+    before: Annotated[int | None, described("Only messages with a smaller sequence.", minimum=1)] = None
+    since_ms: Annotated[int | None, described("Only messages from this time on (Unix, ms).", minimum=0)] = (
         None
     )
     last: Annotated[int | None, described("Only the newest N messages.", minimum=1, maximum=MAX_ROWS)] = None
@@ -288,7 +290,7 @@ class Search(Query, frozen=True, tag="chat.search"):
 
     text: Annotated[
         str,
-        described('All of these words, "phrases" and prefix*, and no -word.', maxLength=MAX_SEARCH_BYTES),
+        described('Required words, "phrases" and prefix*; -word excludes.', maxLength=MAX_SEARCH_BYTES),
     ]
     room: Annotated[str | None, described("Only in this room.")] = None
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_FOUND)] = 20
@@ -300,7 +302,7 @@ class Search(Query, frozen=True, tag="chat.search"):
             check_name("room", self.room, MAX_NAME_BYTES)
 
 
-# Answers
+# Responses
 
 
 class RoomChanged(msgspec.Struct, frozen=True):
@@ -349,7 +351,7 @@ class Indexed(msgspec.Struct, frozen=True):
 
 
 class RoomInfo(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A room: it holds the sequences `first` to `last`, and none where `first` is the greater."""
+    """A room. It holds the sequences `first` to `last`, and is empty if `first` is greater than `last`."""
 
     room: str
     first: int
@@ -361,7 +363,7 @@ class RoomInfo(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class RoomPage(msgspec.Struct, frozen=True):
-    """One page; `cursor` leads to the next one, and is None on the last."""
+    """A page of rooms; `cursor` fetches the next page, and is None on the last."""
 
     items: list[RoomInfo]
     cursor: str | None
@@ -383,17 +385,17 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def attribution(self) -> str:
-        """What to show after the sender: ` (via LOGIN)`, ` (unverified)`, or nothing if it is the login."""
+        """The suffix to show after the sender: ` (via LOGIN)`, ` (unverified)`, or none if both match."""
         if self.login is None:
             return " (unverified)"
         return "" if self.login == self.sender else f" (via {self.login})"
 
 
 class Messages(msgspec.Struct, frozen=True):
-    """Messages of a room, and its range of sequence numbers. `more`: some that meet the conditions did not
-    fit.
+    """A page of a room's messages, and the room's range of sequence numbers.
 
-    They follow after the last item; where the newest were asked for, they are before the first.
+    `more` is true if further messages match: after the last item or, if the newest were requested, before the
+    first.
     """
 
     room: str
@@ -490,4 +492,4 @@ ANSWERS: Answers = {
     Markers: Readers,
     Search: FoundPage,
 }
-"""The answer to each command and query."""
+"""The response type of each command and query."""

@@ -1,4 +1,4 @@
-"""What enables a level, and `DOMAIN`."""
+"""The apply function that enables a feature level, its query, and `DOMAIN`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftos.state.domains.cluster.types import ANSWERS, MOST_NAMED, Enable, Leve
 from raftos.state.tally import CLUSTER_LEVEL
 
 SCHEMA = ""
-"""The level is a tally, and what each member knows a column of `members`."""
+"""No tables: the enabled level is a tally, and each member's supported level is a column of `members`."""
 
 
 # Apply
@@ -26,7 +26,7 @@ def apply_enable(db: sqlite3.Connection, command: Enable, context: Context) -> R
     enabled = context.counts[CLUSTER_LEVEL]
     if command.level <= enabled:
         return Rejected("conflict", f"level {enabled} is enabled already, and levels never go down")
-    behind = _behind(db, command)
+    behind = _blocking_members(db, command)
     if behind:
         return Rejected(
             "not_enabled",
@@ -43,8 +43,8 @@ def apply_enable(db: sqlite3.Connection, command: Enable, context: Context) -> R
     return Ok(Level(command.level))
 
 
-def _behind(db: sqlite3.Connection, command: Enable) -> list[str]:
-    """Who cannot read what comes with the level, or never said that it can."""
+def _blocking_members(db: sqlite3.Connection, command: Enable) -> list[str]:
+    """Return the members that do not support the level, or have not registered."""
     missing = dict.fromkeys(command.members)
     behind = []
     for member_id, name, state, level in db.execute(_MEMBERS, (MAX_ROWS,)):

@@ -1,17 +1,17 @@
 """The feature level that the whole cluster has enabled (`raftos/levels.py`).
 
-A cluster begins with that of the first member that registers. The leader proposes `cluster.enable` as soon as
-every member of the configuration has registered a higher one. The command names those members, and here the
-claim is checked once more against what they registered, so that a plan made a moment ago enables nothing that
-somebody who joined since cannot read.
+A cluster starts at the level of the first member that registers. The leader proposes `cluster.enable` as soon
+as every member of the Raft configuration has registered a higher level. The command lists those members, and
+their levels are checked again when it is applied, so that a stale proposal cannot enable a level that a newly
+joined member does not support.
 
-| enabled level | cluster.enable                                                             |
-|---------------|----------------------------------------------------------------------------|
-| not lower     | `conflict`: levels never go down                                           |
-| lower         | raised; `not_enabled` while one of the members named, or alive, is below it |
+| enabled level | cluster.enable                                                                  |
+|---------------|---------------------------------------------------------------------------------|
+| not lower     | `conflict`: levels never go down                                                |
+| lower         | raised; `not_enabled` if a listed or live member supports only a lower level    |
 
-A member that finds a level enabled which its own version does not know was replaced by an older version. It
-cannot go on: it stops at that entry and says so.
+A member that reaches an entry enabling a level it does not support has been downgraded. It stops at that
+entry and reports the error.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raftos.state.limits import check_name, check_number
 MAX_LEVEL = 1_000_000
 MAX_ID_BYTES = 256
 MOST_NAMED = 5
-"""How many of the members behind a refusal names."""
+"""The maximum number of blocking members that a rejection of `cluster.enable` lists."""
 
 
 # Commands
@@ -72,7 +72,7 @@ class Show(Query, frozen=True, tag="cluster.show"):
     point: ClassVar[bool] = True
 
 
-# Answers and events
+# Responses and events
 
 
 class Level(msgspec.Struct, frozen=True):
@@ -89,4 +89,4 @@ class LevelEnabled(Event, frozen=True, tag="cluster.enabled"):
 
 
 ANSWERS: Answers = {Enable: Level, Show: Level}
-"""The answer to each command and query."""
+"""The response type of each command and query."""

@@ -1,8 +1,7 @@
-"""The effects of the commands: each checks everything, then writes rows of one revision.
+"""The apply functions of the etcd commands. Each validates everything, then writes rows of one revision.
 
-A row is a change. `until` is the revision that superseded it, NEWEST for what is current; a key that was
-deleted has a row with version 0. Only `Trim` removes rows, and only those that no reader may ask for any
-more.
+Each row is one change of a key. `until` is the revision that superseded it, or NEWEST if it is current. A
+deletion is a row with version 0. Only `Trim` removes rows, and only compacted ones.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ from raftos.state.domains.etcd.types import (
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 Row = tuple[bytes, int, int, int, bytes, int]
-"""key, created, mod, version, value, lease"""
+"""The columns of one version of a key: key, created, mod, version, value, lease."""
 
 COLUMNS = "key, created, mod, version, value, lease"
 CURRENT = f"until = {NEWEST} AND version > 0"
@@ -81,7 +80,7 @@ def pair_of(row: Row, *, bare: bool = False) -> Pair:
 
 
 def within(key: bytes, range_end: bytes) -> tuple[str, tuple[bytes, ...]]:
-    """The condition for the keys of a range, and its parameters."""
+    """Return the SQL condition for the keys of an etcd range, and its parameters."""
     if not range_end:
         return "key = ?", (key,)
     if range_end == b"\0":
@@ -90,9 +89,9 @@ def within(key: bytes, range_end: bytes) -> tuple[str, tuple[bytes, ...]]:
 
 
 def selection(find: Any, *, revision: int) -> tuple[str, str, tuple[bytes, ...]]:
-    """The condition of the range that a read is about, the SELECT of what it wants of it, and the parameters.
+    """Build a range read: return its WHERE condition, its full SELECT, and their parameters.
 
-    `find` is a `Find` or a `Range`. Without an order etcd takes the first few by key, and then sorts those.
+    `find` is a `Find` or a `Range`. Without a sort order, etcd applies the limit in key order and then sorts.
     """
     where, values = within(find.key, find.range_end)
     then = find.revision
@@ -105,7 +104,7 @@ def selection(find: Any, *, revision: int) -> tuple[str, str, tuple[bytes, ...]]
     )  # fmt: skip
     bounds = "".join(f" AND {column} {sign} {value}" for column, sign, value in limits if value)
     select = f"SELECT {COLUMNS} FROM etcd_rows WHERE {where}{bounds}"  # noqa: S608 - numbers and constants
-    # One more than is wanted says whether there are more; SQLite knows no number above NEWEST.
+    # Fetch one extra row to learn whether there are more. NEWEST is SQLite's largest integer.
     limit = min(find.limit, NEWEST - 1) + 1 if find.limit else -1
     order = _ORDERS[find.sort_target]
     if find.sort_order == "descend":
@@ -115,15 +114,15 @@ def selection(find: Any, *, revision: int) -> tuple[str, str, tuple[bytes, ...]]
     return where, f"{select} ORDER BY {order}, key LIMIT {limit}", values
 
 
-def out_of_reach(wanted: int, revision: int, compacted: int) -> Rejected | None:
-    """Why a revision cannot be read, if so."""
-    if wanted > revision:
+def out_of_reach(requested: int, revision: int, compacted: int) -> Rejected | None:
+    """Return a rejection if the `requested` revision is in the future or has been compacted."""
+    if requested > revision:
         return Rejected("invalid", IS_FUTURE)
-    return Rejected("invalid", IS_COMPACTED) if 0 < wanted < compacted else None
+    return Rejected("invalid", IS_COMPACTED) if 0 < requested < compacted else None
 
 
 class _Writer:
-    """One command: all it writes gets one revision."""
+    """Performs the writes of one command, which all get the same etcd revision."""
 
     def __init__(self, db: sqlite3.Connection, context: Context) -> None:
         self.db = db
@@ -133,11 +132,11 @@ class _Writer:
 
     @property
     def revision(self) -> int:
-        """The present revision: a new one as soon as something was written."""
+        """The current etcd revision, which is a new one once this command has written anything."""
         return self.before + (self.rows > 0)
 
     def done(self) -> int:
-        """Count the revision if there is a new one; the present one."""
+        """Advance the revision tally if anything was written, and return the current revision."""
         self.context.counts[REVISION] += self.rows > 0
         return self.revision
 
@@ -190,7 +189,7 @@ class _Writer:
 
 
 def _holds(db: sqlite3.Connection, compare: Compare) -> bool:
-    """Whether a condition is true of all keys of its range. One that is not there has zeros, and no value."""
+    """Whether a comparison holds for all keys of its range. A missing key has zeros and no value."""
     where, values = within(compare.key, compare.range_end)
     rows = db.execute(
         f"SELECT {COLUMNS} FROM etcd_rows WHERE {where} AND {CURRENT}",  # noqa: S608
@@ -201,53 +200,53 @@ def _holds(db: sqlite3.Connection, compare: Compare) -> bool:
             return False
         rows = [(compare.key, 0, 0, 0, b"", 0)]
     place, sign = _PLACES[compare.target], _SIGNS[compare.sign]
-    wanted = compare.value if compare.target == "value" else compare.number
-    return all(sign(row[place], wanted) for row in rows)
+    expected = compare.value if compare.target == "value" else compare.number
+    return all(sign(row[place], expected) for row in rows)
 
 
-def _path(db: sqlite3.Connection, txn: Txn, place: int = 0) -> dict[int, bool]:
-    """By branch, which side is taken; those that are reached alone."""
+def _choose_branches(db: sqlite3.Connection, txn: Txn, place: int = 0) -> dict[int, bool]:
+    """Return whether the comparisons succeed, for each branch that the transaction reaches."""
     branch = txn.branches[place]
     taken = {place: all(_holds(db, compare) for compare in branch.compare)}
-    for step in _side(txn, taken, place):
+    for step in _chosen_steps(txn, taken, place):
         if isinstance(step, Nested):
-            taken |= _path(db, txn, step.branch)
+            taken |= _choose_branches(db, txn, step.branch)
     return taken
 
 
-def _side(txn: Txn, taken: dict[int, bool], place: int) -> Sequence[Step]:
+def _chosen_steps(txn: Txn, taken: dict[int, bool], place: int) -> Sequence[Step]:
     branch = txn.branches[place]
     return branch.success if taken[place] else branch.failure
 
 
-def _refusal(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected | None:
-    """The objection of the state to what is taken, in etcd's order: keys and leases, then revisions."""
+def _check_steps(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected | None:
+    """Return the first rejection of the chosen steps, in etcd's order: keys and leases, then revisions."""
     for step in steps:
         if isinstance(step, Put):
             missing = [
                 NO_KEY if (step.keep_value or step.keep_lease) and not writer.current(step.key) else "",
-                NO_LEASE if step.lease and not _lasts(writer.db, step.lease) else "",
+                NO_LEASE if step.lease and not _lease_exists(writer.db, step.lease) else "",
             ]
             if why := next(filter(None, missing[::-1] if txn.alone else missing), ""):
                 return Rejected("not_found" if why == NO_LEASE else "invalid", why)
-    compacted, doomed = writer.context.counts[COMPACTED], 0
+    compacted, delete_count = writer.context.counts[COMPACTED], 0
     for step in steps:
-        if isinstance(step, Find) and (refused := out_of_reach(step.revision, writer.before, compacted)):
-            return refused
+        if isinstance(step, Find) and (rejected := out_of_reach(step.revision, writer.before, compacted)):
+            return rejected
         if isinstance(step, Remove):
             where, values = within(step.key, step.range_end)
             [count] = writer.db.execute(
                 f"SELECT count(*) FROM etcd_rows WHERE {where} AND {CURRENT}",  # noqa: S608
                 values,
             ).fetchone()
-            doomed += count
-    if doomed > MAX_DELETED:
+            delete_count += count
+    if delete_count > MAX_DELETED:
         return Rejected(
             "limit_reached",
             reworded(
                 "delete_limit",
                 "the request would delete {count} keys, and the limit is {limit}; delete smaller ranges",
-                count=doomed,
+                count=delete_count,
                 limit=MAX_DELETED,
             ),
         )
@@ -255,16 +254,16 @@ def _refusal(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected | Non
 
 
 def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
-    writer, taken = _Writer(db, context), _path(db, command)
-    if refused := _refusal(
-        writer, command, [step for place in taken for step in _side(command, taken, place)]
+    writer, taken = _Writer(db, context), _choose_branches(db, command)
+    if rejected := _check_steps(
+        writer, command, [step for place in taken for step in _chosen_steps(command, taken, place)]
     ):
-        return refused
+        return rejected
     outcomes: dict[int, Taken] = {}
 
     def take(place: int) -> None:
         done = outcomes[place] = Taken(place, taken[place], [])
-        for step in _side(command, taken, place):
+        for step in _chosen_steps(command, taken, place):
             match step:
                 case Put():
                     done.outcomes.append(writer.put(step))
@@ -283,8 +282,8 @@ def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
 # Leases
 
 
-def _lasts(db: sqlite3.Connection, lease: int) -> bool:
-    """Whether there is such a lease; one that is being ended is none."""
+def _lease_exists(db: sqlite3.Connection, lease: int) -> bool:
+    """Whether the lease exists and is not in the process of being revoked."""
     row = db.execute(_LEASE, (lease,)).fetchone()
     return row is not None and row[0] > 0
 
@@ -318,8 +317,8 @@ def apply_renew(db: sqlite3.Connection, command: Renew, context: Context) -> Res
     return Ok(Lease(command.id, ttl_ms // 1000, context.counts[REVISION] + 1))
 
 
-def _end(writer: _Writer, lease: int) -> None:
-    """Delete the keys of a lease. Of very many only the first go now; for the rest it stays, and is over."""
+def _revoke_lease(writer: _Writer, lease: int) -> None:
+    """Delete a lease and its keys. With over `MAX_DELETED` keys, the lease stays as expired for the rest."""
     keys = writer.db.execute(_BOUND, (lease,)).fetchall()
     for [key] in keys[:MAX_DELETED]:
         writer.delete(key)
@@ -331,10 +330,10 @@ def _end(writer: _Writer, lease: int) -> None:
 
 
 def apply_revoke(db: sqlite3.Connection, command: Revoke, context: Context) -> Result:
-    if not _lasts(db, command.id):
+    if not _lease_exists(db, command.id):
         return Rejected("not_found", NO_LEASE)
     writer = _Writer(db, context)
-    _end(writer, command.id)
+    _revoke_lease(writer, command.id)
     return Ok(Reached(writer.done()))
 
 
@@ -343,7 +342,7 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
     for seen in command.leases:
         row = db.execute(_LEASE, (seen.id,)).fetchone()
         if row and row[1] == seen.expires_ms <= context.time_ms and writer.rows == 0:
-            _end(writer, seen.id)  # One a command: each may take all the rows that it touches.
+            _revoke_lease(writer, seen.id)  # one lease per command: it may use the whole row limit
     return Ok(Reached(writer.done()))
 
 
@@ -360,9 +359,9 @@ def apply_compact(_db: sqlite3.Connection, command: Compact, context: Context) -
     return Ok(Reached(revision))
 
 
-def past(db: sqlite3.Connection, compacted: int, most: int = MAX_DELETED) -> list[tuple[int, int, int]]:
-    """Some of the rows that nobody may read any more: their keys, and the user's bytes in them."""
-    return db.execute(_PAST, (compacted, most)).fetchall()
+def past(db: sqlite3.Connection, compacted: int, limit: int = MAX_DELETED) -> list[tuple[int, int, int]]:
+    """Return `(mod, sub, size in bytes)` of up to `limit` rows that compaction has made unreadable."""
+    return db.execute(_PAST, (compacted, limit)).fetchall()
 
 
 def apply_trim(db: sqlite3.Connection, _command: Trim, context: Context) -> Result:

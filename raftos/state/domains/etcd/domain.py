@@ -1,4 +1,4 @@
-"""The tables, what always holds of them, and `DOMAIN`, which gathers all of the domain."""
+"""The schema and invariants of the etcd key space, and `DOMAIN`."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ CREATE INDEX IF NOT EXISTS etcd_expiry ON etcd_leases (expires_ms);
 """
 
 _KEPT_BYTES = "SELECT ifnull(sum(? + length(key) + length(value)), 0) FROM etcd_rows"
-_WRONG = f"""
+_VIOLATIONS = f"""
     SELECT 'two rows of a key follow each other at different revisions' WHERE EXISTS (
         SELECT 1 FROM etcd_rows a WHERE a.until < {NEWEST}
             AND a.until > (SELECT value FROM tallies WHERE name = ?1)
@@ -88,8 +88,8 @@ def kept_bytes(db: sqlite3.Connection) -> int:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
-    for [sentence] in db.execute(_WRONG, (COMPACTED, REVISION, LEASES)):
-        yield sentence
+    for [message] in db.execute(_VIOLATIONS, (COMPACTED, REVISION, LEASES)):
+        yield message
 
 
 def _stores(command: Txn) -> bool:

@@ -1,8 +1,8 @@
-"""Reading, each query in one SELECT: the present revision comes first, as only so it is that of the rows.
+"""The etcd queries. Each reads the current revision and its rows in one SELECT, so that they are consistent.
 
-Some conditions say again what follows from another one: SQLite takes an index of some rows alone only where
-it reads their condition in the statement. And it reads whole rows on the way to one that it looks up, which
-takes long where values are large: so the size of a page is known by going through its rows in order.
+Some conditions are redundant on purpose: SQLite uses a partial index only if the statement repeats the
+index's condition. A lookup by key also reads whole rows on its way, which is slow with large values, so the
+size of a page is found by scanning its rows in order.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _BEFORE = (
     "old.key = page.key AND old.until = page.mod AND old.version > 0 "
     f"AND old.until < {NEWEST} AND old.mod < page.mod"
 )
-"""Joins a change with the key as it was before its revision."""
+"""The SQL condition that joins a change to the previous version of its key."""
 _CHANGES = f"""
     WITH now AS ({_NOW}), page AS (
         SELECT mod, sub, key, version, length(value) AS size FROM etcd_rows WHERE mod >= ?1
@@ -73,7 +73,7 @@ _LEASES = f"WITH now AS ({_NOW}) SELECT now.revision, id FROM now LEFT JOIN etcd
 
 
 def find(db: sqlite3.Connection, query: Range) -> Found:
-    """As of an old revision its rows are still there, or it is refused as compacted, from the same SELECT."""
+    """Read a range. The same SELECT tells whether the requested revision has been compacted."""
     where, select, values = selection(query, revision=query.revision + 1 if query.revision else NEWEST)
     rows = db.execute(
         f"""
@@ -84,8 +84,8 @@ def find(db: sqlite3.Connection, query: Range) -> Found:
         (*values, *values, 0 if query.count_only else MAX_FOUND + 1),
     ).fetchall()
     revision, compacted, count = rows[0][:3]
-    if refused := out_of_reach(query.revision, revision, compacted):
-        raise InvalidInput(refused.message)
+    if rejected := out_of_reach(query.revision, revision, compacted):
+        raise InvalidInput(rejected.message)
     found = [row[3:] for row in rows if row[3] is not None]
     if len(found) > MAX_FOUND:
         raise InvalidInput(
@@ -111,7 +111,7 @@ def changes(db: sqlite3.Connection, query: Changes) -> Page:
         for row in rows
         if row[3] is not None
     ]
-    # A page that was cut is whole up to its last change; otherwise there is nothing up to now.
+    # A truncated page is complete up to its last change; any other page is complete up to now.
     return Page(found, last or revision)
 
 
@@ -130,10 +130,10 @@ def list_leases(db: sqlite3.Connection, _query: ListLeases) -> Leases:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Leases that are over, one a command, and rows to remove: more in a second than can be written.
+    """Return an `Expire` for each expired lease, and enough `Trim` commands to outpace the writes.
 
-    The shortest leases come first: a new leader leaves long ones for a while (`control/expiry.py`), and those
-    must not fill the list.
+    The shortest leases come first: a new leader postpones the expiry of long ones (`control/expiry.py`), so
+    those must not fill the list.
     """
     seen = db.execute(
         "SELECT id, expires_ms, ttl_ms FROM etcd_leases WHERE expires_ms <= ? "

@@ -1,15 +1,15 @@
 """The etcd v3 key space, for etcd clients.
 
-Apart from `kv`: keys are bytes, every change is kept until it is compacted, and the domain counts its own
-revision: 1 at first, one more for each transaction that changes something. So a read at an old revision, and
-a watch from one, need nothing but the table.
+It is separate from `kv`. Keys are bytes, every change is retained until it is compacted, and the domain has
+its own revision, which starts at 1 and rises with each transaction that changes something. Reads at an old
+revision and watches are therefore served from the table alone.
 
-A **transaction** is a list of branches, of which the first is the whole; a step may stand for another branch,
-further down. So it nests as deep as one likes, and is a flat value all the same. All comparisons are made
-before anything is written, those of nested branches too.
+A **transaction** is a list of branches, of which the first is the root; a step may refer to a later branch.
+This allows nesting in a flat value. All comparisons, including those of nested branches, are evaluated before
+anything is written.
 
-What is refused is refused with etcd's own sentence, as programs compare it. docs/howto/etcd.md lists what
-differs.
+Rejections use etcd's own error messages, because clients match on them. docs/howto/etcd.md lists the
+differences from etcd.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from raftos.state.limits import check_count, check_integers, check_number
 
 REVISION, COMPACTED, LEASES = "etcd.revision", "etcd.compacted", "etcd.leases"
 NEWEST = 2**63 - 1
-"""The revision that supersedes what is current."""
+"""The `until` revision of a row that is still current."""
 MAX_STEPS = 128
 MAX_DELETED = 450
-"""Keys that one command deletes: each takes two rows."""
+"""The maximum number of keys that one command deletes; each deletion touches two rows."""
 MAX_FOUND = 100_000
 MAX_REQUEST_BYTES = 1_572_864
 LEAST_TTL_S, MAX_TTL_S = 2, 9_000_000_000
@@ -38,7 +38,7 @@ MAX_ENDING = 100
 MAX_TRIMS = 10
 MAX_PAGE = 1_000
 MAX_PAGE_BYTES = 2**20
-"""A page of changes ends with the revision that reaches this."""
+"""A page of changes ends with the revision at which its values reach this size."""
 
 EMPTY_KEY = "etcdserver: key is not provided"
 NO_KEY = "etcdserver: key not found"
@@ -67,7 +67,7 @@ Order = Literal["none", "ascend", "descend"]
 
 
 class Find(msgspec.Struct, frozen=True, tag_field="type", tag="find", omit_defaults=True):
-    """Read a range of keys, as of a revision: 0 for now."""
+    """Read a range of keys as of a revision; 0 means the latest."""
 
     key: Key
     range_end: RangeEnd = b""
@@ -147,7 +147,7 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
         for place, branch in enumerate(self.branches):
             for step in (*branch.success, *branch.failure):
                 if isinstance(step, Nested):
-                    # One that stood for two steps would double the work, and so would those in it.
+                    # A branch that two steps refer to would double the work, at every level of nesting.
                     if not place < step.branch < len(self.branches) or step.branch in known:
                         raise InvalidInput(
                             reworded(
@@ -165,8 +165,8 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
         ]
         if sum(len(step.key) + len(step.value) for step in puts) > MAX_REQUEST_BYTES:
             raise TooLarge(TOO_LARGE)
-        # As in etcd, what deletes all keys from one on may write some of them: so everything is replaced at
-        # once. But then there is nothing left of them that could be kept.
+        # As in etcd, a transaction may delete an open-ended range and write keys in it, to replace everything
+        # atomically. But then no old value or lease is left to keep.
         is_strict = any(step.keep_value or step.keep_lease for step in puts)
         written(self, self.branches[0].success, is_strict=is_strict)
         written(self, self.branches[0].failure, is_strict=is_strict)
@@ -200,17 +200,17 @@ def holds(key: bytes, range_end: bytes, found: bytes) -> bool:
 
 
 def written(txn: Txn, steps: tuple[Step, ...], *, is_strict: bool) -> tuple[set[bytes], list[Remove]]:
-    """The keys these steps write and the ranges they delete.
+    """Return the keys that these steps write and the ranges that they delete.
 
-    Raises InvalidInput for a key that is written twice, or is written and deleted. Of a nested branch only
-    one side is taken, so both may write the same. Ranges without an end count only if `is_strict`.
+    Raises InvalidInput for a key that is written twice, or is both written and deleted. Only one side of a
+    nested branch runs, so both sides may write the same key. Open-ended ranges count only if `is_strict`.
     """
-    gone = [step for step in steps if isinstance(step, Remove) and (is_strict or step.range_end != b"\0")]
+    deletes = [step for step in steps if isinstance(step, Remove) and (is_strict or step.range_end != b"\0")]
     keys: set[bytes] = set()
 
     def write(more: set[bytes], besides: set[bytes]) -> None:
         for key in more - besides:
-            if key in keys or any(holds(each.key, each.range_end, key) for each in gone):
+            if key in keys or any(holds(each.key, each.range_end, key) for each in deletes):
                 raise InvalidInput(WRITTEN_TWICE)
         keys.update(more)
 
@@ -222,11 +222,11 @@ def written(txn: Txn, steps: tuple[Step, ...], *, is_strict: bool) -> tuple[set[
             )
             write(taken, set())
             write(other, taken)
-            gone += [*removed, *also]
+            deletes += [*removed, *also]
     for step in steps:
         if isinstance(step, Put):
             write({step.key}, set())
-    return keys, gone
+    return keys, deletes
 
 
 class Grant(Command, frozen=True, tag="etcd.grant"):
@@ -235,7 +235,7 @@ class Grant(Command, frozen=True, tag="etcd.grant"):
     since: ClassVar[int] = ETCD_SINCE
 
     id: Annotated[int, described("The lease id, chosen by the client; not 0.")]
-    ttl_s: Annotated[int, described("How long it lasts unless it is renewed; at least 2.")]
+    ttl_s: Annotated[int, described("The lease's TTL in seconds; at least 2.")]
 
     def validate(self) -> None:
         check_integers(self)
@@ -318,10 +318,10 @@ class Range(Query, frozen=True, tag="etcd.range"):
     ] = "none"
     keys_only: Annotated[bool, described("Omit the values.")] = False
     count_only: Annotated[bool, described("Return only the number of keys.")] = False
-    min_mod: Annotated[int, described("Only those changed at this revision or later.")] = 0
-    max_mod: Annotated[int, described("Only those changed at this revision or earlier.")] = 0
-    min_created: Annotated[int, described("Only those created at this revision or later.")] = 0
-    max_created: Annotated[int, described("Only those created at this revision or earlier.")] = 0
+    min_mod: Annotated[int, described("Only keys changed at this revision or later.")] = 0
+    max_mod: Annotated[int, described("Only keys changed at this revision or earlier.")] = 0
+    min_created: Annotated[int, described("Only keys created at this revision or later.")] = 0
+    max_created: Annotated[int, described("Only keys created at this revision or earlier.")] = 0
 
     def validate(self) -> None:
         if not self.key:
@@ -332,7 +332,7 @@ class Range(Query, frozen=True, tag="etcd.range"):
 class Changes(Query, frozen=True, tag="etcd.changes"):
     """Every change from a revision on, whole revisions at a time."""
 
-    since: Annotated[int, described("The first revision wanted.", minimum=1)]
+    since: Annotated[int, described("The first revision to return.", minimum=1)]
     limit: Annotated[
         int,
         described("The approximate number of changes; fewer if they are large.", minimum=1, maximum=MAX_PAGE),
@@ -344,10 +344,10 @@ class Changes(Query, frozen=True, tag="etcd.changes"):
 
 
 class ShowLease(Query, frozen=True, tag="etcd.lease"):
-    """A lease and its keys; one that is gone has a `ttl_s` of -1."""
+    """Get a lease and its keys. A missing lease has a `ttl_s` of -1."""
 
     id: LeaseId
-    now_ms: Annotated[int, described("Cluster time; without it the time of the last write counts.")] = 0
+    now_ms: Annotated[int, described("The current cluster time; by default that of the last write.")] = 0
 
     validate = check_integers
 
@@ -356,7 +356,7 @@ class ListLeases(Query, frozen=True, tag="etcd.leases"):
     """The ids of all leases, and the current revision."""
 
 
-# Answers
+# Responses
 
 
 class Pair(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -371,7 +371,7 @@ class Pair(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Found(msgspec.Struct, frozen=True, tag_field="type", tag="found", omit_defaults=True):
-    """The contents of a range: `count` keys, of which some are here."""
+    """The result of a range read: the total `count` of keys, and the pairs within the limit."""
 
     revision: int
     pairs: list[Pair] = []
@@ -421,7 +421,7 @@ class Leases(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A key as it was written, with version 0 where it was deleted, and as it was before."""
+    """A change of a key: the new pair, with version 0 for a deletion, and the previous pair."""
 
     pair: Pair
     prev: Pair | None = None
@@ -456,4 +456,4 @@ ANSWERS: Answers = {
     ShowLease: Lease,
     ListLeases: Leases,
 }
-"""The answer to each command and query."""
+"""The response type of each command and query."""

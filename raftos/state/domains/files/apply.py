@@ -1,7 +1,7 @@
-"""The commands of users: each checks everything, then writes.
+"""The apply functions of the users' file commands. Each validates everything before it writes.
 
-Writing a version is the same whether the content comes from an upload, from another file or from an old
-version: `check_target`, then `write`.
+Whether the content comes from an upload, another file or an old version, a new version is written in the same
+two steps: `check_target`, then `write`.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ _decode = msgspec.msgpack.Decoder(dict[str, str]).decode
 
 
 def packed(headers: dict[str, str]) -> bytes:
-    """Headers as they are kept; most files have none."""
+    """Encode a file's headers for storage; empty bytes if there are none, as for most files."""
     return _encode(headers) if headers else b""
 
 
@@ -101,7 +101,7 @@ _TRASHED = "SELECT id, kind, subject FROM file_trash WHERE path = ? ORDER BY id 
 
 
 class Content(NamedTuple):
-    """Something to make a version of."""
+    """The content and headers of a version that is about to be written."""
 
     number: int
     size_bytes: int
@@ -112,21 +112,23 @@ class Content(NamedTuple):
 def check_target(
     db: sqlite3.Connection, spot: Spot, expect_version: int | None, size_bytes: int
 ) -> Rejected | None:
-    """Why no version of this size may be written there, if so."""
-    if refusal := check_way(spot):
-        return refusal
+    """Return a rejection if the path is blocked, the version is not the expected one, or a quota is full."""
+    if rejected := check_way(spot):
+        return rejected
     if spot.folder is not None:
         return Rejected("conflict", f"{shown(spot.path)} is a folder; a file needs another name")
     version, _, before = (0, 0, 0) if spot.file is None else current(db, spot.file)
     if expect_version not in {None, version}:
-        seen = f"is at version {version}" if version else "does not exist"
-        wanted = f"not at version {expect_version}" if expect_version else "but was expected not to exist"
-        return Rejected("conflict", f"{shown(spot.path)} {seen}, {wanted}")
+        actual = f"is at version {version}" if version else "does not exist"
+        expected = f"not at version {expect_version}" if expect_version else "but was expected not to exist"
+        return Rejected("conflict", f"{shown(spot.path)} {actual}, {expected}")
     return check_room(db, spot.chain, size_bytes - before)
 
 
 def write(db: sqlite3.Connection, spot: Spot, content: Content, author: str, context: Context) -> Written:
-    """Give the file at a spot its next version; the content has a reference for it already."""
+    """Write the next version of the file at `spot`. The caller has already added a reference to the
+    content.
+    """
     ids = Ids(context)
     chain = make_folders(db, spot, ids, context)
     version, more_bytes = add_to(db, chain, spot, content, author, ids, context)
@@ -143,7 +145,10 @@ def add_to(
     ids: Ids,
     context: Context,
 ) -> tuple[int, int]:
-    """The same without the totals, once all folders are there: the version, and how many bytes are added."""
+    """Add a version to a file in an existing folder, without updating the folders' totals.
+
+    Returns the new version and the change in the file's size in bytes.
+    """
     if spot.file is None:
         (file, version), before = _create_file(db, chain, spot, ids, context), 0
     else:
@@ -157,7 +162,7 @@ def add_to(
 def _create_file(
     db: sqlite3.Connection, chain: list[Folder], spot: Spot, ids: Ids, context: Context
 ) -> tuple[int, int]:
-    """Link a file at a free spot; returns it, and the highest version that the path has had."""
+    """Create a file at a free path; return its id, and the highest version that the path has had."""
     deleted = _deleted_files(db, spot.path, context)
     last = max(deleted) if deleted else None
     if last is None or last.is_within:
@@ -217,8 +222,8 @@ def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> R
             ),
         )
     spot = find(db, command.path)
-    if refusal := check_target(db, spot, command.expect_version, size_bytes):
-        return refusal
+    if rejected := check_target(db, spot, command.expect_version, size_bytes):
+        return rejected
     seal(db, number, segments, command.sha256, context)
     content = Content(number, size_bytes, command.sha256, packed(command.headers))
     return Ok(write(db, spot, content, command.author, context))
@@ -234,8 +239,8 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
     if content is None:
         return _no_version(command.path, command.version)
     target = find(db, command.to)
-    if refusal := check_target(db, target, command.expect_version, content.size_bytes):
-        return refusal
+    if rejected := check_target(db, target, command.expect_version, content.size_bytes):
+        return rejected
     refer(db, content.number)
     replicate_content(db, content.number, target.chain, context)
     if command.headers is not None:
@@ -265,8 +270,8 @@ def _no_version(path: str, version: int | None) -> Rejected:
 
 def apply_mkdir(db: sqlite3.Connection, command: Mkdir, context: Context) -> Result:
     spot = find(db, command.path)
-    if refusal := check_way(spot):
-        return refusal
+    if rejected := check_way(spot):
+        return rejected
     if spot.file is not None:
         return Rejected("conflict", f"{shown(command.path)} is a file; the folder needs another name")
     if spot.folder is None:
@@ -323,7 +328,7 @@ _RENAME = "UPDATE file_folders SET parent = ?, name = ? WHERE id = ?"
 
 
 def _attach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: Context) -> None:
-    """Hang a whole tree in at a free spot."""
+    """Link a folder, with its whole subtree, at a free path."""
     chain = make_folders(db, spot, Ids(context), context)
     link(db, chain[-1].number, f"{spot.name}/", folder.number, context)
     db.execute(_RENAME, (chain[-1].number, spot.name, folder.number))
@@ -336,15 +341,15 @@ def _detach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: 
 
 
 def _check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: list[Folder]) -> Rejected | None:
-    """Why nothing may be put at a spot, if so; folders of `beside` have these bytes already."""
-    if refusal := check_way(spot):
-        return refusal
+    """Return a rejection if the path is blocked, taken or over quota. `beside` already counts the bytes."""
+    if rejected := check_way(spot):
+        return rejected
     if spot.exists:
         return Rejected("conflict", f"{shown(spot.path)} exists already; delete it, or take another path")
     return check_room(db, [each for each in spot.chain if each not in beside], more_bytes)
 
 
-# Moving, deleting, bringing back
+# Moving, deleting and restoring
 
 
 def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Result:
@@ -357,7 +362,7 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
         )
     folder, _, name = command.to.rpartition("/")
     if name and command.path == f"{folder}/{source.name}":
-        # Most stay in their folder, and the way there is known.
+        # Most moves stay in their folder, whose chain is already resolved.
         target = find_in(db, source.chain, command.to, name)
     else:
         target = find(db, command.to)
@@ -370,11 +375,11 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
                 path=shown(command.path),
             ),
         )
-    makes_way = command.replace and source.file is not None and target.file not in {None, source.file}
-    free = target._replace(file=None) if makes_way else target
-    more_bytes = _size_of(db, source) - (_size_of(db, target) if makes_way else 0)
-    if refusal := _check_free(db, free, more_bytes, source.chain):
-        return refusal
+    overwrites = command.replace and source.file is not None and target.file not in {None, source.file}
+    free = target._replace(file=None) if overwrites else target
+    more_bytes = _size_of(db, source) - (_size_of(db, target) if overwrites else 0)
+    if rejected := _check_free(db, free, more_bytes, source.chain):
+        return rejected
     if source.folder is not None:
         _detach_folder(db, source.folder, source, context)
         _attach_folder(db, source.folder, free, context)
@@ -390,14 +395,14 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context) -> Resul
 def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, context: Context) -> None:
     assert source.file is not None
     version, content, size_bytes = current(db, source.file)
-    seen = 0
+    last_version = 0
     if target.file is not None:
-        seen = current(db, target.file)[0]
+        last_version = current(db, target.file)[0]
         bury_file(db, target, author, context)
     elif context.level >= FILE_HISTORY_SINCE:
-        seen = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
-    if seen:  # A write that expects a version of the earlier file must fail.
-        db.execute(_RENUMBER, (max(version, seen + 1), source.file, version))
+        last_version = max((each.version for each in _deleted_files(db, target.path, context)), default=0)
+    if last_version:  # A write that expects a version of the earlier file must fail.
+        db.execute(_RENUMBER, (max(version, last_version + 1), source.file, version))
     unlink(db, source.chain[-1].number, source.name, context)
     chain = make_folders(db, target, Ids(context), context)
     link(db, chain[-1].number, target.name, source.file, context)
@@ -421,7 +426,7 @@ def bury_file(
     keep_ms: int | None = None,
     removal: int = 0,
 ) -> int:
-    """Delete a file, and leave the folders above it; returns its size. `removal` numbers the deletion."""
+    """Move a file to the trash without pruning its folders; return its size. `removal` is the trash id."""
     assert spot.file is not None
     keep_ms = rules_of(spot.chain).keep_ms if keep_ms is None else keep_ms
     version, size_bytes = supersede(db, spot.file, keep_ms, context)
@@ -439,8 +444,8 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context) -> R
     if spot.folder is not None and spot.folder.number == ROOT:
         return Rejected("conflict", "the root folder cannot be deleted; delete what is in it")
     if spot.folder is None:
-        if refusal := check_target(db, spot, command.expect_version, 0):
-            return refusal
+        if rejected := check_target(db, spot, command.expect_version, 0):
+            return rejected
         files, size_bytes = 1, bury_file(db, spot, command.author, context)
     else:
         folder = spot.folder
@@ -461,11 +466,11 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context) -> R
 
 
 class Removal(NamedTuple):
-    """Something deleted: itself at the path, or within a folder that was deleted."""
+    """A file or folder in the trash, deleted either directly or with a folder above it."""
 
     number: int
     spot: Spot
-    """Its place; in the deleted folder if there is one above it."""
+    """The item's location; relative to the deleted folder, if it was deleted with one."""
 
     @property
     def is_within(self) -> bool:
@@ -473,12 +478,12 @@ class Removal(NamedTuple):
 
 
 def find_removed(db: sqlite3.Connection, path: str) -> Removal | None:
-    """The last deletion at a path, or of a folder above it."""
+    """Return the latest deletion of a path, or of a folder that contained it."""
     return max(_removals(db, path), key=lambda removal: removal.number, default=None)
 
 
 def _removals(db: sqlite3.Connection, path: str) -> Iterator[Removal]:
-    """The last deletion at a path, and the last of each folder above in which it was."""
+    """Yield the last deletion of the path itself, and that of each ancestor folder that contained it."""
     parts = parts_of(path)
     for cut in range(len(parts), 0, -1):
         above, rest = "/" + "/".join(parts[:cut]), "/" + "/".join(parts[cut:])
@@ -524,8 +529,8 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     if content is None:
         return _no_version(command.path, command.version)
     expected = 0 if command.to is not None else None
-    if refusal := check_target(db, target, expected, content.size_bytes):
-        return refusal
+    if rejected := check_target(db, target, expected, content.size_bytes):
+        return rejected
     refer(db, content.number)
     replicate_content(db, content.number, target.chain, context)
     write(db, target, content, command.author, context)
@@ -535,8 +540,8 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
 def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, context: Context) -> Result:
     folder = removal.spot.folder
     assert folder is not None
-    if refusal := _check_free(db, target, folder.size_bytes, []):
-        return refusal
+    if rejected := _check_free(db, target, folder.size_bytes, []):
+        return rejected
     if removal.is_within:
         _detach_folder(db, folder, removal.spot, context)
     else:
@@ -552,17 +557,17 @@ def _kind(spot: Spot) -> Kind:
     return "folder" if spot.file is None else "file"
 
 
-# What is shown of a file or a folder
+# The status of a file or folder
 
 _FILE = f"""
 SELECT bytes, lower(hex(sha256)), version, {wall_of("time_ms")}, chunks, grp
 FROM file_versions JOIN file_contents ON id = content WHERE file = ? ORDER BY version DESC LIMIT 1
-"""  # noqa: S608 - no user's text
+"""  # noqa: S608 - constants only
 _MADE = f"SELECT {wall_of('made_ms')} FROM file_folders WHERE id = ?"  # noqa: S608
 
 
 def status_of(db: sqlite3.Connection, path: str) -> Status:
-    """Raises NotFound."""
+    """Return the status of the file or folder at `path`. Raises NotFound."""
     spot = find(db, path)
     if spot.folder is not None:
         (made_ms,) = db.execute(_MADE, (spot.folder.number,)).fetchone()
@@ -575,7 +580,7 @@ def status_of(db: sqlite3.Connection, path: str) -> Status:
 
 
 def _folder_status(path: str, chain: list[Folder], made_ms: int) -> Status:
-    """The last folder of a chain; `made_ms` is of the wall clock."""
+    """Return the status of the last folder in `chain`; `made_ms` is its wall-clock creation time."""
     folder = chain[-1]
     return Status(
         path, "folder", folder.size_bytes, "", 0, made_ms, 0, rules_of(chain).copies, folder.files,

@@ -1,7 +1,8 @@
-"""Applies the commands that claim and commit many small files at once.
+"""Applies the commands that claim and commit many small files together.
 
-Statements are what a file costs here. So those that follow each other in one folder share the way there, its
-totals are written once for all of them, and rows that nobody reads before the end are written together.
+The cost per file is dominated by SQL statements. So consecutive files in one folder share the path lookup,
+the folder's totals are written once for all of them, and rows that are not read before the end are inserted
+in one batch.
 """
 
 from __future__ import annotations
@@ -93,11 +94,11 @@ def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Cont
                 count=len(hashes),
             ),
         )
-    unpacking = _Unpacking(db, hashes, group, command.author, context)
-    made = [unpacking.make(each) for each in command.files]
-    unpacking.end()
-    # What no file has taken is released as that of any upload that was given up.
-    left = b"".join(name for place, name in enumerate(hashes) if place not in unpacking.taken)
+    writer = _BundleWriter(db, hashes, group, command.author, context)
+    made = [writer.make(each) for each in command.files]
+    writer.end()
+    # Chunks that no file uses are released like those of an aborted upload.
+    left = b"".join(name for place, name in enumerate(hashes) if place not in writer.taken)
     db.execute(_LEFT_OVER, (left, bundle << SEGMENT_BITS))
     context.counts[STATE_BYTES] -= len(blob) - len(left)
     if left:
@@ -108,8 +109,8 @@ def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Cont
     return Ok(WrittenMany(made))
 
 
-class _Unpacking:
-    """The files of one command."""
+class _BundleWriter:
+    """Creates the files of one `files.commit_many`, batching their writes."""
 
     def __init__(
         self, db: sqlite3.Connection, hashes: list[bytes], group: int, author: str, context: Context
@@ -124,17 +125,17 @@ class _Unpacking:
         self._segments: list[tuple[int, int, bytes]] = []
         self._folder: str | None = None
         self._chain: list[Folder] = []
-        """The folder of the last file, and the way there."""
+        """The folder of the previous file, with its ancestors from the root down."""
         self._files = self._bytes = 0
-        """What the totals of that way lack yet."""
+        """The files and bytes not yet added to the totals of the folders in `_chain`."""
         self.taken: set[int] = set()
-        """The places of the chunks that files have now."""
+        """The indexes of the chunks that now belong to a file."""
 
     def make(self, file: Bundled) -> Made:
         db, name, size_bytes = self._db, self._hashes[file.chunk], file.size_bytes
         spot = self._find(file.path)
-        if refusal := check_target(db, spot, file.expect_version, size_bytes):
-            return Made(0, refusal.code, released_text(refusal.message))
+        if rejected := check_target(db, spot, file.expect_version, size_bytes):
+            return Made(0, rejected.code, released_text(rejected.message))
         if spot.missing:
             self._chain = make_folders(db, spot, self._ids, self._context)
             self._folder = folders_above(file.path)[0]
@@ -157,7 +158,7 @@ class _Unpacking:
         self._write_totals()
         spot = find(self._db, path)
         self._chain = spot.chain
-        # A way that is not there to its end is followed again.
+        # Cache the folder only if it exists; otherwise resolve the path again for the next file.
         self._folder = None if spot.missing or spot.obstacle else folder
         return spot
 
@@ -166,7 +167,7 @@ class _Unpacking:
         self._files = self._bytes = 0
 
     def end(self) -> None:
-        """Write what was put off."""
+        """Write the deferred rows and folder totals."""
         db, counts = self._db, self._context.counts
         self._write_totals()
         db.executemany(_NEW_CONTENT, self._contents)

@@ -1,7 +1,7 @@
 """Applies the commands of multipart uploads.
 
-The content of the file has its number from the beginning, and its parts stand in `file_parts` under it. So
-joining ten thousand of them touches a few rows: it only lets go of those that are left out.
+The file's content id is allocated when the upload begins, and its parts are stored under that id in
+`file_parts`. Joining 10 000 parts therefore changes only a few rows, plus those of unused parts.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from raftos.state.domains.files.spec import JOINING_MS
 from raftos.state.domains.files.tree import ID_BITS, find
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
-MOST_LEFT_OUT = 200
-"""Parts that were uploaded and are not joined: each takes four rows."""
+MAX_UNUSED_PARTS = 200
+"""The maximum number of uploaded parts that a join may leave unused; dropping one touches four rows."""
 
 _TAKEN = "SELECT 1 FROM file_uploads WHERE upload = ?"
 _NEW_UPLOAD = "INSERT INTO file_uploads VALUES (?, ?, 0, ?)"
@@ -30,7 +30,7 @@ _NEW_CONTENT = "INSERT INTO file_contents VALUES (?, 0, 0, 0, x'', ?)"
 _NEW_JOIN = "INSERT INTO file_joins VALUES (?, ?, ?, ?)"
 BEGUN = f"""
 SELECT upload, path, content, {wall_of("began_ms")}, headers FROM file_joins JOIN file_uploads USING (content)
-"""  # noqa: S608 - no user's text
+"""  # noqa: S608 - constants only
 _BEGUN_ONE = f"{BEGUN} WHERE upload = ?"
 _UPLOAD = """
 SELECT content, segments, bytes, grp FROM file_uploads JOIN file_contents ON id = content WHERE upload = ?
@@ -58,18 +58,18 @@ def begun(db: sqlite3.Connection, upload: bytes) -> BegunFile | None:
 
 
 def begun_in(rows: Iterable[Any]) -> Iterator[BegunFile]:
-    """Rows of BEGUN."""
+    """Convert rows of the statement `BEGUN` to multipart uploads."""
     for upload, path, content, began_ms, headers in rows:
         yield BegunFile(upload, path, content, began_ms, unpacked(headers))
 
 
 def parts_in(rows: Iterable[Any]) -> Iterator[FilePart]:
-    """Rows of PARTS."""
+    """Convert rows of the statement `PARTS` to parts."""
     for number, content, size_bytes, modified_ms, headers in rows:
         yield FilePart(number, content, size_bytes, modified_ms, unpacked(headers))
 
 
-def _unknown() -> Rejected:
+def _no_such_upload() -> Rejected:
     return Rejected(
         "not_found",
         reworded(
@@ -87,7 +87,7 @@ def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Res
     content, headers = context.revision << ID_BITS, packed(command.headers)
     expires_ms = context.time_ms + JOINING_MS
     db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
-    # Empty contents have a group too; the first part gives this one its own.
+    # Every content needs a placement group; this placeholder is replaced by the group of the parts.
     db.execute(_NEW_CONTENT, (content, _FIRST_GROUP))
     db.execute(_NEW_JOIN, (content, command.path, headers, context.time_ms))
     context.counts[STATE_BYTES] += 2 * ROW_BYTES + len(command.path.encode()) + len(headers)
@@ -100,7 +100,7 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
     whole = begun(db, command.whole)
     upload = db.execute(_UPLOAD, (command.upload,)).fetchone()
     if whole is None or upload is None:
-        return _unknown()
+        return _no_such_upload()
     content, segments, size_bytes, group = upload
     if segments <= 0 or size_bytes != command.size_bytes:
         return Rejected(
@@ -127,30 +127,30 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
 def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Result:
     whole = begun(db, command.upload)
     if whole is None:
-        return _unknown()
+        return _no_such_upload()
     rows = db.execute(_SIZES, (whole.content,)).fetchall()
-    wanted = set(command.parts)
-    joined = [row for row in rows if row[0] in wanted]
+    requested = set(command.parts)
+    joined = [row for row in rows if row[0] in requested]
     if tuple(row[0] for row in joined) != command.parts:
         return Rejected(
             "conflict",
             reworded("part_changed", "a part is missing or was replaced; list the parts and retry"),
         )
-    if len(rows) - len(joined) > MOST_LEFT_OUT:
+    if len(rows) - len(joined) > MAX_UNUSED_PARTS:
         return Rejected(
             "conflict",
             reworded(
                 "unused_parts",
                 "more than {limit} uploaded parts are unused; start a new upload without them",
-                limit=MOST_LEFT_OUT,
+                limit=MAX_UNUSED_PARTS,
             ),
         )
     size_bytes = sum(row[2] for row in joined)
     spot = find(db, whole.path)
-    if refusal := check_target(db, spot, command.expect_version, size_bytes):
-        return refusal
+    if rejected := check_target(db, spot, command.expect_version, size_bytes):
+        return rejected
     for content, number, _, _, headers in rows:
-        if content not in wanted:
+        if content not in requested:
             drop_part(db, whole.content, number, content, headers, context)
     db.execute(_SEAL, (size_bytes, sum(row[3] for row in joined), whole.content))
     db.execute(_NO_UPLOAD, (whole.content,))

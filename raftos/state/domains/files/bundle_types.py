@@ -1,10 +1,10 @@
 """Types for bundles: many small files with one claim and one commit.
 
-A bundle is an upload with one chunk for each file. `files.claim_many` takes the references before anything is
-sent, as `files.claim` does; `files.commit_many` gives each file the reference of its chunk, and lets go of
-those that are left over. So a file costs a hundredth of each command.
+A bundle is an upload with one chunk per file. Like `files.claim`, `files.claim_many` takes the chunk
+references before any data is sent. `files.commit_many` hands each reference to its file, and releases the
+unused ones. Up to 100 files thus share the cost of each command.
 
-Each file is judged by itself: one that is refused does not keep the others from being made.
+Each file is validated separately, so a rejected file does not prevent the others from being created.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from raftos.state.domains.files.spec import (
 from raftos.state.limits import check_count, check_number
 
 MAX_BUNDLED = 100
-"""Files of one bundle: each takes up to seven rows ..."""
+"""The maximum number of files in a bundle; each touches up to seven rows."""
 MAX_FOLDERS = 150
-"""... and each folder that may have to be made for them up to two."""
+"""The maximum number of folders that a bundle may have to create; each touches up to two rows."""
 
 
 def folders_above(path: str) -> tuple[str, int]:
-    """The folder of a file, and how many there are down to it."""
+    """Return the parent folder of a file's path, and that folder's depth."""
     folder, _, _ = path.rpartition("/")
     return folder, folder.count("/")
 
@@ -66,7 +66,7 @@ class ClaimMany(Command, frozen=True, tag="files.claim_many"):
     ]
     sizes: Annotated[
         tuple[int, ...],
-        described("The size of each, in bytes.", minItems=1, maxItems=MAX_BUNDLED),
+        described("The size of each content, in bytes.", minItems=1, maxItems=MAX_BUNDLED),
     ]
 
     def validate(self) -> None:
@@ -110,7 +110,7 @@ class CommitMany(Command, frozen=True, tag="files.commit_many"):
     files: Annotated[
         tuple[Bundled, ...],
         described(
-            f"The files. Their folders may have {MAX_FOLDERS} parts together, each folder counted once.",
+            f"The files. The depths of their distinct folders may add up to at most {MAX_FOLDERS}.",
             minItems=1,
             maxItems=MAX_BUNDLED,
         ),
@@ -170,4 +170,4 @@ class WrittenMany(msgspec.Struct, frozen=True):
 
 
 ANSWERS: Answers = {ClaimMany: ClaimedMany, CommitMany: WrittenMany}
-"""The answer to each of these commands."""
+"""The response type of each bundle command."""

@@ -1,21 +1,21 @@
 """Types for chunk claims, stores and placement groups.
 
-**An upload** goes in this order, so that nothing it needs is ever collected, and nothing is visible early:
-claim a segment, have its chunks synced by a majority of their holders, claim the next one, and so on, commit.
-A claim takes a reference on each chunk before its first byte is sent, so no clock decides what is garbage.
-What was claimed and never committed is released an hour after the last claim.
+**An upload** follows this order, so that its chunks are never garbage-collected and nothing is visible early:
+claim a segment, have its chunks synced by a majority of their replicas, claim the next segment, and so on,
+then commit. A claim takes a reference on each chunk before its first byte is sent, so garbage collection does
+not depend on a clock. An upload that is never committed is released an hour after its last claim.
 
 | a chunk that is | is claimed       | is finished | loses its last reference    |
 |-----------------|------------------|-------------|-----------------------------|
 | unknown         | claimed: send it | -           | -                           |
-| claimed         | claimed: send it | stored      | unknown; holders delete it  |
-| stored          | stored           | stored      | unknown; holders delete it  |
+| claimed         | claimed: send it | stored      | unknown; replicas delete it |
+| stored          | stored           | stored      | unknown; replicas delete it |
 
-Short files are claimed and committed many at a time (`bundle_types.py`), in the same order.
+Small files are claimed and committed in bundles (`bundle_types.py`), in the same order.
 
-A segment is finished by the next claim of its upload, or by the commit. A chunk stays in the group it came
-to first, whoever claims it; only if the upload's group has more copies does it move there, with the claim.
-A move or copy of its file can do the same (`replication.py`).
+A segment is finished by the upload's next claim, or by the commit. A chunk stays in the placement group of
+its first claim. A later claim moves it only if that upload's group has a higher replication factor; moving or
+copying its file can do the same (`replication.py`).
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ from raftos.state.limits import check_count, check_name, check_number, check_tex
 
 UPLOAD_BYTES = 16
 MAX_CONTENT = (1 << 52) - 1
-"""Together with the number of a segment it is one integer of SQLite."""
+"""The largest content id; combined with a segment number, it still fits a SQLite integer."""
 MAX_PLACED = 100
-"""Groups of one `files.place`."""
+"""The maximum number of placement groups in one `files.place`."""
 MAX_EXPIRING = 500
 MAX_MEMBER_BYTES = 256
 
@@ -76,7 +76,7 @@ def _check_store(command: Withdraw) -> None:
     check_name("member", command.member, MAX_MEMBER_BYTES)
 
 
-# Commands, queries, answers and events
+# Commands, queries, responses and events
 
 
 class Claim(Command, frozen=True, tag="files.claim"):
@@ -142,7 +142,7 @@ class Abandon(Command, frozen=True, tag="files.abandon"):
 
 
 class Enroll(Command, frozen=True, tag="files.enroll"):
-    """Say that a member keeps chunks, or that it is about to leave: then its groups go elsewhere."""
+    """Register a member as a chunk store, or mark it as leaving so that its groups move elsewhere."""
 
     since: ClassVar[int] = FILES_SINCE
     internal: ClassVar[bool] = True
@@ -150,7 +150,9 @@ class Enroll(Command, frozen=True, tag="files.enroll"):
     member: Store
     zone: Annotated[str, described("The failure domain, such as a rack.")] = ""
     capacity_bytes: Annotated[int, described("The storage capacity.", minimum=0)] = 0
-    leaving: Annotated[bool, described("Whether its groups are being moved to other members.")] = False
+    leaving: Annotated[bool, described("Whether the member's groups are being moved to other members.")] = (
+        False
+    )
 
     def validate(self) -> None:
         check_name("member", self.member, MAX_MEMBER_BYTES)
@@ -159,7 +161,7 @@ class Enroll(Command, frozen=True, tag="files.enroll"):
 
 
 class Withdraw(Command, frozen=True, tag="files.withdraw"):
-    """Forget the store of a member that was removed."""
+    """Delete the chunk store of a removed member."""
 
     since: ClassVar[int] = FILES_SINCE
     internal: ClassVar[bool] = True
@@ -170,7 +172,7 @@ class Withdraw(Command, frozen=True, tag="files.withdraw"):
 
 
 class Placing(msgspec.Struct, frozen=True, array_like=True):
-    """A group with the revision at which it was seen, and who shall hold it."""
+    """The new replica nodes of a placement group, and the group's revision when they were planned."""
 
     group: int
     revision: int
@@ -179,7 +181,7 @@ class Placing(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Place(Command, frozen=True, tag="files.place"):
-    """Give groups other holders; those that changed since they were seen stay what they are."""
+    """Assign new replica nodes to placement groups. Groups that changed since the plan are skipped."""
 
     since: ClassVar[int] = FILES_SINCE
     internal: ClassVar[bool] = True
@@ -199,9 +201,9 @@ class Place(Command, frozen=True, tag="files.place"):
 
 
 class Expire(Command, frozen=True, tag="files.expire"):
-    """Take apart what is due: old versions, deleted files, uploads that were cut off, contents nobody has.
+    """Delete expired versions, trash, abandoned uploads and unreferenced contents.
 
-    A bounded step; what it does not get to is proposed again.
+    A bounded step; the leader proposes the remainder again.
     """
 
     since: ClassVar[int] = FILES_SINCE
@@ -241,7 +243,7 @@ class Needed(Query, frozen=True, tag="files.needed"):
     """
 
     hashes: Annotated[
-        bytes, described("Their BLAKE3 hashes, concatenated.", examples=["0123456789abcdef" * 2])
+        bytes, described("The chunks' BLAKE3 hashes, concatenated.", examples=["0123456789abcdef" * 2])
     ]
 
     def validate(self) -> None:
@@ -253,11 +255,11 @@ class Needed(Query, frozen=True, tag="files.needed"):
 
 
 class Chunks(Query, frozen=True, tag="files.chunks"):
-    """The stored chunks of a group, ordered by the revisions that stored them, and then by hash."""
+    """List the stored chunks of a placement group, ordered by the revision that stored them, then by hash."""
 
     group: Group
-    after_revision: Annotated[int, described("With `after_hash` the last one of the previous page.")] = 0
-    after_hash: Annotated[bytes, described("Empty: from the beginning of the next revision.")] = b""
+    after_revision: Annotated[int, described("The revision of the previous page's last chunk.")] = 0
+    after_hash: Annotated[bytes, described("That chunk's hash; empty: start at the next revision.")] = b""
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
 
     def validate(self) -> None:
@@ -271,7 +273,7 @@ class Chunks(Query, frozen=True, tag="files.chunks"):
 class Groups(Query, frozen=True, tag="files.groups"):
     """The placement groups that have replicas, all of them or those that changed since a revision."""
 
-    after_revision: Annotated[int, described("Only groups that changed after it.")] = 0
+    after_revision: Annotated[int, described("Only groups changed after this revision.")] = 0
 
     def validate(self) -> None:
         check_number("after_revision", self.after_revision, 0)
@@ -292,12 +294,12 @@ class Abandoned(msgspec.Struct, frozen=True):
 
 
 class SegmentChunks(msgspec.Struct, frozen=True):
-    """Hashes in order, and for each the group whose replicas have it."""
+    """The chunk hashes of a segment, in order, with the placement group of each."""
 
     size_bytes: int
     hashes: list[bytes]
     groups: list[int]
-    sizes: Annotated[tuple[int, ...], described("Their sizes; empty if all but the last have 4 MiB.")] = ()
+    sizes: Annotated[tuple[int, ...], described("Chunk sizes; empty if all but the last have 4 MiB.")] = ()
 
     def chunks(self) -> list[tuple[bytes, int, int]]:
         """The hash, group and size of each chunk."""
@@ -325,7 +327,7 @@ class StoredChunk(msgspec.Struct, frozen=True):
 
 
 class StoredChunks(msgspec.Struct, frozen=True):
-    """A page; it is the last one if it has fewer than `limit`."""
+    """A page of stored chunks; it is the last one if it has fewer than `limit`."""
 
     items: list[StoredChunk]
 
@@ -358,13 +360,13 @@ class Keepers(msgspec.Struct, frozen=True):
 
 
 class Placed(msgspec.Struct, frozen=True):
-    """The groups that changed."""
+    """The placement groups whose replica nodes were changed."""
 
     groups: list[int]
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The rows that a step touched."""
+    """The number of rows that a maintenance step touched."""
 
     rows: int
 
@@ -401,4 +403,4 @@ ANSWERS: Answers = {
     Groups: AllGroups,
     Stores: Keepers,
 }
-"""The answer to each of these commands and queries."""
+"""The response type of each chunk command and query."""

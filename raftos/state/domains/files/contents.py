@@ -1,23 +1,23 @@
-"""Contents and their chunks: claimed by an upload, shared by versions, and taken apart at the end.
+"""Reference counting of file contents and their chunks, from the upload's claim to their release.
 
-A content has one reference for each version that has it, and none while it is uploaded. Each of its chunks
-has a reference for each time that it occurs in a segment, from the claim on. So a copy touches one row, and
-a chunk is known for exactly as long as anybody needs it.
+A content has one reference for each version that uses it, and none during its upload. From the claim on, each
+chunk has one reference for each occurrence in a segment. So a copy touches one row, and a chunk's row exists
+exactly as long as the chunk is needed.
 
-A content may be made of **parts**, each a content itself, that stand in `file_parts` (`apply_multipart.py`).
-Then it has no segments, and each of its parts one reference.
+A multipart content consists of **parts** in `file_parts`, each a content itself (`apply_multipart.py`). It
+has no segments of its own, and holds one reference to each part.
 
-What time ends stands in one queue, `file_leaving`, with the moment from which on it may be taken apart:
+Everything that expires is in one queue, `file_leaving`, with the time from which it may be deleted:
 
-| kind    | subject, part     | is taken apart                                          |
+| kind    | subject, part     | is deleted                                              |
 |---------|-------------------|---------------------------------------------------------|
-| VERSION | file, version     | if it is still there                                    |
-| TRASH   | the removal       | a file with its versions at once; a folder becomes TREE |
+| VERSION | file, version     | if it still exists                                      |
+| TRASH   | the removal       | a file with its versions; a folder becomes a TREE       |
 | TREE    | folder            | some entries at a time                                  |
 | CONTENT | content, segment  | a segment at a time; its chunks lose their references   |
 
-PURGED_CONTENT is a CONTENT whose chunks members delete even while they spare others (`files/gc.py`).
-Uploads stand in no queue but their own table, which most of them leave within a moment.
+PURGED_CONTENT is a CONTENT whose chunks members delete even while they spare others (`files/gc.py`). Uploads
+expire from their own table instead of the queue, because most are committed within moments.
 """
 
 from __future__ import annotations
@@ -52,9 +52,9 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 VERSION, TRASH, TREE, CONTENT, PURGED_CONTENT = range(5)
 
 TAKES_PARTS, BUNDLE = 0, -1
-"""Uploads with these instead of a number of segments are no contents that a file could have."""
+"""Special values of an upload's `segments` column: it is a multipart upload, or a bundle."""
 SEGMENT_BITS = 10
-"""A segment's id is that of its content, shifted by these, and its number."""
+"""The bits of the segment number in a segment id, which is `content << SEGMENT_BITS | number`."""
 
 _LEAVE = "INSERT INTO file_leaving (due_ms, kind, subject, part) VALUES (?, ?, ?, ?)"
 
@@ -71,7 +71,8 @@ _DROP_SEGMENT = "DELETE FROM file_segments WHERE id = ?"
 _CHUNK = "SELECT grp, refs, revision FROM file_chunks WHERE hash = ?"
 _NEW_CHUNK = "INSERT INTO file_chunks VALUES (?, ?, ?, ?, 0)"
 _REFER = "UPDATE file_chunks SET refs = refs + ? WHERE hash = ?"
-# A stored chunk that moves is new to the holders there: they follow revisions.
+# A stored chunk that changes group gets a new revision, because the group's replicas find new chunks by
+# revision.
 _REGROUP = """
 UPDATE file_chunks SET refs = refs + ?, grp = ?, revision = CASE WHEN revision THEN ? ELSE 0 END
 WHERE hash = ?
@@ -126,7 +127,7 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
             claim_chunks(db, more, sizes[len(known_sizes) :], command.group, context)
         return Ok(Claimed(_groups(db, command.hashes)))
     if command.number > segments or command.sent:
-        # Begun anew it would be a file of chunks that were released, deleted, and are not sent again.
+        # Restarting the upload would create a file whose earlier chunks were deleted and are not resent.
         return Rejected(
             "conflict",
             reworded(
@@ -149,7 +150,7 @@ def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Res
 
 
 def refusal_of(segments: int) -> str:
-    """The reason why an upload without segments of its own is not taken for a content."""
+    """Return the error message for a bundle or multipart upload that is used as a plain upload."""
     if segments == BUNDLE:
         return "this upload is a bundle; `files.commit_many` makes files of it"
     return "this upload takes parts, each an upload with an id of its own; `files.join` makes the file"
@@ -158,7 +159,7 @@ def refusal_of(segments: int) -> str:
 def claim_chunks(
     db: sqlite3.Connection, hashes: Sequence[bytes], sizes: Sequence[int], group: int, context: Context
 ) -> dict[bytes, tuple[int, bool]]:
-    """Take a reference on every chunk, and each occurrence counts; the group of each, and if it is stored."""
+    """Add a reference per occurrence of each chunk. Returns, by hash, its group and whether it is stored."""
     size_of = dict(zip(hashes, sizes, strict=False))
     new: list[tuple[bytes, int, int, int]] = []
     found: dict[bytes, tuple[int, bool]] = {}
@@ -187,13 +188,13 @@ def _groups(db: sqlite3.Connection, hashes: Iterable[bytes]) -> list[int]:
 
 
 def finish(db: sqlite3.Connection, content: int, number: int, context: Context) -> None:
-    """Count the chunks of a segment as stored."""
+    """Mark the chunks of a segment as stored."""
     _, blob = db.execute(_SEGMENT, (content << SEGMENT_BITS | number,)).fetchone()
     count_stored(db, hashes_in(blob), context)
 
 
 def count_stored(db: sqlite3.Connection, hashes: Iterable[bytes], context: Context) -> None:
-    """Count chunks as stored: a majority of their holders has them synced."""
+    """Mark chunks as stored, which means that a majority of their replicas has synced them."""
     db.executemany(_STORE, [(context.revision, name) for name in hashes])
     if context.noted:
         context.emit(ChunksStored(sorted(set(context.noted))))
@@ -201,7 +202,7 @@ def count_stored(db: sqlite3.Connection, hashes: Iterable[bytes], context: Conte
 
 
 def seal(db: sqlite3.Connection, content: int, segments: int, sha256: str, context: Context) -> None:
-    """End an upload: one version has the content now."""
+    """Complete an upload: mark its last segment stored, and give the content its first reference."""
     finish(db, content, segments - 1, context)
     db.execute(_SEAL, (bytes.fromhex(sha256), content))
     end_upload(db, content)
@@ -220,22 +221,22 @@ def apply_abandon(db: sqlite3.Connection, command: Abandon, context: Context) ->
 
 
 def forget_upload(db: sqlite3.Connection, content: int, context: Context) -> None:
-    # Nobody can be reading what was never a file.
+    # The content was never part of a file, so it has no readers to wait for.
     end_upload(db, content)
     forget_join(db, content, context)
     leave(db, context.time_ms, CONTENT, content)
 
 
 def forget_join(db: sqlite3.Connection, content: int, context: Context) -> None:
-    """Forget that parts are still to come, if any were."""
+    """Delete the record of a multipart upload in progress, if the content has one."""
     for (size,) in db.execute(_JOIN, (content,)).fetchall():
         db.execute(_DROP_JOIN, (content,))
         context.counts[STATE_BYTES] -= ROW_BYTES + size
 
 
-def drop_parts(db: sqlite3.Connection, whole: int, most: int, context: Context, kind: int = CONTENT) -> int:
-    """Let some of the parts go that a content is made of; how many."""
-    found = db.execute(_PARTS, (whole, most)).fetchall()
+def drop_parts(db: sqlite3.Connection, whole: int, limit: int, context: Context, kind: int = CONTENT) -> int:
+    """Release up to `limit` parts of a multipart content, and return how many."""
+    found = db.execute(_PARTS, (whole, limit)).fetchall()
     for number, content, headers in found:
         drop_part(db, whole, number, content, headers, context, kind=kind)
     return len(found)
@@ -251,14 +252,14 @@ def drop_part(
     *,
     kind: int = CONTENT,
 ) -> None:
-    """Let one part go at once: nobody reads it any more."""
+    """Release one part of a multipart content immediately; it must have no readers."""
     db.execute(_DROP_PART, (whole, number))
     context.counts[STATE_BYTES] -= ROW_BYTES + headers
     db.execute(_REFER_CONTENT, (-1, content))
     leave(db, context.time_ms, kind, content)
 
 
-# Versions take and give back references
+# References from versions to contents
 
 
 def refer(db: sqlite3.Connection, content: int) -> None:
@@ -266,7 +267,9 @@ def refer(db: sqlite3.Connection, content: int) -> None:
 
 
 def give_back(db: sqlite3.Connection, content: int, context: Context, *, is_purged: bool = False) -> None:
-    """One version less has the content; the last one lets it go, late enough for those who read it."""
+    """Drop a reference to a content. The last one schedules its deletion, after a grace period for
+    readers.
+    """
     db.execute(_REFER_CONTENT, (-1, content))
     if db.execute(_REFS, (content,)).fetchone() == (0,):
         wait_ms, kind = (0, PURGED_CONTENT) if is_purged else (READERS_MS, CONTENT)
@@ -276,7 +279,7 @@ def give_back(db: sqlite3.Connection, content: int, context: Context, *, is_purg
 def take_apart(
     db: sqlite3.Connection, content: int, number: int, context: Context, kind: int = CONTENT
 ) -> tuple[int, int | None]:
-    """Release one segment's chunks: how many, and the number of the next one, or None after the last."""
+    """Release one segment's chunks. Returns their count, and the next segment's number or None."""
     chunks = 0
     segment = content << SEGMENT_BITS | number
     found = db.execute(_SEGMENT, (segment,)).fetchone()
@@ -294,14 +297,14 @@ def take_apart(
 
 
 def _release(db: sqlite3.Connection, hashes: list[bytes], context: Context, kind: int) -> None:
-    gone: list[bytes] = []
+    released: list[bytes] = []
     for name, times in Counter(hashes).items():
         _, refs, _ = db.execute(_CHUNK, (name,)).fetchone()
         if refs > times:
             db.execute(_REFER, (-times, name))
         else:
             db.execute(_DROP_CHUNK, (name,))
-            gone.append(name)
-    context.counts[STATE_BYTES] -= ROW_BYTES * len(gone)
-    if gone:
-        context.emit(ChunksPurged(gone) if kind == PURGED_CONTENT else ChunksReleased(gone))
+            released.append(name)
+    context.counts[STATE_BYTES] -= ROW_BYTES * len(released)
+    if released:
+        context.emit(ChunksPurged(released) if kind == PURGED_CONTENT else ChunksReleased(released))

@@ -1,4 +1,4 @@
-"""All of it as one value, with its tables, its limits and its invariants."""
+"""The schema and invariants of the file namespace, and `DOMAIN`."""
 
 from __future__ import annotations
 
@@ -240,14 +240,14 @@ ON a.parent = b.parent AND b.name = a.name || '/'
 def check(db: sqlite3.Connection) -> Iterator[str]:
     for name, files, size, real_files, real_size in db.execute(_TOTALS):
         if (files, size) != (real_files, real_size):
-            yield f"folder {name!r} counts {files} files, {size} bytes, and has {real_files}, {real_size}"
+            yield f"folder {name!r} counts {files} files, {size} bytes, but has {real_files}, {real_size}"
     for number, refs, real in db.execute(_REFERENCES):
         if refs != real:
-            yield f"content {number} has {refs} references, and {real} versions and parts"
+            yield f"content {number} has {refs} references, but {real} versions and parts use it"
     [(old,)] = db.execute(_OLD)
     [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (OLD_BYTES,))
     if old != tallied:
-        yield f"{tallied} bytes of old versions are counted, {old} are kept"
+        yield f"{tallied} bytes of old versions are counted, {old} are stored"
     occurring: dict[bytes, int] = {}
     for (hashes,) in db.execute("SELECT hashes FROM file_segments"):
         for at in range(0, len(hashes), 32):
@@ -255,9 +255,9 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
             occurring[name] = occurring.get(name, 0) + 1
     known = dict(db.execute("SELECT hash, refs FROM file_chunks"))
     if known != occurring:
-        yield f"{len(known)} chunks are known, {len(occurring)} occur, or their references differ"
+        yield f"{len(known)} chunk rows and {len(occurring)} chunks in segments differ in hashes or counts"
     for (name,) in db.execute(_TWICE):
-        yield f"{name!r} is a file and a folder"
+        yield f"{name!r} is both a file and a folder"
 
 
 DOMAIN = Domain(

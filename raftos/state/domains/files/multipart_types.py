@@ -1,9 +1,9 @@
 """Types for multipart uploads and recursive listings.
 
-    files.begin -> for each part: an upload of its own, ended by files.part -> files.join
+    files.begin -> for each part: a separate upload, ended by files.part -> files.join
 
-A part is a content like any other, and the file is made of them as they are: no byte moves. A part that comes
-again takes the place of the one before. What was begun and not joined is released a week after its last part.
+A part is an ordinary content, and the file refers to its parts without copying any data. Uploading a part
+number again replaces that part. An upload that is never joined is released a week after its last part.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from raftos.state.limits import check_count, check_number
 Limit = Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)]
 Content = Annotated[int, described("The content id.", minimum=0)]
 LAST_CONTENT = 2**53 - 1
-"""After the number of any contents."""
+"""An upper bound on content ids, usable as a cursor that follows all of them."""
 
 
 class Begin(Command, frozen=True, tag="files.begin"):
@@ -132,7 +132,7 @@ class Uploads(Query, frozen=True, tag="files.uploads"):
     """List incomplete multipart uploads, by path and then oldest first."""
 
     prefix: Annotated[str, described("The path prefix.")] = "/"
-    after: Annotated[str, described("With `after_content` the last one of the previous page.")] = ""
+    after: Annotated[str, described("The path of the previous page's last upload.")] = ""
     after_content: Content = 0
     limit: Limit = MAX_ROWS
 
@@ -145,7 +145,7 @@ class Parts(Query, frozen=True, tag="files.parts"):
     """List the parts of a content by number; empty unless it was a multipart upload."""
 
     content: Content
-    after: Annotated[int, described("The number of the last one of the previous page.", minimum=0)] = 0
+    after: Annotated[int, described("The last part number of the previous page.", minimum=0)] = 0
     limit: Limit = MAX_ROWS
 
     def validate(self) -> None:
@@ -173,7 +173,7 @@ class Walk(Query, frozen=True, tag="files.walk"):
 
 
 class Written(msgspec.Struct, frozen=True):
-    """The version a file has now."""
+    """A file and its new version."""
 
     path: str
     version: int
@@ -192,7 +192,7 @@ class BegunFile(msgspec.Struct, frozen=True):
 
 
 class BegunFiles(msgspec.Struct, frozen=True):
-    """A page; it is the last one if it has fewer than `limit`."""
+    """A page of multipart uploads; it is the last one if it has fewer than `limit`."""
 
     items: list[BegunFile]
 
@@ -208,13 +208,13 @@ class FilePart(msgspec.Struct, frozen=True):
 
 
 class FileParts(msgspec.Struct, frozen=True):
-    """A page; it is the last one if it has fewer than `limit`."""
+    """A page of parts; it is the last one if it has fewer than `limit`."""
 
     items: list[FilePart]
 
 
 class Found(msgspec.Struct, frozen=True):
-    """A file by its name beneath the folder; or a folder, whose name ends in `/` and whose version is 0."""
+    """A file, named relative to the listed folder; or a folder, whose name ends in `/` and version is 0."""
 
     name: str
     size_bytes: int
@@ -225,7 +225,7 @@ class Found(msgspec.Struct, frozen=True):
 
 
 class FoundFiles(msgspec.Struct, frozen=True):
-    """A page; with `more` there are others after the last name."""
+    """A page of a recursive listing; with `more`, further names follow the last one."""
 
     items: list[Found]
     more: bool
@@ -241,4 +241,4 @@ ANSWERS: Answers = {
     Parts: FileParts,
     Walk: FoundFiles,
 }
-"""The answer to each of these commands and queries."""
+"""The response type of each multipart and listing request."""

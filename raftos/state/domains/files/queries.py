@@ -1,4 +1,4 @@
-"""Queries: the tree, versions, the chunks of a content and those of a group, and what is due."""
+"""The file queries (tree, versions, chunks of a content or a group), and the expiries that are due."""
 
 from __future__ import annotations
 
@@ -64,11 +64,11 @@ from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
 
 MAX_EXPIRED = 100
-"""Items of one `files.expire`."""
+"""The maximum number of items that `due` puts in one `files.expire`."""
 MAX_EXPIRED_AT_ONCE = 2_000
 
 _TIME = wall_of("time_ms")
-# One statement for a page: a thousand small ones would take three times as long.
+# One statement reads the whole page: a thousand small ones would take three times as long.
 _LIST = f"""
 SELECT e.name, f.files IS NOT NULL, ifnull(f.bytes, c.bytes), ifnull(v.version, 0),
     {wall_of("ifnull(v.time_ms, f.made_ms)")}
@@ -78,7 +78,7 @@ LEFT JOIN file_versions AS v
     ON v.file = e.id AND v.version = (SELECT max(version) FROM file_versions WHERE file = e.id)
 LEFT JOIN file_contents AS c ON c.id = v.content
 WHERE e.parent = ? AND e.name > ? {{}} ORDER BY e.name LIMIT ?
-"""  # noqa: S608 - no user's text
+"""  # noqa: S608 - constants only
 _NAMED = "AND e.name IN (SELECT value FROM json_each(?))"
 _LOG = f"""
 SELECT version, ifnull(bytes, 0), lower(hex(ifnull(sha256, x''))), author, {_TIME}, content = 0
@@ -109,7 +109,9 @@ _MOVED = "SELECT number FROM file_groups WHERE revision > ?"
 _HASHES = "SELECT hashes FROM file_segments WHERE id >= ? AND id < ?"
 _NEXT_GROUP = "SELECT min(grp) FROM file_chunks WHERE revision > 0 AND grp > ?"
 _GROUPS = "SELECT number, holders, former, revision FROM file_groups WHERE revision > ? ORDER BY number"
-_CUT_OFF = "SELECT -content FROM file_uploads WHERE expires_ms <= ? ORDER BY expires_ms, content LIMIT ?"
+_EXPIRED_UPLOADS = (
+    "SELECT -content FROM file_uploads WHERE expires_ms <= ? ORDER BY expires_ms, content LIMIT ?"
+)
 _DUE = "SELECT id FROM file_leaving WHERE due_ms <= ? ORDER BY due_ms, id LIMIT ?"
 
 
@@ -120,10 +122,10 @@ Answer = TypeVar("Answer")
 def at_once(
     ask: Callable[[sqlite3.Connection, Asked], Answer],
 ) -> Callable[[sqlite3.Connection, Asked], Answer]:
-    """Have all that a query reads come from one state, whatever is written meanwhile."""
+    """Wrap a query function in a read transaction, so that all its statements see one state."""
 
     @wraps(ask)
-    def asked(db: sqlite3.Connection, query: Asked) -> Answer:
+    def run(db: sqlite3.Connection, query: Asked) -> Answer:
         if db.in_transaction:
             return ask(db, query)
         db.execute("BEGIN")
@@ -132,7 +134,7 @@ def at_once(
         finally:
             db.execute("ROLLBACK")
 
-    return asked
+    return run
 
 
 @at_once
@@ -146,7 +148,7 @@ def list_folder(db: sqlite3.Connection, query: List) -> Entries:
 
 
 def list_entries(db: sqlite3.Connection, query: List, names: list[str] | None) -> Entries:
-    """With `names`, only those entries; a folder's name ends in a slash. Needs a transaction."""
+    """List a folder; with `names` only those entries, where folders end in `/`. Needs a transaction."""
     spot = find(db, query.path)
     if spot.file is not None:
         raise Conflict(f"{shown(query.path)} is a file; `raftos fs stat` shows it")
@@ -181,7 +183,7 @@ def log(db: sqlite3.Connection, query: Log) -> Versions:
 
 
 def _file_at(db: sqlite3.Connection, path: str) -> int:
-    """The file at a path, or that which was deleted there last."""
+    """Return the id of the file at a path, or of the file that was last deleted there."""
     spot = find(db, path)
     if spot.file is None and spot.folder is None and (removal := find_removed(db, path)):
         spot = removal.spot
@@ -195,8 +197,8 @@ def _file_at(db: sqlite3.Connection, path: str) -> int:
 @at_once
 def policy(db: sqlite3.Connection, query: Policy) -> Policies:
     spot = find(db, query.path)
-    if refusal := check_way(spot):
-        raise Conflict(refusal.message)
+    if rejected := check_way(spot):
+        raise Conflict(rejected.message)
     copies, keep_ms, room = rules_of(spot.chain if spot.folder is None else [*spot.chain, spot.folder])
     if room is not None and spot.file is not None:
         room += current(db, spot.file)[2]
@@ -242,7 +244,7 @@ def segment(db: sqlite3.Connection, query: Segment) -> SegmentChunks:
 
 
 def only_chunk(db: sqlite3.Connection, piece: Piece) -> bytes | None:
-    """The name of a segment's chunk, if it has exactly one."""
+    """Return the hash of a segment's chunk if it has exactly one, else None."""
     row = db.execute(_SEGMENT, (piece.content << SEGMENT_BITS | piece.number,)).fetchone()
     names = hashes_in(row[1]) if row else []
     return names[0] if len(names) == 1 else None
@@ -282,14 +284,14 @@ def needed(db: sqlite3.Connection, query: Needed) -> NeededChunks:
 
 
 def chunks(db: sqlite3.Connection, query: Chunks) -> StoredChunks:
-    # Without a hash the page begins with the next revision: no hash is above this one.
+    # Without a hash, start at the next revision: this value sorts after every hash.
     after = query.after_hash or b"\xff" * 33
     rows = db.execute(_CHUNKS, (query.group, query.after_revision, after, query.limit))
     return StoredChunks([StoredChunk(*row) for row in rows])
 
 
 def groups_in_use(db: sqlite3.Connection) -> set[int]:
-    """The groups with any stored chunk: at first hardly any of the thousand."""
+    """Return the placement groups that have at least one stored chunk."""
     found: set[int] = set()
     number = -1
     while (row := db.execute(_NEXT_GROUP, (number,)).fetchone())[0] is not None:
@@ -317,7 +319,7 @@ def claimed_chunks(db: sqlite3.Connection, upload: bytes) -> list[bytes]:
 
 
 def moved_chunks(db: sqlite3.Connection, upload: bytes) -> dict[int, list[bytes]]:
-    """By group, an upload's chunks in those that were given other holders since it began; hardly ever any."""
+    """Return, by group, an upload's chunks whose group got new replica nodes since it began; usually none."""
     row = db.execute(_UPLOAD, (upload,)).fetchone()
     if row is None:
         return {}
@@ -343,8 +345,10 @@ def groups(db: sqlite3.Connection, query: Groups) -> AllGroups:
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Expiries from the head of their queue, and queued replication."""
-    rows = (row for query in (_CUT_OFF, _DUE) for row in db.execute(query, (now_ms, MAX_EXPIRED_AT_ONCE)))
+    """Return the commands for the oldest due expiries, and for queued replication."""
+    rows = (
+        row for query in (_EXPIRED_UPLOADS, _DUE) for row in db.execute(query, (now_ms, MAX_EXPIRED_AT_ONCE))
+    )
     found = [number for (number,) in rows]
     expiries = [Expire(tuple(found[at : at + MAX_EXPIRED])) for at in range(0, len(found), MAX_EXPIRED)]
     return [*expiries, *replication_due(db)]

@@ -1,8 +1,8 @@
 """Deletion and expiry of versions, files and directory trees.
 
-Deleting touches only the topmost entry: a file or a folder leaves the tree and is remembered by the path it
-had (`file_trash`). Once its time is over, `files.expire` takes it apart in steps of a few hundred rows. What
-was brought back meanwhile is not found any more, and its place in the queue is dropped.
+A deletion touches only the topmost entry: the file or folder is unlinked and recorded in `file_trash` under
+its former path. When its retention ends, `files.expire` deletes it in steps of a few hundred rows. An item
+that was restored meanwhile is no longer in the trash, so its queue entry is simply dropped.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 FILE, FOLDER = 0, 1
 IS_PURGED = 1
-"""The `part` of a TREE whose contents are released without waiting for readers."""
+"""The `part` value of a queued TREE whose contents are released without waiting for readers."""
 
 _CURRENT = """
 SELECT version, content, ifnull(bytes, 0) FROM file_versions LEFT JOIN file_contents ON id = content
@@ -51,19 +51,19 @@ FROM file_versions LEFT JOIN file_contents ON id = content
 WHERE file = ? AND version = ?
 """
 _DROP_VERSION = "DELETE FROM file_versions WHERE file = ? AND version = ?"
-_BURY = "INSERT INTO file_trash VALUES (?, ?, ?, ?)"
-_DIG_UP = "DELETE FROM file_trash WHERE id = ?"
-_BURIED = "SELECT kind, subject, path FROM file_trash WHERE id = ?"
+_ADD_TRASH = "INSERT INTO file_trash VALUES (?, ?, ?, ?)"
+_DELETE_TRASH = "DELETE FROM file_trash WHERE id = ?"
+_GET_TRASH = "SELECT kind, subject, path FROM file_trash WHERE id = ?"
 
 _DUE = "SELECT kind, subject, part FROM file_leaving WHERE id = ? AND due_ms <= ?"
-_LEFT = "DELETE FROM file_leaving WHERE id = ?"
-_GO_ON = "UPDATE file_leaving SET part = ? WHERE id = ?"
-_IS_OVER = "SELECT 1 FROM file_uploads WHERE content = ? AND expires_ms <= ?"
+_DEQUEUE = "DELETE FROM file_leaving WHERE id = ?"
+_ADVANCE = "UPDATE file_leaving SET part = ? WHERE id = ?"
+_IS_UPLOAD_EXPIRED = "SELECT 1 FROM file_uploads WHERE content = ? AND expires_ms <= ?"
 _ENTRIES = "SELECT name, id FROM file_entries WHERE parent = ? ORDER BY name LIMIT ?"
 
 
 def current(db: sqlite3.Connection, file: int) -> tuple[int, int, int]:
-    """The newest version of a file, its content (0: deleted) and its size."""
+    """Return a file's newest version number, its content id (0 if deleted) and its size in bytes."""
     version, content, size_bytes = db.execute(_CURRENT, (file,)).fetchone()
     return version, content, size_bytes
 
@@ -82,7 +82,7 @@ def add_version(
 
 
 def supersede(db: sqlite3.Connection, file: int, keep_ms: int, context: Context) -> tuple[int, int]:
-    """Let the newest version become an old one; its number and its size."""
+    """Make a file's newest version an old one that expires after `keep_ms`; return its number and size."""
     version, _, size_bytes = current(db, file)
     leave(db, context.time_ms + keep_ms, VERSION, file, version)
     context.counts[OLD_BYTES] += size_bytes
@@ -92,59 +92,59 @@ def supersede(db: sqlite3.Connection, file: int, keep_ms: int, context: Context)
 def bury(
     db: sqlite3.Connection, path: str, kind: int, subject: int, keep_ms: int, context: Context, number: int
 ) -> None:
-    """Remember what left the tree by the path it had."""
-    db.execute(_BURY, (number, path, kind, subject))
+    """Put an unlinked file or folder in the trash under its former path, to expire after `keep_ms`."""
+    db.execute(_ADD_TRASH, (number, path, kind, subject))
     leave(db, context.time_ms + keep_ms, TRASH, number)
     context.counts[STATE_BYTES] += ROW_BYTES + len(path.encode())
 
 
 def dig_up(db: sqlite3.Connection, number: int, path: str, context: Context) -> None:
-    db.execute(_DIG_UP, (number,))
+    db.execute(_DELETE_TRASH, (number,))
     context.counts[STATE_BYTES] -= ROW_BYTES + len(path.encode())
 
 
-# What is due
+# Expiry
 
 
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
     rows = 0
     for number in command.items:
-        # The largest step is a segment of chunks.
+        # Stop while the largest possible step, a full segment of chunks, still fits the row limit.
         if rows > MAX_ROWS - MAX_CHUNKS - 10:
             break
         if number < 0:
-            rows += _end_upload(db, -number, context)
+            rows += _expire_upload(db, -number, context)
         elif found := db.execute(_DUE, (number, context.time_ms)).fetchone():
             rows += _STEPS[found[0]](db, number, found[1], found[2], context)
     return Ok(Done(rows))
 
 
-_MOST = 100
-"""Versions, entries or parts of one step: each takes up to four rows."""
+_MAX_STEP_ITEMS = 100
+"""The maximum number of versions, entries or parts in one expiry step; each touches up to four rows."""
 
 
-def _end_upload(db: sqlite3.Connection, content: int, context: Context) -> int:
-    """Give up an upload that was cut off, unless it was claimed again meanwhile."""
-    if db.execute(_IS_OVER, (content, context.time_ms)).fetchone() is not None:
+def _expire_upload(db: sqlite3.Connection, content: int, context: Context) -> int:
+    """Abort an expired upload, unless a claim has extended it meanwhile."""
+    if db.execute(_IS_UPLOAD_EXPIRED, (content, context.time_ms)).fetchone() is not None:
         forget_upload(db, content, context)
     return 2
 
 
-def _end_content(
+def _expire_content(
     db: sqlite3.Connection, number: int, content: int, part: int, context: Context, *, kind: int = CONTENT
 ) -> int:
-    if dropped := drop_parts(db, content, _MOST, context, kind):
+    if dropped := drop_parts(db, content, _MAX_STEP_ITEMS, context, kind):
         return 4 * dropped
     chunks, following = take_apart(db, content, part, context, kind)
     if following is None:
-        db.execute(_LEFT, (number,))
+        db.execute(_DEQUEUE, (number,))
     else:
-        db.execute(_GO_ON, (following, number))
+        db.execute(_ADVANCE, (following, number))
     return chunks + 3
 
 
-def _end_version(db: sqlite3.Connection, number: int, file: int, version: int, context: Context) -> int:
-    db.execute(_LEFT, (number,))
+def _expire_version(db: sqlite3.Connection, number: int, file: int, version: int, context: Context) -> int:
+    db.execute(_DEQUEUE, (number,))
     found = find_version(db, file, version)
     if found is not None:
         drop_version(db, file, found, context)
@@ -174,58 +174,58 @@ def drop_version(
 
 
 def drop_file(
-    db: sqlite3.Connection, file: int, most: int, context: Context, *, is_purged: bool = False
+    db: sqlite3.Connection, file: int, limit: int, context: Context, *, is_purged: bool = False
 ) -> tuple[int, bool]:
-    """Drop the oldest versions: how many (a predecessor link counts as one), and whether all are gone."""
-    found = db.execute(_VERSIONS, (file, most + 1)).fetchall()
-    for each in found[:most]:
+    """Drop a file's oldest versions. Returns how many (a predecessor link counts), and whether it is done."""
+    found = db.execute(_VERSIONS, (file, limit + 1)).fetchall()
+    for each in found[:limit]:
         drop_version(db, file, each, context, is_purged=is_purged)
-    if len(found) > most:
-        return most, False
+    if len(found) > limit:
+        return limit, False
     return len(found) + unlink_predecessor(db, file, context), True
 
 
-def _end_trash(db: sqlite3.Connection, number: int, removal: int, _part: int, context: Context) -> int:
-    found = db.execute(_BURIED, (removal,)).fetchone()
-    rows, is_over = 1, True
+def _expire_trash(db: sqlite3.Connection, number: int, removal: int, _part: int, context: Context) -> int:
+    found = db.execute(_GET_TRASH, (removal,)).fetchone()
+    rows, is_done = 1, True
     if found is not None:
         kind, subject, path = found
         if kind == FILE:
-            dropped, is_over = drop_file(db, subject, _MOST, context)
+            dropped, is_done = drop_file(db, subject, _MAX_STEP_ITEMS, context)
             rows += 4 * dropped
         else:
             leave(db, context.time_ms, TREE, subject)
-        if is_over:
+        if is_done:
             dig_up(db, removal, path, context)
-    if is_over:
-        db.execute(_LEFT, (number,))
+    if is_done:
+        db.execute(_DEQUEUE, (number,))
     return rows + 2
 
 
-def _end_tree(db: sqlite3.Connection, number: int, folder: int, part: int, context: Context) -> int:
-    entries = db.execute(_ENTRIES, (folder, _MOST + 1)).fetchall()
-    left = _MOST
+def _expire_tree(db: sqlite3.Connection, number: int, folder: int, part: int, context: Context) -> int:
+    entries = db.execute(_ENTRIES, (folder, _MAX_STEP_ITEMS + 1)).fetchall()
+    left = _MAX_STEP_ITEMS
     for name, subject in entries:
         if left <= 0:
-            return 4 * _MOST
+            return 4 * _MAX_STEP_ITEMS
         if name.endswith("/"):
             leave(db, context.time_ms, TREE, subject, part)
             left -= 1
         else:
-            dropped, is_over = drop_file(db, subject, left, context, is_purged=part == IS_PURGED)
+            dropped, is_done = drop_file(db, subject, left, context, is_purged=part == IS_PURGED)
             left -= dropped
-            if not is_over:
-                return 4 * _MOST
+            if not is_done:
+                return 4 * _MAX_STEP_ITEMS
         unlink(db, folder, name, context)
-    db.execute(_LEFT, (number,))
+    db.execute(_DEQUEUE, (number,))
     drop_folder(db, folder, context)
-    return 4 * (_MOST - left) + 2
+    return 4 * (_MAX_STEP_ITEMS - left) + 2
 
 
 _STEPS: dict[int, Callable[[sqlite3.Connection, int, int, int, Context], int]] = {
-    VERSION: _end_version,
-    TRASH: _end_trash,
-    TREE: _end_tree,
-    CONTENT: _end_content,
-    PURGED_CONTENT: partial(_end_content, kind=PURGED_CONTENT),
+    VERSION: _expire_version,
+    TRASH: _expire_trash,
+    TREE: _expire_tree,
+    CONTENT: _expire_content,
+    PURGED_CONTENT: partial(_expire_content, kind=PURGED_CONTENT),
 }

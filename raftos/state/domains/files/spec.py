@@ -1,13 +1,13 @@
-"""Paths, chunks and placement groups: what everybody who touches files agrees on.
+"""The rules for paths, chunks and placement groups that clients and members share.
 
-**Paths** begin with `/`, and their parts are kept byte for byte as they were given. `/` is the root folder.
+**Paths** begin with `/`, and their components are stored byte for byte as given. `/` is the root folder.
 
-**Chunks.** A content is cut into chunks of up to CHUNK_BYTES (see `chunk_sizes.py` for their sizes). A
-chunk is named by the BLAKE3 hash of its bytes. Up to 400 of them are a **segment**, so that no command
-touches more than a thousand rows; an empty content has one segment without chunks.
+**Chunks.** A content is cut into chunks of up to CHUNK_BYTES (see `chunk_sizes.py` for their sizes). A chunk
+is named by the BLAKE3 hash of its bytes. Up to 400 chunks form a **segment**, so that no command touches more
+than a thousand rows; an empty content has one segment without chunks.
 
-**Groups.** Each chunk belongs to one of 1 024 placement groups, and each group has its holders: the members
-that keep its chunks. How many copies a group has follows from its number alone:
+**Groups.** Each chunk belongs to one of 1 024 placement groups, and each group has its replica nodes
+(`holders`): the members that store its chunks. A group's number determines its replication factor:
 
 | number % 8 | 0 | 1 | 2, 3, 4, 5 | 6 | 7 |
 |------------|---|---|------------|---|---|
@@ -27,48 +27,48 @@ from raftos.state.limits import check_count, check_number, check_text
 
 CHUNK_BYTES = 4 * 1024 * 1024
 MAX_CHUNKS = 400
-"""Chunks of one segment."""
+"""The maximum number of chunks in a segment."""
 SEGMENT_BYTES = CHUNK_BYTES * MAX_CHUNKS
 MAX_SEGMENTS = 1_000
-"""Segments of one content: 1.5 TiB."""
+"""The maximum number of segments in a content, which limits it to 1.5 TiB."""
 HASH_BYTES = 32
 
 MAX_PATH_BYTES = 1024
-"""Not counting a top folder that could be a bucket, so that every length of an S3 key fits."""
+"""The maximum path length, excluding a top folder that could be a bucket, so that any S3 key fits."""
 MAX_BUCKET_BYTES = 63
 MAX_PART_BYTES = 255
 MAX_DEPTH = 64
 
 GROUPS = 1024
 COPIES = 3
-"""Copies of files in folders that say nothing else, nor their parents."""
+"""The default replication factor, if neither a file's folder nor an ancestor sets one."""
 MAX_COPIES = 5
 _COPIES = (1, 2, 3, 3, 3, 3, 4, 5)
 
 KEEP_MS = 7 * 24 * 3_600_000
-"""How long old versions and deleted files are kept, unless a folder says otherwise."""
+"""The default retention of old versions and deleted files, unless a folder sets another."""
 MAX_KEEP_MS = 100 * 365 * 24 * 3_600_000
 UPLOAD_MS = 3_600_000
-"""How long an upload lasts after its last claim."""
+"""An uncommitted upload expires this long after its last claim."""
 READERS_MS = 3_600_000
-"""How long contents stay after nobody has them any more, for readers that are still at it."""
+"""How long an unreferenced content is retained, so that reads in progress can finish."""
 
 MAX_PARTS = 10_000
 JOINING_MS = 7 * 24 * 3_600_000
-"""How long a file that comes in parts may take from one part to the next."""
+"""A multipart upload expires this long after its last part."""
 MAX_HEADERS = 100
 MAX_HEADERS_BYTES = 8 * 1024
-"""All names and values of one file together."""
+"""The maximum total size of one file's header names and values."""
 
 OLD_BYTES = "files.old_bytes"
-"""The tally of bytes of old versions and of what was deleted, as long as they are kept."""
+"""The tally of bytes in retained old versions and deleted files."""
 
 _SHA256 = re.compile("[0-9a-f]{64}")
 
 Path = Annotated[
     str,
     described(
-        f"The path: begins with `/`, up to {MAX_PART_BYTES} bytes a part, no control characters.",
+        f"The path: begins with `/`, up to {MAX_PART_BYTES} bytes per component, no control characters.",
         minLength=1,
         maxLength=MAX_PATH_BYTES + MAX_BUCKET_BYTES + 2,
         examples=["/docs/a.txt"],
@@ -95,17 +95,17 @@ def fixed_sizes(size_bytes: int) -> list[int]:
 
 
 def copies_of(group: int) -> int:
-    """How many members keep what is in a group."""
+    """Return the replication factor of a placement group."""
     return _COPIES[group % len(_COPIES)]
 
 
 def groups_of(copies: int) -> list[int]:
-    """The groups that have so many copies."""
+    """Return the placement groups with the replication factor `copies`."""
     return [group for group in range(GROUPS) if copies_of(group) == copies]
 
 
 def check_path(path: str, what: str = "path") -> None:
-    """Raises InvalidInput and TooLarge for paths that no file can have."""
+    """Validate a path. Raises InvalidInput, TooLarge."""
     try:
         check_text(what, path, MAX_PATH_BYTES)
     except TooLarge:
@@ -139,7 +139,7 @@ def path_level(*paths: str) -> int:
 
 
 def parts_of(path: str) -> list[str]:
-    """The names from the root down; none for the root itself."""
+    """Return the components of a path; an empty list for the root."""
     return path[1:].split("/") if path != "/" else []
 
 
@@ -149,7 +149,7 @@ def check_sha256(text: str) -> None:
 
 
 def check_file(path: str, what: str = "path") -> None:
-    """Raises as `check_path`, and InvalidInput for the root folder."""
+    """Validate a file's path: like `check_path`, but the root folder raises InvalidInput too."""
     check_path(path, what)
     if path == "/":
         raise InvalidInput("`/` is a folder; name a file in it")
@@ -161,7 +161,7 @@ def check_expected(version: int | None) -> None:
 
 
 def check_headers(headers: dict[str, str]) -> None:
-    """Raises InvalidInput, TooLarge."""
+    """Check the number, size and characters of a file's headers. Raises InvalidInput, TooLarge."""
     check_count("headers", len(headers), 0, MAX_HEADERS)
     check_text("header", "".join((*headers, *headers.values())), MAX_HEADERS_BYTES)
 

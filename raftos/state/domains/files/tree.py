@@ -1,10 +1,10 @@
-"""The tree of names: paths, totals and policies up to the root, entries that come and go.
+"""The directory tree: path lookup, folder totals and policies, and linking and unlinking entries.
 
-An entry is a name in a folder and the id of a file or a folder. A folder's name ends in `/` there, so that
-the entries of a folder stand in the order in which S3 lists keys. Never are there `a` and `a/` both.
+An entry maps a name in a folder to the id of a file or folder. A folder's entry name ends in `/`, so that
+entries sort in the order in which S3 lists keys. `a` and `a/` never both exist.
 
-Every folder counts the files and bytes beneath it, so a quota reads one row for each folder on the way up.
-`find` and `check_` functions only read; the others write, once a command was checked.
+Every folder counts the files and bytes beneath it, so a quota check reads one row per ancestor. The `find`
+and `check_` functions only read; the others write, after the command has been validated.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 ROOT = 0
 ID_BITS = 8
-"""One command makes fewer files and folders than 2**8, and fewer contents."""
+"""An id is `revision << ID_BITS` plus a counter: a command creates under 256 entries, and contents."""
 
 _ENTRY = "SELECT 1 FROM file_entries WHERE parent = ? AND name = ?"
 _FOLDER = "SELECT id, files, bytes, lasting, copies, keep_ms, quota_bytes FROM file_folders WHERE id = ?"
@@ -31,10 +31,10 @@ _STEP = """
 SELECT id, files, bytes, lasting, copies, keep_ms, quota_bytes FROM file_entries JOIN file_folders USING (id)
 WHERE file_entries.parent = ?1 AND file_entries.name = ?2
 """
-# `IN` would take twice the time for two names.
+# Looks up a name as a file and as a folder. `IN` with the two names would take twice as long.
 _EITHER = f"""
 SELECT id, NULL, 0, 0, 0, 0, 0 FROM file_entries WHERE parent = ?1 AND name = ?3 UNION ALL {_STEP}
-"""  # noqa: S608 - no user's text
+"""  # noqa: S608 - constants only
 _TOTALS = "UPDATE file_folders SET files = files + ?, bytes = bytes + ? WHERE id = ?"
 _LINK = "INSERT INTO file_entries VALUES (?, ?, ?)"
 _UNLINK = "DELETE FROM file_entries WHERE parent = ? AND name = ?"
@@ -47,32 +47,32 @@ _UP = "SELECT parent, name FROM file_folders WHERE id = ?"
 
 
 class Folder(msgspec.Struct, gc=False):
-    """A folder, as one command knows it."""
+    """A folder's row, as read by one command: its id, totals and own policy."""
 
     number: int
     files: int
     size_bytes: int
     lasting: int
-    """Whether it stays without files: it was made on purpose, or has a policy."""
+    """Whether the folder persists when empty, because it was created explicitly or has a policy."""
     copies: int | None
     keep_ms: int | None
     quota_bytes: int | None
 
 
 class Spot(NamedTuple):
-    """Where a path leads to."""
+    """A resolved path: its ancestor folders, and the file or folder that it names, if any."""
 
     path: str
     chain: list[Folder]
-    """The folders above it that exist, from the root down."""
+    """The ancestor folders that exist, from the root down."""
     missing: list[str]
-    """The names of those that do not."""
+    """The names of the ancestor folders that do not exist."""
     name: str
-    """The last part; empty for the root."""
+    """The last component of the path; empty for the root."""
     file: int | None = None
     folder: Folder | None = None
     obstacle: str = ""
-    """A file that stands where the path needs a folder."""
+    """The path of a file that is where this path needs a folder; empty if there is none."""
 
     @property
     def exists(self) -> bool:
@@ -80,7 +80,7 @@ class Spot(NamedTuple):
 
 
 def find(db: sqlite3.Connection, path: str, root: int = ROOT) -> Spot:
-    """Follow a path from the root down, or from the root of a tree that was deleted."""
+    """Resolve a path, starting at the root or at `root`, the top folder of a deleted tree."""
     top = folder_of(db, root)
     *above, name = parts_of(path) or [""]
     if not name:
@@ -97,8 +97,8 @@ def find(db: sqlite3.Connection, path: str, root: int = ROOT) -> Spot:
 
 
 def find_in(db: sqlite3.Connection, chain: list[Folder], path: str, name: str) -> Spot:
-    """The last step of a path, once the way there is known."""
-    # One statement for both: this is the way of every write.
+    """Resolve the last component `name` of a path whose ancestor folders `chain` are known."""
+    # One statement looks for both a file and a folder, because every write comes through here.
     row = db.execute(_EITHER, (chain[-1].number, f"{name}/", name)).fetchone()
     if row is None:
         return Spot(path, chain, [], name)
@@ -112,7 +112,7 @@ def folder_of(db: sqlite3.Connection, number: int) -> Folder:
 
 
 class Rules(NamedTuple):
-    """The policy that holds somewhere: its own, or else that of the nearest folder above that has one."""
+    """The effective policy of a folder: its own settings, or else those of the nearest ancestor."""
 
     copies: int
     keep_ms: int
@@ -133,7 +133,7 @@ def rules_of(chain: list[Folder]) -> Rules:
 
 
 def check_way(spot: Spot) -> Rejected | None:
-    """Whether something stands where folders are needed."""
+    """Return a `conflict` if one of the path's ancestors is a file."""
     if spot.obstacle:
         return Rejected(
             "conflict",
@@ -147,7 +147,7 @@ def check_way(spot: Spot) -> Rejected | None:
 
 
 def check_room(db: sqlite3.Connection, chain: list[Folder], more_bytes: int) -> Rejected | None:
-    """Whether a quota on the way up to the root is exceeded by so many bytes more."""
+    """Return a rejection if adding `more_bytes` would exceed the quota of a folder in `chain`."""
     if more_bytes <= 0:
         return None
     for folder in chain:
@@ -172,7 +172,7 @@ def missing(path: str) -> Rejected:
 
 
 def path_of(db: sqlite3.Connection, number: int) -> str:
-    """The path of a folder that is in the tree."""
+    """Return the path of a folder, which must not be in the trash."""
     names: list[str] = []
     while number != ROOT:
         number, name = db.execute(_UP, (number,)).fetchone()
@@ -181,7 +181,7 @@ def path_of(db: sqlite3.Connection, number: int) -> str:
 
 
 class Ids:
-    """Numbers for the files and folders that one command makes, or for the contents."""
+    """Allocates ids for the files and folders, or for the contents, that one command creates."""
 
     def __init__(self, context: Context) -> None:
         self._next = context.revision << ID_BITS
@@ -194,7 +194,7 @@ class Ids:
 def make_folders(
     db: sqlite3.Connection, spot: Spot, ids: Ids, context: Context, *, lasting: bool = False
 ) -> list[Folder]:
-    """The folders above a spot, after those that were missing are made."""
+    """Create the missing ancestors of a path, and return all its ancestors from the root down."""
     chain = list(spot.chain)
     for name in spot.missing:
         chain.append(make_folder(db, chain[-1].number, name, ids, context, lasting=lasting))
@@ -231,13 +231,13 @@ def is_empty(db: sqlite3.Connection, folder: int) -> bool:
 
 
 def drop_folder(db: sqlite3.Connection, folder: int, context: Context) -> None:
-    """Forget a folder that has no entry and is none."""
+    """Delete the row of a folder that is empty and already unlinked."""
     db.execute(_DROP_FOLDER, (folder,))
     context.counts[STATE_BYTES] -= ROW_BYTES
 
 
 def prune(db: sqlite3.Connection, chain: list[Folder], context: Context) -> None:
-    """Let folders go that came with a file and have none any more, from the deepest up."""
+    """Delete the implicitly created folders of `chain` that are now empty, deepest first."""
     for folder in reversed(chain[1:]):
         if folder.lasting or not is_empty(db, folder.number):
             return

@@ -1,14 +1,13 @@
 """A tree of folders and versioned files.
 
-The state has names, versions, and who needs which chunk (`chunk_types.py`); the bytes are on the members'
-disks.
+The state holds names, versions and chunk references (`chunk_types.py`); the bytes are on the members' disks.
 
-**Versions.** Each commit, copy and restore gives a file its next version, and so does its deletion; a new
-file at the path of a deleted one goes on with that one's versions. Old versions and deleted files are kept
-for the `keep_ms` of their folder. `expect_version` makes a write conditional; 0 means: there is no such file.
+**Versions.** Each commit, copy, restore and deletion gives a file its next version. A new file at the path of
+a deleted one continues that file's version numbers. Old versions and deleted files are retained for the
+`keep_ms` of their folder. `expect_version` makes a write conditional; 0 means that the file must not exist.
 
-**Folders** come with the first file in them, and those that came so go with the last. A folder has a policy:
-how many copies, how long to keep, how many bytes there may be beneath. What it does not say, its parent does.
+**Folders** are created implicitly with their first file, and such folders are deleted with their last. A
+folder has a policy: replication factor, retention and quota. Unset values are inherited from its parent.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ from raftos.state.features import since as since_level
 from raftos.state.limits import check_number
 
 INHERITED = -1
-"""Takes a folder's own word back, so that its parent's holds."""
+"""The policy value that clears a folder's own setting, so that its parent's applies."""
 
 VersionNumber = Annotated[int | None, described("The version; the newest one by default.", minimum=1)]
 
@@ -105,7 +104,7 @@ class Mkdir(Command, frozen=True, tag="files.mkdir"):
     path: Path
     keep_ms: Annotated[
         int | None,
-        described("For a folder that is new: how long old versions and deleted files are kept.", minimum=0),
+        described("The retention of old versions and deleted files, if the folder is new.", minimum=0),
     ] = None
     keep_parents: Annotated[
         bool | msgspec.UnsetType,
@@ -215,7 +214,7 @@ class Remove(Command, frozen=True, tag="files.remove"):
 class Restore(Command, frozen=True, tag="files.restore"):
     """Restore the most recent deletion at a path, or an old version of a file.
 
-    Rejected with `not_found` when nothing is kept, with `conflict` when something blocks the path.
+    Rejected with `not_found` if nothing restorable is retained, with `conflict` if the path is blocked.
     """
 
     since: ClassVar[int] = FILES_SINCE
@@ -274,7 +273,7 @@ class Set(Command, frozen=True, tag="files.set"):
     keep_ms: Annotated[
         int | None, described("How long old versions and deleted files are kept.", maximum=MAX_KEEP_MS)
     ] = None
-    quota_bytes: Annotated[int | None, described("The quota for all files under it, in bytes.")] = None
+    quota_bytes: Annotated[int | None, described("The quota for the whole subtree, in bytes.")] = None
 
     def value_level(self) -> int:
         return path_level(self.path)
@@ -303,7 +302,7 @@ class Stat(Query, frozen=True, tag="files.stat"):
 
 
 class List(Query, frozen=True, tag="files.list"):
-    """The entries of a folder by name, a page at a time; a folder's name counts with a `/` at its end."""
+    """List a folder's entries by name, a page at a time. Subfolders sort as if their names ended in `/`."""
 
     path: Path = "/"
     after: Annotated[str, described("The `next` of the previous page.")] = ""
@@ -315,7 +314,7 @@ class List(Query, frozen=True, tag="files.list"):
 
 
 class Log(Query, frozen=True, tag="files.log"):
-    """The versions of a file that are kept, newest first, also of a deleted one."""
+    """List the retained versions of a file, newest first. The file may be deleted."""
 
     path: Path
     before: Annotated[int | None, described("Only versions before this one.", minimum=1)] = None
@@ -353,7 +352,7 @@ class Open(Query, frozen=True, tag="files.open"):
         _check_version(self.version)
 
 
-# Answers
+# Responses
 
 Kind = Literal["file", "folder"]
 
@@ -408,7 +407,7 @@ class Moved(msgspec.Struct, frozen=True):
 
 
 class Removed(msgspec.Struct, frozen=True):
-    """How much is deleted."""
+    """The deleted path, with the number of files and bytes that it held."""
 
     path: str
     files: int
@@ -416,7 +415,7 @@ class Removed(msgspec.Struct, frozen=True):
 
 
 class Kept(msgspec.Struct, frozen=True):
-    """One version of a file; `deleted` where it was deleted then."""
+    """One version of a file; `deleted` is true if this version records a deletion."""
 
     version: int
     size_bytes: int
@@ -440,7 +439,7 @@ class Policies(msgspec.Struct, frozen=True):
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """A segment of a file, by the contents it belongs to: a file of parts has those of each part."""
+    """A segment of a file, by content id and number. A multipart file has the segments of each part."""
 
     content: int
     number: int
@@ -448,7 +447,7 @@ class Piece(msgspec.Struct, frozen=True):
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """A version to read. `group` is where the file was written to; each chunk names its own.
+    """A version opened for reading. `group` is the upload's placement group; a chunk may be in another.
 
     The SHA-256 is empty for a multipart upload.
     """
@@ -465,7 +464,7 @@ class Opened(msgspec.Struct, frozen=True):
 
     @property
     def etag(self) -> str:
-        """This version as HTTP names it: another file at the same path may come to the same number."""
+        """The HTTP ETag. It includes the content, because another file at this path may reuse the version."""
         return f'"{self.version}-{self.sha256[:16] or f"{self.content:x}"}"'
 
 
@@ -521,4 +520,4 @@ ANSWERS: Answers = {
     Policy: Policies,
     Open: Opened,
 }
-"""The answer to each command and query."""
+"""The response type of each command and query."""

@@ -1,8 +1,8 @@
 """Recursive listing in S3's key order.
 
-A folder's name ends in `/` among the entries, so going down into each where it stands gives that order. A
-page begins where the one before ended, without counting what lies before it: with `after` = `b/c/x` the walk
-goes from the folder's entry `b/` to `c/` in there, and lists what follows `x`.
+A folder's entry name ends in `/`, so a depth-first walk in name order gives S3's order. A page seeks directly
+to where the previous one ended: with `after` = `b/c/x`, the walk descends into `b/`, then `c/`, and lists the
+names after `x`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LEFT JOIN file_versions AS v ON v.file = e.id
     AND version = (SELECT max(version) FROM file_versions WHERE file = e.id)
 LEFT JOIN file_contents AS c ON c.id = v.content
 WHERE e.parent = ? AND e.name >= ? ORDER BY e.name
-"""  # noqa: S608 - no user's text
+"""  # noqa: S608 - constants only
 _FOLDER = f"""
 SELECT id, lasting, {wall_of("made_ms")} FROM file_entries JOIN file_folders USING (id)
 WHERE file_entries.parent = ? AND file_entries.name = ?
@@ -39,11 +39,11 @@ def walk(db: sqlite3.Connection, query: Walk) -> FoundFiles:
 
 
 def walk_visible(db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool]) -> FoundFiles:
-    """Skips the files and folders whose relative name is not `visible`. Needs a transaction."""
+    """List a folder recursively, skipping relative names that are not `visible`. Needs a transaction."""
     spot = find(db, query.path)
     if spot.folder is None:
         raise NotFound(missing(query.path).message)
-    walking = _Walking(db, query, visible)
+    walker = _Walker(db, query, visible)
     folder = spot.folder.number
     above, _, prefix = query.prefix.rpartition("/")
     base = f"{above}/" if "/" in query.prefix else ""
@@ -54,21 +54,21 @@ def walk_visible(db: sqlite3.Connection, query: Walk, visible: Callable[[str], b
             return FoundFiles([], more=False)
         folder = row[0]
     if row is not None and row[1] and not prefix and base > query.after and visible(base):
-        walking.add(_folder(base, row[2]))
+        walker.add(_folder(base, row[2]))
     if query.after.startswith(base):
-        walking.go(folder, base, prefix, query.after[len(base) :])
+        walker.go(folder, base, prefix, query.after[len(base) :])
     elif query.after < base:
-        walking.go(folder, base, prefix, "")
-    more = len(walking.items) > query.limit
-    return FoundFiles(walking.items[: query.limit], more, folder_attributes(db, spot.folder.number))
+        walker.go(folder, base, prefix, "")
+    more = len(walker.items) > query.limit
+    return FoundFiles(walker.items[: query.limit], more, folder_attributes(db, spot.folder.number))
 
 
 def _folder(name: str, made_ms: int) -> Found:
     return Found(name, 0, 0, made_ms, "", {})
 
 
-class _Walking:
-    """One page, and one more item to know whether others follow."""
+class _Walker:
+    """Collects one page of a listing, plus one extra item that shows whether more follow."""
 
     def __init__(self, db: sqlite3.Connection, query: Walk, visible: Callable[[str], bool]) -> None:
         self._visible = visible
@@ -77,14 +77,16 @@ class _Walking:
         self.items: list[Found] = []
 
     def add(self, found: Found) -> bool:
-        """Whether there is room for another one."""
+        """Append an item, and return whether the page has room for another."""
         self.items.append(found)
         return len(self.items) <= self._query.limit
 
     def go(self, folder: int, at: str, prefix: str, after: str) -> bool:
-        """List what is in a folder, whose name is `at`; whether there is room for more."""
+        """Add the entries of the folder whose relative name is `at`; return whether the page has room for
+        more.
+        """
         first, slash, rest = after.partition("/")
-        # What `after` leads through: itself no more, but what is in it.
+        # The entry on the cursor's path was already listed, but its contents may not have been.
         passed = first + slash
         for name, number, lasting, made_ms, *described, headers in self._db.execute(
             _ENTRIES, (folder, max(prefix, passed))

@@ -1,4 +1,4 @@
-"""What the commands do to the table: each checks everything, then writes."""
+"""The apply functions of the kv commands. Each validates everything before it writes."""
 
 from __future__ import annotations
 
@@ -45,12 +45,11 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 _LAST_CHARACTER = "\U0010ffff"
 
 NO_LOCK = "(key < 'lock/' OR key >= 'lock0')"
-"""The condition for keys that do not begin with LOCKED: 0 is the character after the slash."""
+"""The SQL condition for keys that do not begin with `lock/`; `0` is the character after the slash."""
 
-_SEEN = "SELECT version, revision, length(key) + length(value) FROM kv WHERE key = ?"
-# One statement for a put, although the new version and the old size have to come back: `noted` brings both
-# in one number, the size in its lower 21 bits. RETURNING would cost as much as the write once more, and so
-# would a SELECT before it.
+_METADATA = "SELECT version, revision, length(key) + length(value) FROM kv WHERE key = ?"
+# A put is one statement, although it needs the new version and the old size back: `noted` returns both in one
+# number, with the size in the low 21 bits. RETURNING, or a separate SELECT, would double the cost.
 _WRITE = """
     INSERT INTO kv VALUES (?1, 1, ?2, ?3, ?4) ON CONFLICT (key) DO UPDATE SET
     version = ifnull(noted(version + 1 << 21 | length(value)), version + 1),
@@ -68,12 +67,12 @@ _DELETE_RANGE = "DELETE FROM kv WHERE key BETWEEN ? AND ? AND {}"
 
 
 def after(prefix: str) -> str | bytes:
-    """The least text greater than all that begin with `prefix`; for SQLite any blob is, if there is none."""
+    """Return the exclusive upper bound of the keys with `prefix`; if none, a blob, which sorts after text."""
     stem = prefix.rstrip(_LAST_CHARACTER)
     if not stem:
         return b""
     following = ord(stem[-1]) + 1
-    # Surrogates are no characters, so UTF-8 skips them.
+    # Skip the surrogates, which UTF-8 cannot encode.
     return stem[:-1] + chr(0xE000 if following == 0xD800 else following)
 
 
@@ -81,37 +80,39 @@ def missing(key: str) -> Rejected:
     return Rejected("not_found", f"key {shown(key)} does not exist")
 
 
-def _refusal(
+def _check_expected(
     db: sqlite3.Connection,
     key: str,
     version: int | None,
     revision: int | None = None,
     value: bytes | None = None,
 ) -> Rejected | None:
-    """Why the key is not what was expected, if so."""
-    at_version, at_revision, _ = db.execute(_SEEN, (key,)).fetchone() or (0, 0, 0)
+    """Return a `conflict` unless the key has the expected version, revision and value."""
+    at_version, at_revision, _ = db.execute(_METADATA, (key,)).fetchone() or (0, 0, 0)
     if version is not None and version != at_version:
         now = f"is at version {at_version}"
-        wanted = f"not at version {version}" if version else "but was expected not to exist"
+        expected = f"not at version {version}" if version else "but was expected not to exist"
     elif revision is not None and revision != at_revision:
         now = f"is of revision {at_revision}"
-        wanted = f"not of revision {revision}"
+        expected = f"not of revision {revision}"
     elif value is not None and db.execute(_HAS_VALUE, (value, key)).fetchone() != (1,):
         return Rejected("conflict", f"key {shown(key)} does not have the value it was compared with")
     else:
         return None
     seen = now if at_version else "does not exist"
-    return Rejected("conflict", f"key {shown(key)} {seen}, {wanted}")
+    return Rejected("conflict", f"key {shown(key)} {seen}, {expected}")
 
 
-def _crowded(db: sqlite3.Connection, context: Context, keys: Sequence[str]) -> Rejected | None:
-    """Whether writing these keys would make too many. For a write under `lock/`, locks count as keys."""
+def _check_key_quota(db: sqlite3.Connection, context: Context, keys: Sequence[str]) -> Rejected | None:
+    """Return a rejection if these keys would exceed the key quota. For a key under `lock/`, locks count
+    too.
+    """
     count = context.counts[KEYS]
     if any(key.startswith(LOCKED) for key in keys):
         count += context.counts[LOCKS]
     if count + len(keys) <= context.most[KEYS]:
         return None
-    new = sum(db.execute(_SEEN, (key,)).fetchone() is None for key in keys)
+    new = sum(db.execute(_METADATA, (key,)).fetchone() is None for key in keys)
     if not new or count + new <= context.most[KEYS]:
         return None
     return Rejected(
@@ -144,8 +145,8 @@ def _write(context: Context, put: Put | TxnPut) -> int:
     return version
 
 
-def _gone(context: Context, key: str, size_bytes: int, *, expired: bool = False) -> None:
-    """Account for a key that was deleted, which may be a lock."""
+def _record_deletion(context: Context, key: str, size_bytes: int, *, expired: bool = False) -> None:
+    """Update the tallies and emit the event for a deleted key, which may be a lock."""
     context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
     if key.startswith(LOCKED):
         context.counts[LOCKS] -= 1
@@ -157,14 +158,16 @@ def _gone(context: Context, key: str, size_bytes: int, *, expired: bool = False)
 
 def apply_put(db: sqlite3.Connection, command: Put, context: Context) -> Result:
     expected = command.expect_version
-    refusal = None if expected is None else _refusal(db, command.key, expected)
-    if refusal is None and context.counts[KEYS] + context.counts[LOCKS] >= context.most[KEYS]:
-        refusal = _crowded(db, context, [command.key])
-    return refusal or Ok(Written(command.key, _write(context, command), context.revision))
+    rejected = None if expected is None else _check_expected(db, command.key, expected)
+    if rejected is None and context.counts[KEYS] + context.counts[LOCKS] >= context.most[KEYS]:
+        rejected = _check_key_quota(db, context, [command.key])
+    return rejected or Ok(Written(command.key, _write(context, command), context.revision))
 
 
 def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
-    """An unconditional put below the quota. The first one for a key goes to the table, to get its version."""
+    """Fast path for an unconditional put below the quota. A key's first put is written, to get its
+    version.
+    """
     counts = context.counts
     if command.expect_version is not None or counts[KEYS] + counts[LOCKS] >= context.most[KEYS]:
         return None
@@ -183,24 +186,24 @@ def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
 
 
 def apply_delete(db: sqlite3.Connection, command: Delete, context: Context) -> Result:
-    row = db.execute(_SEEN, (command.key,)).fetchone()
+    row = db.execute(_METADATA, (command.key,)).fetchone()
     if not row:
         return missing(command.key)
-    refusal = _refusal(db, command.key, command.expect_version, command.expect_revision)
-    if refusal is not None:
-        return refusal
+    rejected = _check_expected(db, command.key, command.expect_version, command.expect_revision)
+    if rejected is not None:
+        return rejected
     db.execute(_DELETE, (command.key,))
-    _gone(context, command.key, row[2])
+    _record_deletion(context, command.key, row[2])
     return Ok(Deleted(command.key, context.revision))
 
 
 def apply_touch(db: sqlite3.Connection, command: Touch, context: Context) -> Result:
-    row = db.execute(_SEEN, (command.key,)).fetchone()
+    row = db.execute(_METADATA, (command.key,)).fetchone()
     if not row:
         return missing(command.key)
-    refusal = _refusal(db, command.key, None, command.expect_revision)
-    if refusal is not None:
-        return refusal
+    rejected = _check_expected(db, command.key, None, command.expect_revision)
+    if rejected is not None:
+        return rejected
     expires_ms = context.time_ms + command.ttl_ms
     db.execute(_TOUCH, (expires_ms, command.key))
     return Ok(Touched(command.key, row[1], context.wall_of(expires_ms)))
@@ -209,24 +212,26 @@ def apply_touch(db: sqlite3.Connection, command: Touch, context: Context) -> Res
 def apply_delete_prefix(
     db: sqlite3.Connection, command: DeletePrefix, context: Context, *, with_locks: bool = False
 ) -> Result:
-    wanted = "TRUE" if with_locks or command.prefix.startswith(LOCKED) else NO_LOCK
+    condition = "TRUE" if with_locks or command.prefix.startswith(LOCKED) else NO_LOCK
     bounds = (command.prefix, after(command.prefix), command.limit + 1)
-    found = db.execute(_KEYS.format(wanted), bounds).fetchall()
+    found = db.execute(_KEYS.format(condition), bounds).fetchall()
     taken = found[: command.limit]
     if taken:
-        db.execute(_DELETE_RANGE.format(wanted), (taken[0][0], taken[-1][0]))
+        db.execute(_DELETE_RANGE.format(condition), (taken[0][0], taken[-1][0]))
     for key, size_bytes in taken:
-        _gone(context, key, size_bytes)
+        _record_deletion(context, key, size_bytes)
     return Ok(DeletedMany(len(taken), more=len(found) > len(taken)))
 
 
 def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
-    refusals = (_refusal(db, each.key, each.version, each.revision, each.value) for each in command.compare)
-    refusal = next(filter(None, refusals), None) or _crowded(
+    rejections = (
+        _check_expected(db, each.key, each.version, each.revision, each.value) for each in command.compare
+    )
+    rejected = next(filter(None, rejections), None) or _check_key_quota(
         db, context, [write.key for write in command.writes if isinstance(write, TxnPut)]
     )
-    if refusal is not None:
-        return refusal
+    if rejected is not None:
+        return rejected
     results = [_apply_write(db, write, context) for write in command.writes]
     return Ok(TxnDone(context.revision, results))
 
@@ -236,16 +241,16 @@ def _apply_write(
 ) -> TxnWritten | TxnDeleted:
     if isinstance(write, TxnPut):
         return TxnWritten(write.key, _write(context, write))
-    row = db.execute(_SEEN, (write.key,)).fetchone()
+    row = db.execute(_METADATA, (write.key,)).fetchone()
     if row:
         db.execute(_DELETE, (write.key,))
-        _gone(context, write.key, row[2])
+        _record_deletion(context, write.key, row[2])
     return TxnDeleted(write.key, deleted=row is not None)
 
 
 def apply_lock(db: sqlite3.Connection, command: Lock, context: Context) -> Result:
     key = LOCKED + command.name
-    if row := db.execute(_SEEN, (key,)).fetchone():
+    if row := db.execute(_METADATA, (key,)).fetchone():
         return Rejected("conflict", f"lock {shown(command.name)} is held with token {row[1]}")
     if context.counts[LOCKS] >= context.most[LOCKS]:
         return Rejected(
@@ -265,7 +270,7 @@ def apply_lock(db: sqlite3.Connection, command: Lock, context: Context) -> Resul
 
 
 def apply_renew(db: sqlite3.Connection, command: Renew, context: Context) -> Result:
-    row = db.execute(_SEEN, (LOCKED + command.name,)).fetchone()
+    row = db.execute(_METADATA, (LOCKED + command.name,)).fetchone()
     if row is None or row[1] != command.token:
         return _not_held(command.name, row)
     expires_ms = context.time_ms + command.ttl_ms
@@ -275,11 +280,11 @@ def apply_renew(db: sqlite3.Connection, command: Renew, context: Context) -> Res
 
 def apply_unlock(db: sqlite3.Connection, command: Unlock, context: Context) -> Result:
     key = LOCKED + command.name
-    row = db.execute(_SEEN, (key,)).fetchone()
+    row = db.execute(_METADATA, (key,)).fetchone()
     if row is None or row[1] != command.token:
         return _not_held(command.name, row)
     db.execute(_DELETE, (key,))
-    _gone(context, key, row[2])
+    _record_deletion(context, key, row[2])
     return Ok(Unlocked(command.name))
 
 
@@ -300,6 +305,6 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
         row = db.execute(_DUE, (seen.key, seen.revision, context.time_ms)).fetchone()
         if row:
             db.execute(_DELETE, (seen.key,))
-            _gone(context, seen.key, row[0], expired=True)
+            _record_deletion(context, seen.key, row[0], expired=True)
             expired += 1
     return Ok(Expired(expired))

@@ -1,4 +1,4 @@
-"""The table of keys, what always holds of it, and `DOMAIN`, which gathers all of the domain."""
+"""The schema and invariants of the key-value store, and `DOMAIN`."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     for name, count in counts.items():
         [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (name,))
         if count != tallied:
-            yield f"{tallied} {name} are counted, {count} are kept"
+            yield f"{tallied} {name} are counted, {count} are stored"
 
 
 def _stores(command: Put | Txn) -> bool:

@@ -1,4 +1,4 @@
-"""What is read: one key, keys a page at a time, and the keys whose time is over."""
+"""The kv queries (get, list), and the expiries that are due."""
 
 from __future__ import annotations
 
@@ -28,15 +28,16 @@ from raftos.state.domains.kv.types import (
 )
 
 _EXPIRES = wall_of("expires_ms")
-_GET = f"SELECT key, version, revision, value, {_EXPIRES} FROM kv WHERE key = ?"  # noqa: S608 - no user's text
+# Constants only
+_GET = f"SELECT key, version, revision, value, {_EXPIRES} FROM kv WHERE key = ?"  # noqa: S608
 _VALUE = "SELECT value FROM kv WHERE key = ? AND revision = ?"
-# The machine's revision comes first, in the same statement, as only so it is that of the keys.
+# The first row is the machine's revision; reading it in the same statement keeps it consistent with the keys.
 _PAGE = f"""
     SELECT '', 0, revision, NULL, NULL FROM machine UNION ALL SELECT * FROM (
         SELECT key, version, revision, {{}}, {_EXPIRES} FROM kv WHERE key {{}} ? AND key < ? AND {{}}
         ORDER BY key LIMIT ?
     )
-"""  # noqa: S608 - no user's text
+"""  # noqa: S608 - constants only
 _EXPIRED = "SELECT key, revision FROM kv WHERE expires_ms <= ? ORDER BY expires_ms, key LIMIT ?"
 
 
@@ -64,15 +65,15 @@ def get(db: sqlite3.Connection, query: Get) -> Item:
 
 
 def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ()) -> Page:
-    """`prefixes`, sorted and disjoint, narrow the query's own; several need a transaction."""
+    """Return a page of keys. Sorted, disjoint `prefixes` narrow the query; several need a transaction."""
     value = "NULL" if query.keys_only else "value"
     last = "" if query.cursor is None else _key_of(query.cursor, query.prefix)
-    wanted = "TRUE" if query.prefix.startswith(LOCKED) else NO_LOCK
+    condition = "TRUE" if query.prefix.startswith(LOCKED) else NO_LOCK
     items: list[Item] = []
     size_bytes = at_revision = 0
     for prefix in prefixes or [query.prefix]:
         first, comparison = (last, ">") if last >= prefix else (prefix, ">=")
-        rows = db.execute(_PAGE.format(value, comparison, wanted), (first, after(prefix), query.limit + 1))
+        rows = db.execute(_PAGE.format(value, comparison, condition), (first, after(prefix), query.limit + 1))
         at_revision = next(rows)[2]
         for key, version, revision, content, expires_ms in rows:
             if len(items) == query.limit or size_bytes >= MAX_PAGE_BYTES:
@@ -84,17 +85,17 @@ def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ())
 
 
 def value_of(db: sqlite3.Connection, written: Mapping[str, Any], revision: int) -> bytes | None:
-    """The value that was written at a revision, while the key still has it."""
+    """Return the value that a key was given at `revision`, or None if it has changed since."""
     found: tuple[bytes] | None = db.execute(_VALUE, (written["key"], revision)).fetchone()
     return found and found[0]
 
 
 def holder_of(db: sqlite3.Connection, taken: Mapping[str, Any], revision: int) -> bytes | None:
-    """The value of the lock that was taken at a revision, while it is still held."""
+    """Return the holder of the lock that was acquired at `revision`, or None if it is no longer held."""
     return value_of(db, {"key": LOCKED + taken["name"]}, revision)
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Expire what has outlived its time."""
+    """Return the commands that delete the keys whose TTL has passed."""
     keys = [Seen(*row) for row in db.execute(_EXPIRED, (now_ms, MAX_EXPIRING_AT_ONCE))]
     return [Expire(tuple(keys[at : at + MAX_EXPIRING])) for at in range(0, len(keys), MAX_EXPIRING)]

@@ -1,25 +1,23 @@
 """A key-value store for small values, with transactions, TTLs and locks.
 
-A key is 1 to 1024 bytes of UTF-8 without control characters; keys are ordered by their bytes. A value
-is up to 1 MiB of bytes. Every write gives the key a new `version`, counted from 1 for each key and from
-1 again once it was deleted, and the cluster's `revision` of that write, which never repeats.
+A key is 1 to 1024 bytes of UTF-8 without control characters; keys are ordered by their bytes. A value is up
+to 1 MiB. Every write gives the key a new `version`, which counts from 1 for each key and restarts after a
+deletion, and the cluster's `revision` of that write, which never repeats.
 
-| a key that  | put                | delete        | time-to-live has passed           |
+| a key that  | put                | delete        | TTL has passed                    |
 |-------------|--------------------|---------------|-----------------------------------|
 | is missing  | exists, version 1  | `not_found`   | -                                 |
 | exists      | version rises by 1 | is missing    | the leader proposes `kv.expire`   |
 
-`expect_version` makes a put or a delete conditional; 0 means "must not exist". A put without `ttl_ms`
-takes away an earlier time-to-live. Time passes by command only: a key stays readable until `kv.expire`
-was applied, and that names the revision it saw, so a key written again in between stays.
+`expect_version` makes a put or a delete conditional; 0 means "must not exist". Use `expect_revision` to tell
+a recreated key from the old one. A put without `ttl_ms` clears an earlier TTL. Keys expire only by command: a
+key stays readable until `kv.expire` is applied. That command names the revision that it saw, so a key that
+was rewritten in between survives.
 
-Versions begin again with a key, revisions never do: who must not mistake a new key for an old one names
-`expect_revision`.
-
-A **lock** NAME is the key `lock/NAME`. It exists while somebody holds the lock; the revision that wrote it is
-the holder's token. `kv.lock`, `kv.renew` and `kv.unlock` write these keys, and from level 3 on the ordinary
-commands can too. A prefix shorter than `lock/` skips them. Transactions may compare them.
-Locks are counted for themselves and taken also while the state is full, as whoever makes room may need one.
+A **lock** NAME is the key `lock/NAME`. It exists while the lock is held, and the revision that wrote it is
+the holder's fencing token. `kv.lock`, `kv.renew` and `kv.unlock` write these keys, and from level 3 on the
+ordinary commands can too. A prefix shorter than `lock/` skips them. Transactions may compare them. Locks have
+their own quota and can be acquired while the state is full, because a client may need one to free space.
 """
 
 from __future__ import annotations
@@ -40,21 +38,21 @@ MAX_TTL_MS = 10 * 365 * 24 * 3_600_000
 MAX_TXN_ITEMS = 128
 MAX_TXN_BYTES = MAX_VALUE_BYTES
 MAX_EXPIRING = 250
-"""The keys of one `kv.expire`: even the longest make no large log entry."""
+"""The maximum number of keys in one `kv.expire`, so that its log entry stays small even with long keys."""
 MAX_EXPIRING_AT_ONCE = 10_000
 KEYS = "kv.keys"
-"""The quota of keys."""
+"""The tally and quota of keys."""
 MAX_KEYS = 10_000_000
 LOCKED = "lock/"
-"""What the keys of locks begin with."""
+"""The prefix of the keys that represent locks."""
 LOCKS = "kv.locks"
-"""The quota of locks that are held."""
+"""The tally and quota of held locks."""
 MAX_LOCKS = 10_000
 MAX_LOCK_NAME_BYTES = 500
 MAX_HOLDER_BYTES = 1024
 MAX_LOCK_TTL_MS = 31 * 24 * 3_600_000
 MAX_PAGE_BYTES = 4 * 1024 * 1024
-"""A page of `kv.list` ends early once its values reach this; its cursor goes on from there."""
+"""A page of `kv.list` ends early once its values reach this size; its cursor continues from there."""
 
 Key = Annotated[
     str,
@@ -198,9 +196,9 @@ class Touch(Command, frozen=True, tag="kv.touch"):
 
 
 class DeletePrefix(Command, frozen=True, tag="kv.delete_prefix"):
-    """Delete the first keys that begin with a prefix, in key order, but no locks.
+    """Delete up to `limit` keys that begin with a prefix, in key order. Locks are skipped.
 
-    A bounded step: while the response has `more`, send the next one under a new request id.
+    While the response has `more`, repeat the command under a new request id.
     """
 
     prefix: Prefix
@@ -336,7 +334,7 @@ class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Expire(Command, frozen=True, tag="kv.expire"):
-    """Delete keys whose time-to-live has passed and that are still at the revision that was seen.
+    """Delete keys whose TTL has passed and that are still at the observed revision.
 
     The leader proposes it.
     """
@@ -381,7 +379,7 @@ class List(Query, frozen=True, tag="kv.list"):
         _check_prefix(self)
 
 
-# Answers
+# Responses
 
 
 class Written(msgspec.Struct, frozen=True, gc=False):
@@ -429,14 +427,14 @@ class Unlocked(msgspec.Struct, frozen=True):
 
 
 class TxnWritten(msgspec.Struct, frozen=True, tag_field="op", tag="put"):
-    """What a put of a transaction did."""
+    """The result of a put in a transaction."""
 
     key: str
     version: int
 
 
 class TxnDeleted(msgspec.Struct, frozen=True, tag_field="op", tag="delete"):
-    """What a delete of a transaction did: nothing when the key did not exist."""
+    """The result of a delete in a transaction; `deleted` is false if the key did not exist."""
 
     key: str
     deleted: bool
@@ -466,9 +464,9 @@ class Item(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """One page; `cursor` leads to the next one, and is None on the last.
+    """A page of keys; `cursor` fetches the next page, and is None on the last.
 
-    `revision` is the cluster's when the page was read: events after it tell what has changed since.
+    `revision` is the cluster's revision when the page was read; watch from it to see later changes.
     """
 
     items: list[Item]
@@ -519,4 +517,4 @@ ANSWERS: Answers = {
     Get: Item,
     List: Page,
 }
-"""The answer to each command and query."""
+"""The response type of each command and query."""

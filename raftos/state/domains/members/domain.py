@@ -1,4 +1,4 @@
-"""The tables of members and of those removed, what commands do to them, and `DOMAIN`."""
+"""The schema, apply functions, queries and invariants of current and removed members."""
 
 from __future__ import annotations
 
@@ -64,15 +64,15 @@ _MARK = "UPDATE members SET state = ?, since_ms = ? WHERE id = ?"
 _NAME = "SELECT name FROM members WHERE id = ?"
 _COUNT = "SELECT COUNT(*) FROM members"
 _DELETE = "DELETE FROM members WHERE id = ?"
-_REMEMBER = "INSERT INTO members_removed VALUES (?, ?, ?)"
+_ADD_REMOVED = "INSERT INTO members_removed VALUES (?, ?, ?)"
 _BOUND = """
 DELETE FROM members_removed WHERE id IN
     (SELECT id FROM members_removed ORDER BY removed_ms DESC, id LIMIT -1 OFFSET ?)
 """
 
 
-def _refusal(db: sqlite3.Connection, member_id: str, name: str) -> Rejected | None:
-    """Why a member may not be known under this id and name, or None where it may."""
+def _check_admission(db: sqlite3.Connection, member_id: str, name: str) -> Rejected | None:
+    """Return a rejection if the id was removed, the name is taken, or the member limit is reached."""
     if db.execute(_WAS_REMOVED, (member_id,)).fetchone():
         return Rejected(
             "conflict",
@@ -97,8 +97,8 @@ def _refusal(db: sqlite3.Connection, member_id: str, name: str) -> Rejected | No
 
 
 def apply_announce(db: sqlite3.Connection, command: Announce, context: Context) -> Result:
-    if refusal := _refusal(db, command.id, command.name):
-        return refusal
+    if rejected := _check_admission(db, command.id, command.name):
+        return rejected
     known = db.execute(_VERSION, (command.id,)).fetchone()
     known = known or ("", "joining", context.time_ms, FIRST_LEVEL)
     db.execute(_WRITE, (command.id, command.name, command.endpoint, command.peer_address, *known))
@@ -109,8 +109,8 @@ def apply_announce(db: sqlite3.Connection, command: Announce, context: Context) 
 def apply_register(
     db: sqlite3.Connection, command: Register, context: Context, *, enables_level: bool = True
 ) -> Result:
-    if refusal := _refusal(db, command.id, command.name):
-        return refusal
+    if rejected := _check_admission(db, command.id, command.name):
+        return rejected
     if command.level < context.counts[CLUSTER_LEVEL]:
         return Rejected(
             "conflict",
@@ -139,12 +139,12 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
 
 
 def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> Result:
-    gone = db.execute(_ONE_REMOVED, (command.id,)).fetchone()
-    if gone is not None:
-        return Ok(RemovedMember(*gone))
+    removed = db.execute(_ONE_REMOVED, (command.id,)).fetchone()
+    if removed is not None:
+        return Ok(RemovedMember(*removed))
     (name,) = db.execute(_NAME, (command.id,)).fetchone() or ("",)
     db.execute(_DELETE, (command.id,))
-    db.execute(_REMEMBER, (command.id, name, context.time_ms))
+    db.execute(_ADD_REMOVED, (command.id, name, context.time_ms))
     db.execute(_BOUND, (MAX_REMOVED,))
     context.emit(MemberRemoved(command.id, name))
     return Ok(RemovedMember(command.id, name, context.wall_of(context.time_ms)))
@@ -153,12 +153,13 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
 # Queries
 
 _ALL = (
-    f"SELECT id, name, endpoint, peer_address, version, state, {wall_of('since_ms')}, level "  # noqa: S608 - ours
+    # Constants
+    f"SELECT id, name, endpoint, peer_address, version, state, {wall_of('since_ms')}, level "  # noqa: S608
     "FROM members"
 )
 _BY_NAME = _ALL + " ORDER BY name LIMIT ?"
 _ONE = _ALL + " WHERE id = ? OR name = ?"
-_ALL_REMOVED = f"SELECT id, name, {wall_of('removed_ms')} FROM members_removed"  # noqa: S608 - no user's text
+_ALL_REMOVED = f"SELECT id, name, {wall_of('removed_ms')} FROM members_removed"  # noqa: S608 - constants only
 _LATEST_REMOVED = _ALL_REMOVED + " ORDER BY removed_ms DESC, id LIMIT ?"
 _ONE_REMOVED = _ALL_REMOVED + " WHERE id = ?"
 
@@ -187,9 +188,9 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     for row in db.execute(_ALL):
         member = Member(*row)
         if member.state not in {"joining", "alive", "down"}:
-            yield f"{member.id!r} is in no known state: {member.state!r}"
+            yield f"{member.id!r} has an unknown state: {member.state!r}"
         if db.execute(_WAS_REMOVED, (member.id,)).fetchone():
-            yield f"{member.id!r} was removed, and is known all the same"
+            yield f"{member.id!r} was removed, but is still listed as a member"
         try:
             Register(
                 member.id, member.name, member.endpoint, member.peer_address, member.version, member.level
@@ -198,7 +199,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
             yield f"{member.id!r}: {error.message}"
     (removed,) = db.execute("SELECT COUNT(*) FROM members_removed").fetchone()
     if removed > MAX_REMOVED:
-        yield f"{removed} removed members are remembered, more than {MAX_REMOVED}"
+        yield f"{removed} removed members are stored, more than {MAX_REMOVED}"
 
 
 DOMAIN = Domain(

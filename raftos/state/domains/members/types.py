@@ -1,9 +1,9 @@
 """The members of the cluster, with their addresses and liveness.
 
-A newcomer is announced by the member that lets it in, and registers itself whenever it starts: its id is
-minted once and stays, its addresses and version are attributes that may change, its name is unique. Whether
-it is up is agreed through the log: the leader proposes `members.mark` when it has not heard from a member
-for long enough, or hears from it again. Who votes and who leads is not kept here; consensus knows.
+A joining member is announced by the member that admits it, and registers itself at every start. Its id never
+changes, its addresses and version may change, and its name is unique. Liveness is committed through the log:
+the leader proposes `members.mark` when a member has been unresponsive for long enough, or responds again.
+Voters and the leader are tracked by consensus, not here.
 
 | state   | announce   | register   | mark down   | mark alive  | forget  |
 |---------|------------|------------|-------------|-------------|---------|
@@ -13,15 +13,15 @@ for long enough, or hears from it again. Who votes and who leads is not kept her
 | down    | down       | alive      | `conflict`  | alive       | removed |
 | removed | `conflict` | `conflict` | `not_found` | `not_found` | removed |
 
-`removed` is the end of an id: its row goes to a table of its own, so that the name is free again and a
-registration that was under way is refused. The latest thousand are kept.
+`removed` is final for an id. Its row moves to a separate table, which frees the name and rejects a
+registration that was still in flight. The latest 1 000 removed members are retained.
 
-It also says which feature level (`raftos/levels.py`) its version has. The first that registers decides at
-which level the cluster begins, so that nobody waits for what a new one has anyway. Below the enabled level
-nobody may register.
+A member also registers the feature level (`raftos/levels.py`) that it supports. The first member to register
+sets the cluster's initial level, so a new cluster need not wait for an upgrade. A member below the enabled
+level cannot register.
 
-At most a thousand members are known at a time, those counted that were announced and never joined: one more
-is refused as `limit_reached`.
+At most 1 000 members are recorded, including those that were announced and never joined; further ones are
+rejected as `limit_reached`.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ from raftos.state.limits import check_number
 
 MAX_TEXT_CHARACTERS = 256
 MAX_REMOVED = 1_000
-"""So many removed members are remembered, the latest ones; consensus remembers as many."""
+"""The number of most recently removed members that are retained; consensus retains as many."""
 MAX_MEMBERS = MAX_ROWS
-"""So many may be known at a time; a cluster has fewer, and the rest is names of some that never joined."""
+"""The maximum number of recorded members, including those that were announced but never joined."""
 
 Marking = Literal["alive", "down"]
 State = Literal["joining", "alive", "down"]
@@ -52,15 +52,15 @@ Name = Annotated[
 ]
 
 
-Endpoint = Annotated[str, described("The URL of its API.", maxLength=MAX_TEXT_CHARACTERS)]
-PeerAddress = Annotated[str, described("host:port that its peers dial.", maxLength=MAX_TEXT_CHARACTERS)]
+Endpoint = Annotated[str, described("The URL of the member's API.", maxLength=MAX_TEXT_CHARACTERS)]
+PeerAddress = Annotated[str, described("The host:port that peers connect to.", maxLength=MAX_TEXT_CHARACTERS)]
 
 
 def _check_text(what: str, text: str, least: int = 0) -> None:
     if not least <= len(text) <= MAX_TEXT_CHARACTERS:
-        sentence = f"{what} has {len(text)} characters; it has to have {least} to {MAX_TEXT_CHARACTERS}"
-        raise TooLarge(sentence) if len(text) > MAX_TEXT_CHARACTERS else InvalidInput(sentence)
-    # Visible ASCII only, so that a name looks like itself in every table and URL.
+        message = f"{what} has {len(text)} characters; it has to have {least} to {MAX_TEXT_CHARACTERS}"
+        raise TooLarge(message) if len(text) > MAX_TEXT_CHARACTERS else InvalidInput(message)
+    # Allow only printable ASCII, so that a name is displayed unambiguously in tables and URLs.
     if not (text.isascii() and text.isprintable()) or " " in text:
         raise InvalidInput(
             reworded(
@@ -69,7 +69,7 @@ def _check_text(what: str, text: str, least: int = 0) -> None:
         )
 
 
-def _check_whereabouts(command: Announce | Register) -> None:
+def _check_identity(command: Announce | Register) -> None:
     _check_text("id", command.id, 1)
     _check_text("name", command.name, 1)
     _check_text("endpoint", command.endpoint)
@@ -94,15 +94,15 @@ class Announce(Command, frozen=True, tag="members.announce"):
     peer_address: PeerAddress
 
     def validate(self) -> None:
-        _check_whereabouts(self)
+        _check_identity(self)
 
 
 class Register(Command, frozen=True, tag="members.register"):
     """Register a member's name and address, and mark it alive.
 
-    Members do it themselves when they start. Rejected with `conflict` when another member has the name, when
-    the id was removed, or when the version is too old for what the cluster has enabled, and with
-    `limit_reached` when it is new and too many members are known already.
+    Each member proposes it at startup. Rejected with `conflict` if another member has the name, the id was
+    removed, or the version does not support the enabled feature level; with `limit_reached` if the member is
+    new and the member limit is reached.
     """
 
     internal: ClassVar[bool] = True
@@ -111,11 +111,11 @@ class Register(Command, frozen=True, tag="members.register"):
     name: Name
     endpoint: Endpoint
     peer_address: PeerAddress
-    version: Annotated[str, described("The version of raftos it runs.", maxLength=MAX_TEXT_CHARACTERS)]
-    level: Annotated[int, described("The feature level of that version.", minimum=FIRST_LEVEL)] = FIRST_LEVEL
+    version: Annotated[str, described("The member's raftos version.", maxLength=MAX_TEXT_CHARACTERS)]
+    level: Annotated[int, described("The supported feature level.", minimum=FIRST_LEVEL)] = FIRST_LEVEL
 
     def validate(self) -> None:
-        _check_whereabouts(self)
+        _check_identity(self)
         _check_text("version", self.version)
         check_number("level", self.level, FIRST_LEVEL)
 
@@ -164,8 +164,8 @@ class Get(Query, frozen=True, tag="members.get"):
 
     point: ClassVar[bool] = True
 
-    id: Annotated[str | None, described("Its id; give this or `name`.")] = None
-    name: Annotated[str | None, described("Its name; give this or `id`.")] = None
+    id: Annotated[str | None, described("The member's id; give this or `name`.")] = None
+    name: Annotated[str | None, described("The member's name; give this or `id`.")] = None
 
     def validate(self) -> None:
         if (self.id is None) == (self.name is None):
@@ -177,11 +177,11 @@ class ListRemoved(Query, frozen=True, tag="members.removed"):
     """The members that were removed, the latest first; at most the last thousand."""
 
 
-# Answers and events
+# Responses and events
 
 
 class Member(msgspec.Struct, frozen=True):
-    """One member as the cluster knows it. `since_ms` is when it entered its state."""
+    """A member of the cluster. `since_ms` is when it entered its current state."""
 
     id: str
     name: str
@@ -206,7 +206,7 @@ class Marked(msgspec.Struct, frozen=True):
 
 
 class RemovedMember(msgspec.Struct, frozen=True):
-    """A member that was removed: the name it had, empty where none was known, and when."""
+    """A removed member: its id, its last name (empty if unknown), and the time of removal."""
 
     id: str
     name: str
@@ -254,4 +254,4 @@ ANSWERS: Answers = {
     Get: Member,
     ListRemoved: RemovedMembers,
 }
-"""The answer to each command and query."""
+"""The response type of each command and query."""

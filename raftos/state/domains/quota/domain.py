@@ -1,4 +1,4 @@
-"""What sets a quota, and `DOMAIN`."""
+"""The apply function that sets a quota, its query, and `DOMAIN`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftos.state.limits import shown
 from raftos.state.tally import CLUSTER_LEVEL, UNLIMITED
 
 SCHEMA = ""
-"""Quotas stand beside the tallies, in the table that the machine keeps itself."""
+"""No tables: quotas are the limits in the machine's own `tallies` table."""
 
 
 # Apply
@@ -24,7 +24,7 @@ _LEVEL = "SELECT value FROM tallies WHERE name = ?"
 
 
 def _all(db: sqlite3.Connection, level: int) -> list[tuple[str, int, int]]:
-    """What is counted at an enabled level, as it was saved."""
+    """Return the saved `(name, value, limit)` of each quota that exists at a feature level."""
     return db.execute(_ALL, (UNLIMITED, max(FIRST_LEVEL, level), MAX_ROWS)).fetchall()
 
 
@@ -51,7 +51,7 @@ def list_quotas(db: sqlite3.Connection, _query: List) -> Quotas:
 def check(db: sqlite3.Connection) -> Iterator[str]:
     for name, value, most in _all(db, LEVEL):
         if value < 0:
-            yield f"{name} is counted down to {value}"
+            yield f"the tally {name} is negative: {value}"
         try:
             Set(name, most).validate()
         except InvalidInput as error:

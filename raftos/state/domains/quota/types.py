@@ -1,17 +1,17 @@
 """Quotas: limits on the replicated state.
 
-Each tally (`state/tally.py`) has a limit, and `quota.set` changes it: for the whole cluster, through the
-log, so that every member refuses the same command. Settable are `state.bytes` and whatever a domain names
-in `Domain.tallies`, except what is mere bookkeeping, and what came with a feature level that is not enabled.
+Each tally (`state/tally.py`) has a limit. `quota.set` changes it through the log, so that every member
+rejects the same commands. The quotas are `state.bytes` and the tallies in `Domain.tallies`, except unlimited
+bookkeeping tallies and those of a feature level that is not enabled.
 
-| quota         | once it is reached                                                                     |
-|---------------|----------------------------------------------------------------------------------------|
-| `state.bytes` | what would store more is refused as `no_space`; the alarm NOSPACE says so in the status |
-| any other     | what would make one more is refused as `limit_reached`                                 |
+| quota         | once it is reached                                                                 |
+|---------------|------------------------------------------------------------------------------------|
+| `state.bytes` | commands that store data are rejected as `no_space`; the status shows alarm NOSPACE |
+| any other     | commands that would exceed it are rejected as `limit_reached`                      |
 
-A quota may be set below what there is. Nothing is deleted then: reads, deletes and quotas themselves go
-on, and growing writes are refused until enough was deleted or the quota raised. `state.bytes` is never
-below 1 MiB, so that there is always room for a largest value.
+A quota may be set below current usage. Nothing is deleted then: reads, deletes and quota changes continue,
+and writes that add usage are rejected until enough is deleted or the quota is raised. `state.bytes` is at
+least 1 MiB, so that a value of the maximum size always fits.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class List(Query, frozen=True, tag="quota.list"):
     """List all quotas and their usage, by name."""
 
 
-# Answers and events
+# Responses and events
 
 
 class Quota(msgspec.Struct, frozen=True):
@@ -88,4 +88,4 @@ class QuotaChanged(Event, frozen=True, tag="quota.changed"):
 
 
 ANSWERS: Answers = {Set: Quota, List: Quotas}
-"""The answer to each command and query."""
+"""The response type of each command and query."""

@@ -1,7 +1,7 @@
-"""Submitting, placing, starting and finishing: the commands on the tables.
+"""The apply functions that submit, assign, start and finish tasks.
 
-What members send names hundreds of tasks at once, so the common ways through the table of `__init__.py` are
-one statement for many rows: the SQL function `noted(id)` says which rows really changed.
+Internal commands name hundreds of tasks each, so the common transitions of the table in `types.py` run as one
+`executemany`. The SQL function `noted(id)` reports which rows actually changed.
 """
 
 from __future__ import annotations
@@ -105,8 +105,8 @@ def apply_submit(
         if found[0]:
             del waits_for[each]
     origin = None if command.origin is msgspec.UNSET else command.origin
-    if refusal := _refuse_more(count, context) or refuse_owner(db, origin, command.spec):
-        return refusal
+    if rejected := _check_task_quota(count, context) or refuse_owner(db, origin, command.spec):
+        return rejected
     spec, number, now = command.spec, context.revision, context.time_ms
     if origin is not None:
         origin = principals.bind(db, origin, context)
@@ -173,8 +173,8 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
             "limit_reached", f"an array has at most {MAX_ARRAY} tasks; submit the rest as another one"
         )
     kept = decode_kept(blob)
-    if refusal := _refuse_more(count, context) or refuse_owner(db, kept.origin, kept.spec):
-        return refusal
+    if rejected := _check_task_quota(count, context) or refuse_owner(db, kept.origin, kept.spec):
+        return rejected
     db.execute(_GROW, (count, command.more, context.time_ms, number))
     if not count:
         if not left and not command.more:
@@ -185,7 +185,7 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
     return Ok(Submitted(command.id, before + count))
 
 
-def _refuse_more(count: int, context: Context) -> Rejected | None:
+def _check_task_quota(count: int, context: Context) -> Rejected | None:
     if context.counts[KEPT] + count <= context.most[KEPT]:
         return None
     return Rejected(
@@ -210,7 +210,7 @@ def _add_tasks(
     context.counts[STATE_BYTES] += ROW_BYTES * count + sum(map(len, blobs))
 
 
-# Placing and starting
+# Assigning and starting
 
 _ASSIGN = f"""
 UPDATE tasks SET state = ifnull(noted(id), ifnull(noted(attempt + 1), ?1)), attempt = attempt + 1,
@@ -228,8 +228,8 @@ WHERE id = ?3 AND attempt = ?4 AND node = ?5 AND state IN ({ASSIGNED}, {RUNNING}
 
 
 def apply_assign(db: sqlite3.Connection, command: Assign, context: Context) -> Result:
-    if refusal := deposed(command.term, context):
-        return refusal
+    if rejected := deposed(command.term, context):
+        return rejected
     noted, token, now = context.noted, context.revision, context.time_ms
     changed: list[int] = []
     for node, tasks, start in map(msgspec.structs.astuple, command.nodes):
@@ -237,16 +237,16 @@ def apply_assign(db: sqlite3.Connection, command: Assign, context: Context) -> R
         state = RUNNING if start else ASSIGNED
         db.executemany(_ASSIGN, [(state, token, node, now, task) for task in tasks])
         if noted:
-            given, attempts = noted[::2], noted[1::2]
-            context.emit(TasksAssigned(node, [name_of(task) for task in given], attempts, start))
-            changed += given
+            assigned, attempts = noted[::2], noted[1::2]
+            context.emit(TasksAssigned(node, [name_of(task) for task in assigned], attempts, start))
+            changed += assigned
             noted.clear()
     return Ok(Done(changed))
 
 
 def apply_recall(db: sqlite3.Connection, command: Recall, context: Context) -> Result:
-    if refusal := deposed(command.term, context):
-        return refusal
+    if rejected := deposed(command.term, context):
+        return rejected
     db.executemany(_RECALL, [(context.time_ms, *item) for item in command.items])
     recalled = taken(context.noted)
     for submission, tasks in by_submission(recalled):
@@ -255,8 +255,8 @@ def apply_recall(db: sqlite3.Connection, command: Recall, context: Context) -> R
 
 
 def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Result:
-    if refusal := deposed(command.term, context):
-        return refusal
+    if rejected := deposed(command.term, context):
+        return rejected
     rows = [
         (context.time_ms, encode(item.ports) if item.ports else None, item.task, item.attempt, item.node)
         for item in command.items
@@ -274,7 +274,7 @@ def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Res
     return Ok(Done(started))
 
 
-# Ending
+# Finishing
 
 _SUCCEED = f"""
 UPDATE tasks SET state = ifnull(noted(id), {SUCCEEDED}), since_ms = ?1, exit_code = 0, usage = ?2, result = ?3
@@ -286,12 +286,12 @@ _SET_REASON = "UPDATE tasks SET reason = ? WHERE id = ?"
 def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> Result:
     endings = {item.task: item for item in command.items}
     meter(db, endings.values(), context)
-    good = [item for item in endings.values() if item.exit_code == 0]
+    successes = [item for item in endings.values() if item.exit_code == 0]
     db.executemany(
         _SUCCEED,
         [
             (context.time_ms, encode(item.usage), item.result or None, item.task, item.attempt, item.node)
-            for item in good
+            for item in successes
         ],
     )
     succeeded = taken(context.noted)
@@ -308,8 +308,8 @@ def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> R
 
 
 def apply_lose(db: sqlite3.Connection, command: Lose, context: Context) -> Result:
-    if refusal := deposed(command.term, context):
-        return refusal
+    if rejected := deposed(command.term, context):
+        return rejected
     ended = Ended(db, context)
     reason = f"{command.node} could not be reached"
     lost = [Ending(command.node, task, attempt, reason=reason) for task, attempt in command.items]
@@ -323,7 +323,7 @@ _EXPLAIN = "UPDATE submissions SET explained = ? WHERE id = ? AND open > 0"
 
 
 def apply_explain(db: sqlite3.Connection, command: Explain, context: Context) -> Result:
-    if refusal := deposed(command.term, context):
-        return refusal
-    db.executemany(_EXPLAIN, [(sentence or None, submission) for submission, sentence in command.items])
+    if rejected := deposed(command.term, context):
+        return rejected
+    db.executemany(_EXPLAIN, [(reason or None, submission) for submission, reason in command.items])
     return Ok(Done([]))

@@ -1,4 +1,4 @@
-"""All of it as one value, with its tables, its limits and its invariants."""
+"""The schema and invariants of tasks, submissions and attempts, and `DOMAIN`."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ CREATE TABLE IF NOT EXISTS task_after (
 
 # Invariants
 
-_WRONG = f"""
+_COUNTS = f"""
 SELECT id, open, count, failed, cancelled, ended_ms, growing,
     (SELECT count(*) FROM tasks WHERE tasks.id BETWEEN submissions.id << {NUMBER_BITS} AND submissions.id \
 << {NUMBER_BITS} |
@@ -154,22 +154,22 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
         kept,
         still_open,
         really_failed,
-    ) in db.execute(_WRONG):
+    ) in db.execute(_COUNTS):
         total += kept
         if kept != count:
-            yield f"submission {number} has {kept} tasks and counts {count}"
+            yield f"submission {number} has {kept} tasks but counts {count}"
         if still_open != left:
-            yield f"submission {number} has {still_open} open tasks and counts {left}"
+            yield f"submission {number} has {still_open} open tasks but counts {left}"
         if ended_ms is None and really_failed != failed:
-            yield f"submission {number} has {really_failed} failed tasks and counts {failed}"
+            yield f"submission {number} has {really_failed} failed tasks but counts {failed}"
         if cancelled < 0 or (left == 0 and not growing) != (ended_ms is not None):
-            yield f"submission {number} has {left} open tasks, and its end is {ended_ms}"
+            yield f"submission {number} has {left} open tasks, but its end time is {ended_ms}"
     [(tasks,)] = db.execute("SELECT count(*) FROM tasks")
     [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (KEPT,))
     if not total == tasks == tallied:
-        yield f"{tallied} tasks are counted, {tasks} are kept, {total} belong to a submission"
+        yield f"{tallied} tasks are counted, {tasks} are stored, {total} belong to a submission"
     strays = db.execute("SELECT task FROM task_attempts WHERE task NOT IN (SELECT id FROM tasks)")
-    yield from (f"an attempt of task {task} is kept without it" for (task,) in strays)
+    yield from (f"task {task} does not exist, but has a stored attempt" for (task,) in strays)
 
 
 DOMAIN = Domain(

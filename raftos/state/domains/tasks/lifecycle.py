@@ -1,23 +1,22 @@
 """State transitions when attempts and tasks finish.
 
-What ends the last open task of a submission may concern others that wait for it, and a submission may have
-more tasks than one command may touch. Both is left to `tasks.settle`, which the leader proposes until nothing
-is left.
+Finishing a submission's last task may affect submissions that depend on it, and a submission may have more
+tasks than one command may touch. Both cases are left to `tasks.settle`, which the leader proposes until no
+work remains.
 
-| an attempt ended                              | the task is                                             |
+| an attempt ended                              | the task becomes                                        |
 |-----------------------------------------------|---------------------------------------------------------|
-| with 0                                        | succeeded                                               |
-| otherwise, or after its time limit            | pending after a pause, `retries` times; then failed     |
-| unseen, or its node could not even start it   | pending at once, `losses` times; then failed            |
-| with its node, before it was started          | pending at once, however often                          |
-| unstarted and without a reason: there was no  | the same                                                |
-| room for it                                   |                                                         |
-| any way, after the task was cancelled         | cancelled                                               |
-| unsuccessfully, placed together with others   | failed, and the others of its group are cancelled       |
+| with exit code 0                              | succeeded                                               |
+| with another code, or at its time limit       | pending after a backoff, `retries` times; then failed   |
+| unobserved, or its node could not start it    | pending immediately, `losses` times; then failed        |
+| with the loss of its node, before it started  | pending immediately, without limit                      |
+| unstarted with no reason: the node was full   | pending immediately, without limit                      |
+| in any way, after the task was cancelled      | cancelled                                               |
+| unsuccessfully, in a group (`together`)       | failed, and the rest of its group is cancelled          |
 
-A group cannot go on without one of its own: the others wait for it at an address that may be gone. So it ends
-as a whole, as with `mpirun` and `torchrun`, and `tasks.retry` starts it again as a whole. While it has
-`retries` left, `groups.py` restarts it instead.
+A group cannot continue without one of its tasks, because the others wait for it at an address that may be
+gone. So it fails as a whole, as with `mpirun` and `torchrun`, and `tasks.retry` restarts it as a whole. While
+it has `retries` left, `groups.py` restarts it instead.
 """
 
 from __future__ import annotations
@@ -76,19 +75,19 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 KEPT = "tasks.kept"
 
 CANCELLING, DOOMED, SETTLED = 1, 2, 3
-"""Why all of a submission ends: it was cancelled, or what it waits for failed; at last that is done."""
+"""Values of `submissions.ending`: being cancelled, failing because a dependency failed, and done."""
 
 FIRST_PAUSE_MS = 1_000
 MAX_PAUSE_MS = 5 * 60_000
 SPREAD = 1_024
-"""A pause is longer by up to a quarter, so that what failed together does not come back together."""
+"""The number of jitter steps. Jitter adds up to 25 % to a backoff, so that retries are spread out."""
 RELEASED_AT_ONCE = 100
 PARKED_MS = 2**52
 """The `not_before_ms` of a task that waits for the restart of its group."""
 
 
 class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The parts of a submission that are only read, never searched."""
+    """The fields of a submission that no query filters by, stored in one msgpack column."""
 
     spec: Spec
     priority: int = 50
@@ -107,7 +106,7 @@ decode_kept = msgspec.msgpack.Decoder(Kept).decode
 
 
 def demand_of(kept: Kept) -> Demand:
-    """The submission as a planner sees it."""
+    """Return a submission's scheduling requirements, for the planners."""
     spec = kept.spec
     return Demand(
         kept.priority,
@@ -135,7 +134,7 @@ def missing(name: str) -> Rejected:
 
 
 def refuse_owner(db: sqlite3.Connection, origin: Origin | None, spec: Spec) -> Rejected | None:
-    """The refusal of new tasks whose owner may not launch any."""
+    """Return a `denied` rejection if the owner may not launch this task; else None."""
     reason = "" if origin is None else principals.launch_refusal(db, origin, spec.image)
     return Rejected("denied", f"the task cannot run: {reason}") if reason else None
 
@@ -155,14 +154,14 @@ def by_submission(tasks: Iterable[int]) -> Iterable[tuple[int, list[int]]]:
 
 
 def range_of(name: str) -> tuple[int, int]:
-    """The first and the last task that a name may mean: one of an array, or all of a submission."""
+    """Return the first and last task id that a name covers: one task of an array, or a whole submission."""
     task = task_of(name)
     return task, task if task & MAX_ARRAY else task | MAX_ARRAY
 
 
 # Attempts
 
-_LESS = """
+_COUNT_ENDED = """
 UPDATE submissions SET open = open - ?1, failed = failed + ?2,
     cancelled = cancelled + ?3 + ifnull(noted(open - ?1), 0),
     ended_ms = CASE WHEN open = ?1 AND NOT growing THEN ?4 END WHERE id = ?5
@@ -176,14 +175,14 @@ _CLOSE = """
 UPDATE tasks SET state = ?, since_ms = ?, exit_code = ?, reason = ?, usage = ?, losses = losses + ? WHERE id =
 ?
 """
-_AGAIN = f"""
+_REQUEUE = f"""
 UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = failures + ?, losses = \
 losses + ?
 WHERE id = ?
 """
 _RESTARTING = "SELECT first, last FROM task_group_restarts WHERE ? BETWEEN first AND last"
 _GIVEN_UP = f"SELECT 1 FROM tasks WHERE id BETWEEN ? AND ? AND state IN ({STOPPING}, {FAILED}, {CANCELLED})"
-_REMEMBER = "INSERT INTO task_attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+_STORE_ATTEMPT = "INSERT INTO task_attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
 
 _ENDS: dict[int, Literal["succeeded", "failed", "cancelled"]] = {
     SUCCEEDED: "succeeded",
@@ -194,7 +193,7 @@ Why = Literal["lost", "failed", "not_started", "recalled"]
 
 
 class Ended:
-    """The tasks that one command ends or gives back, gathered for submissions and watchers."""
+    """Collects the tasks that one command finishes or requeues, to update counts and emit events once."""
 
     def __init__(self, db: sqlite3.Connection, context: Context, *, ends_groups: bool = False) -> None:
         self._db = db
@@ -202,51 +201,51 @@ class Ended:
         self._ended: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
         self._returned: defaultdict[tuple[int, int, Why], list[int]] = defaultdict(list)
         self._ends_groups = ends_groups
-        """Also with one that could not be started."""
+        """Whether a group also fails when one of its tasks could not be started."""
         self._others = 0
-        """How many ended with another one of their group."""
+        """The number of tasks that this command has ended because another task of their group failed."""
 
     def note(self, task: int, state: int) -> None:
-        """A task whose row says already how it ended."""
+        """Record a task whose row has already been set to the final `state`."""
         self._ended[task >> NUMBER_BITS, state].append(task)
 
     def attempt(self, item: Ending) -> bool:
-        """End an attempt that did not simply succeed; whether it was still the node's."""
+        """Handle an attempt that failed, was lost or was stopped. Returns False if the report is stale."""
         row = self._db.execute(_ATTEMPT, (item.task, item.attempt, item.node)).fetchone()
         if row is None or (row[0] == ASSIGNED and item.exit_code == 0):
             return False
-        state, failures, losses, retries, most_losses, ending = row
+        state, failures, losses, retries, max_losses, ending = row
         is_lost = item.exit_code is None or not item.started
         if retries and not ending and self._restarts_group(item, may_retry=failures < retries):
-            self._remember(item, lost=is_lost)
-            self._again(item, PARKED_MS, "failed", failed=0, lost=0)
+            self._store_attempt(item, lost=is_lost)
+            self._requeue(item, PARKED_MS, "failed", failed=0, lost=0)
         elif state == STOPPING or ending:
             self._close(item, CANCELLED, lost=False)
         elif item.started and (group := self._group(item.task)) is not None:
             self._close(item, FAILED, lost=is_lost)
             self._end_group(item.task, *group)
         elif is_lost and state == ASSIGNED and item.started:
-            self._again(item, 0, "lost", failed=0, lost=0)
+            self._requeue(item, 0, "lost", failed=0, lost=0)
         elif not item.started and not item.reason:
-            self._again(item, 0, "recalled", failed=0, lost=0)
+            self._requeue(item, 0, "recalled", failed=0, lost=0)
         elif is_lost:
-            self._remember(item, lost=True)
-            if losses < most_losses:
-                self._again(item, 0, "lost" if item.started else "not_started", failed=0, lost=1)
+            self._store_attempt(item, lost=True)
+            if losses < max_losses:
+                self._requeue(item, 0, "lost" if item.started else "not_started", failed=0, lost=1)
             else:
                 self._close(item, FAILED, lost=True)
                 if self._ends_groups and (group := self._group(item.task)) is not None:
                     self._end_group(item.task, *group)
         elif failures < retries:
-            self._remember(item, lost=False)
+            self._store_attempt(item, lost=False)
             pause = pause_ms(item.task, failures)
-            self._again(item, self._context.time_ms + pause, "failed", failed=1, lost=0)
+            self._requeue(item, self._context.time_ms + pause, "failed", failed=1, lost=0)
         else:
             self._close(item, FAILED, lost=False)
         return True
 
     def _restarts_group(self, item: Ending, *, may_retry: bool) -> bool:
-        """Whether the task's group is being restarted; begins that after a failure."""
+        """Return whether the task's group is restarting, and begin a restart if this failure allows one."""
         if self._context.level < GROUPS_SINCE or (group := self._group(item.task)) is None:
             return False
         if self._db.execute(_RESTARTING, (item.task,)).fetchone():
@@ -257,22 +256,22 @@ class Ended:
         return True
 
     def _group(self, task: int) -> tuple[int, int] | None:
-        """The first and the last of the tasks that are placed together with this one."""
+        """Return the first and last task id of this task's group, or None if it is not in one."""
         [blob, _] = self._db.execute(_KEPT, (task >> NUMBER_BITS,)).fetchone()
         together = decode_kept(blob).together or 1
         first = task - rank_of(task, together)
         return None if together == 1 else (first, first + together - 1)
 
     def _end_group(self, task: int, first: int, last: int) -> None:
-        """End the others that were placed together with one that did not succeed."""
+        """Cancel the other tasks of a group in which `task` did not succeed."""
         why = f"{name_of(task)}, with which it was placed together, did not succeed"
-        if self._others < MAX_BULK:  # Else they notice by themselves: a command has its limits.
+        if self._others < MAX_BULK:  # Past the row limit, the other tasks are left to fail by themselves.
             self._others += sum(end_some(self._db, first, last, CANCELLED, why, self._context))
 
-    def _remember(self, item: Ending, *, lost: bool) -> None:
+    def _store_attempt(self, item: Ending, *, lost: bool) -> None:
         now, reason = self._context.time_ms, item.reason or None
         row = (item.task, item.attempt, item.node, lost, now, item.exit_code, reason, encode(item.usage))
-        self._db.execute(_REMEMBER, row)
+        self._db.execute(_STORE_ATTEMPT, row)
         self._context.counts[STATE_BYTES] += ROW_BYTES + len(item.reason.encode())
 
     def _close(self, item: Ending, state: int, *, lost: bool) -> None:
@@ -280,12 +279,12 @@ class Ended:
         self._db.execute(_CLOSE, (*row, item.task))
         self.note(item.task, state)
 
-    def _again(self, item: Ending, not_before_ms: int, why: Why, *, failed: int, lost: int) -> None:
-        self._db.execute(_AGAIN, (self._context.time_ms, not_before_ms, failed, lost, item.task))
+    def _requeue(self, item: Ending, not_before_ms: int, why: Why, *, failed: int, lost: int) -> None:
+        self._db.execute(_REQUEUE, (self._context.time_ms, not_before_ms, failed, lost, item.task))
         self._returned[item.task >> NUMBER_BITS, not_before_ms, why].append(item.task)
 
     def tell(self) -> None:
-        """Count what has ended, and tell the watchers."""
+        """Update the submissions' counts, and emit the events for the finished and requeued tasks."""
         context = self._context
         for (submission, not_before_ms, why), tasks in self._returned.items():
             context.emit(
@@ -296,18 +295,18 @@ class Ended:
             count = len(tasks)
             failed, cancelled = count * (state == FAILED), count * (state == CANCELLED)
             rows.append((count, failed, cancelled, context.time_ms, submission))
-        self._db.executemany(_LESS, rows)
+        self._db.executemany(_COUNT_ENDED, rows)
         for ((submission, state), tasks), left in zip(self._ended.items(), taken(context.noted), strict=True):
             context.emit(TasksEnded(str(submission), [name_of(task) for task in tasks], _ENDS[state], left))
 
 
 def pause_ms(task: int, failures: int) -> int:
-    """How long a task rests after it failed once more: a second, doubling, up to five minutes."""
+    """Return the retry backoff of a failed task: 1 second, doubling up to 5 minutes, plus jitter."""
     pause = min(FIRST_PAUSE_MS << min(failures, 20), MAX_PAUSE_MS)
     return pause + pause * (task * 2_654_435_761 % SPREAD) // (4 * SPREAD)
 
 
-# Cancelling, and what waits for a submission
+# Cancellation and dependencies
 
 _FIND = "SELECT open, growing, ending, failed + cancelled, ended_ms FROM submissions WHERE id = ?"
 _STATE = "SELECT state FROM tasks WHERE id = ?"
@@ -321,7 +320,7 @@ _SETTLED = """
 UPDATE submissions SET ending = 3, ended_ms = ifnull(ended_ms, CASE WHEN open = 0 THEN ?1 END) WHERE id = ?2
 """
 _WAITING = "SELECT submission FROM task_after WHERE waits_for = ? ORDER BY submission LIMIT ?"
-_WAITS_NO_MORE = "DELETE FROM task_after WHERE waits_for = ? AND submission = ?"
+_DROP_DEPENDENCY = "DELETE FROM task_after WHERE waits_for = ? AND submission = ?"
 _RELEASE = (
     "UPDATE submissions SET waits = waits - 1 + ifnull(noted(waits - 1), 0) WHERE id = ? AND ending = 0"
 )
@@ -336,8 +335,8 @@ def apply_cancel(db: sqlite3.Connection, command: Cancel, context: Context) -> R
     found = db.execute(_STATE, (first,)).fetchone() if first == last else row
     if row is None or found is None:
         return missing(command.id)
-    is_over = found[0] >= SUCCEEDED if first == last else row[4] is not None
-    if is_over:
+    has_ended = found[0] >= SUCCEEDED if first == last else row[4] is not None
+    if has_ended:
         return Rejected("conflict", f"{command.id} has ended; there is nothing to cancel")
     if first != last:
         return Ok(Cancelled(command.id, *cancel_submission(db, submission, row[0], "cancelled", context)))
@@ -366,7 +365,7 @@ def cancel_submission(
 def end_some(
     db: sqlite3.Connection, first: int, last: int, state: int, reason: str, context: Context
 ) -> tuple[int, int]:
-    """End tasks that have not started, and stop those that run: how many, `MAX_BULK` together at most."""
+    """End unstarted tasks and stop running ones, up to `MAX_BULK` in total. Returns both counts."""
     ended, now = Ended(db, context), context.time_ms
     stopping: defaultdict[str, list[str]] = defaultdict(list)
     rows = db.execute(_TO_END, (first, last, MAX_BULK)).fetchall()
@@ -381,8 +380,8 @@ def end_some(
     for node, tasks in stopping.items():
         context.emit(TasksStopping(node, tasks))
     ended.tell()
-    told = sum(map(len, stopping.values()))
-    return len(rows) - told, told
+    stopping_count = sum(map(len, stopping.values()))
+    return len(rows) - stopping_count, stopping_count
 
 
 def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> Result:
@@ -390,7 +389,7 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
     row = db.execute(_FIND, (submission,)).fetchone()
     if row is None:
         return missing(str(submission))
-    _, _, ending, unhappy, ended_ms = row
+    _, _, ending, unsuccessful, ended_ms = row
     if ending in {CANCELLING, DOOMED}:
         state, reason = CANCELLED, "cancelled"
         if ending == DOOMED:
@@ -400,8 +399,8 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
             db.execute(_SETTLED, (context.time_ms, submission))
     elif ended_ms is not None:
         for (waiting,) in db.execute(_WAITING, (submission, RELEASED_AT_ONCE)).fetchall():
-            db.execute(_WAITS_NO_MORE, (submission, waiting))
-            if unhappy or ending:
+            db.execute(_DROP_DEPENDENCY, (submission, waiting))
+            if unsuccessful or ending:
                 db.execute(_DOOM, (f"{submission}, which it waited for, did not succeed", waiting))
                 continue
             db.execute(_RELEASE, (waiting,))
@@ -410,9 +409,9 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
     return Ok(Done([]))
 
 
-# Trying again
+# Retrying
 
-_OVER = f"""
+_RETRYABLE = f"""
 SELECT id, state, attempt, node, exit_code, reason, usage, since_ms FROM tasks
 WHERE id BETWEEN ? AND ? AND state IN ({FAILED}, {CANCELLED}) LIMIT ?
 """
@@ -443,31 +442,31 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         )
     if kept.session is not None:
         return Rejected("conflict", f"{command.id} is a session; open a new one")
-    if refusal := refuse_owner(db, kept.origin, kept.spec):
-        return refusal
-    over = db.execute(_OVER, (first, last, MAX_BULK)).fetchall()
-    if not over:
+    if rejected := refuse_owner(db, kept.origin, kept.spec):
+        return rejected
+    retryable = db.execute(_RETRYABLE, (first, last, MAX_BULK)).fetchall()
+    if not retryable:
         return Rejected(
             "conflict",
             reworded("nothing_to_retry", "{id} has no failed or cancelled task to retry", id=command.id),
         )
-    for task, _, attempt, node, exit_code, reason, usage, since_ms in over:
+    for task, _, attempt, node, exit_code, reason, usage, since_ms in retryable:
         if node is not None:
             db.execute(_KEEP_ATTEMPT, (task, attempt, node, since_ms, exit_code, reason, usage))
             if db.execute("SELECT changes()").fetchone()[0]:
                 context.counts[STATE_BYTES] += ROW_BYTES + len((reason or "").encode())
-    db.executemany(_RETRY, [(now, task) for task, *_ in over])
-    failed = sum(state == FAILED for _, state, *_ in over)
-    db.execute(_REOPEN, (len(over), failed, len(over) - failed, submission))
-    db.executemany(_WAITS_NO_MORE, [(int(name), submission) for name in kept.after])
-    tasks = [name_of(task) for task, *_ in over]
+    db.executemany(_RETRY, [(now, task) for task, *_ in retryable])
+    failed = sum(state == FAILED for _, state, *_ in retryable)
+    db.execute(_REOPEN, (len(retryable), failed, len(retryable) - failed, submission))
+    db.executemany(_DROP_DEPENDENCY, [(int(name), submission) for name in kept.after])
+    tasks = [name_of(task) for task, *_ in retryable]
     context.emit(TasksReturned(str(submission), tasks, 0, "retried", demand_of(kept)))
-    return Ok(Retried(command.id, len(over), len(over) == MAX_BULK))
+    return Ok(Retried(command.id, len(retryable), len(retryable) == MAX_BULK))
 
 
-# Forgetting
+# Deleting old submissions
 
-_IS_OVER = """
+_TRIMMABLE = """
 SELECT length(kept) FROM submissions WHERE id = ?1 AND ended_ms = ?2
     AND NOT EXISTS (SELECT 1 FROM task_after WHERE waits_for = ?1)
 """
@@ -487,7 +486,7 @@ _DROP = "DELETE FROM submissions WHERE id = ?"
 def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Result:
     left = MAX_BULK
     for submission, ended_ms in command.submissions:
-        found = db.execute(_IS_OVER, (submission, ended_ms)).fetchone()
+        found = db.execute(_TRIMMABLE, (submission, ended_ms)).fetchone()
         if found is None:
             continue
         left -= _drop_rows(db, submission, left, context)
@@ -498,12 +497,12 @@ def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Resul
     return Ok(Done([]))
 
 
-def _drop_rows(db: sqlite3.Connection, submission: int, most: int, context: Context) -> int:
-    """Drop what belongs to a submission, first its old attempts; at most so many rows. How many it were."""
+def _drop_rows(db: sqlite3.Connection, submission: int, limit: int, context: Context) -> int:
+    """Delete up to `limit` rows of a submission, attempts before tasks; return how many were deleted."""
     first = submission << NUMBER_BITS
-    attempts = db.execute(_OLD_ATTEMPTS, (first, first | MAX_ARRAY, most)).fetchall()
+    attempts = db.execute(_OLD_ATTEMPTS, (first, first | MAX_ARRAY, limit)).fetchall()
     db.executemany(_DROP_ATTEMPT, [row[:2] for row in attempts])
-    tasks = db.execute(_OLD_TASKS, (first, first | MAX_ARRAY, most - len(attempts))).fetchall()
+    tasks = db.execute(_OLD_TASKS, (first, first | MAX_ARRAY, limit - len(attempts))).fetchall()
     db.executemany(_DROP_TASK, [row[:1] for row in tasks])
     db.execute(_FEWER, (len(tasks), submission))
     rows = len(attempts) + len(tasks)

@@ -1,4 +1,4 @@
-"""Reading: tasks and submissions, commands that are due, and all open tasks for a new leader."""
+"""The task queries, the commands that are due, and the open tasks that a new leader loads."""
 
 from __future__ import annotations
 
@@ -62,14 +62,14 @@ STATES: dict[int, State] = {
     CANCELLED: "cancelled",
 }
 MOST_SHOWN = 200
-"""Characters of a command in a list."""
-MOST_ATTEMPTS = 100
-"""Of one task, the latest, in `tasks.show`."""
+"""The maximum number of characters of a task's command in a listing."""
+MAX_SHOWN_ATTEMPTS = 100
+"""The maximum number of a task's latest attempts that `tasks.show` returns."""
 
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
 _decode_ports = msgspec.msgpack.Decoder(dict[str, int]).decode
 
-# One
+# One task or submission
 
 _SUBMISSION = f"""
 SELECT count, open, failed, cancelled, growing, waits, key, explained, {wall_of("created_ms")},
@@ -124,8 +124,8 @@ def _array(db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kep
     count, left, failed, cancelled, growing, waits, key, explained, created_ms, ended_ms, _ = submission
     first = number << NUMBER_BITS
     states = {"succeeded": count - left - failed - cancelled, "failed": failed, "cancelled": cancelled}
-    for state, some in db.execute(_OPEN_STATES, (first, first | MAX_ARRAY)):
-        states[STATES[state]] = states.get(STATES[state], 0) + some
+    for state, state_count in db.execute(_OPEN_STATES, (first, first | MAX_ARRAY)):
+        states[STATES[state]] = states.get(STATES[state], 0) + state_count
     waits_for = None
     if waits:
         waits_for = _unfinished(db, number, kept)
@@ -138,11 +138,11 @@ def _array(db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kep
         state=_state_of(states, ended=ended_ms is not None),
         waits_for=waits_for,
         count=count,
-        states={state: some for state, some in states.items() if some},
+        states={state: state_count for state, state_count in states.items() if state_count},
         since_ms=ended_ms or created_ms,
         created_ms=created_ms,
         key=key,
-        **_wanted(kept),
+        **_submission_fields(kept),
     )
 
 
@@ -181,16 +181,16 @@ def _task(
         created_ms=created_ms,
         since_ms=since_ms,
         key=key,
-        **_wanted(kept),
+        **_submission_fields(kept),
     )
 
 
 def _attempts(db: sqlite3.Connection, row: tuple[Any, ...], *, has_node: bool) -> list[TaskAttempt]:
-    """All attempts that came to something, the first one first; the last is in the task's own row."""
+    """Return a task's recorded attempts, oldest first. The latest one comes from the task's own `row`."""
     task, state, attempt, node, since_ms, exit_code, reason, *_ = row
     found = [
         TaskAttempt(number, where, "lost" if lost else "failed", False, code, why, ended_ms)
-        for number, where, lost, ended_ms, code, why in db.execute(_ATTEMPTS, (task, MOST_ATTEMPTS))
+        for number, where, lost, ended_ms, code, why in db.execute(_ATTEMPTS, (task, MAX_SHOWN_ATTEMPTS))
     ][::-1]
     if has_node and (not found or found[-1].attempt != attempt):
         accepted = state in {SUCCEEDED, FAILED}
@@ -203,7 +203,7 @@ def _unfinished(db: sqlite3.Connection, number: int, kept: Kept) -> str:
     return f"{', '.join(names)} to succeed"
 
 
-def _wanted(kept: Kept) -> dict[str, Any]:
+def _submission_fields(kept: Kept) -> dict[str, Any]:
     return {
         "argv": kept.spec.argv,
         "secrets": kept.spec.secrets,
@@ -219,7 +219,7 @@ def _wanted(kept: Kept) -> dict[str, Any]:
     }
 
 
-# Many
+# Listings
 
 _LIST = f"""
 SELECT tasks.id, state, node, attempt, exit_code, reason, {wall_of("since_ms")}, kept
@@ -261,7 +261,7 @@ def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None
     return Page(items, items[-1].id if len(rows) > query.limit else None)
 
 
-# What time, and the end of others, have brought about
+# Commands that are due
 
 _TO_SETTLE = """
 SELECT id FROM submissions WHERE ending IN (1, 2) UNION
@@ -278,7 +278,7 @@ TRIMMED_TOGETHER = 400
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Go on with what is cancelled, release what waited, drop what is old."""
+    """Return the commands that continue cancellations, release dependents and delete old submissions."""
     settle: list[Command] = [Settle(number) for (number,) in db.execute(_TO_SETTLE, (SETTLED_AT_ONCE,))]
     if enabled_level(db) >= PRINCIPALS_SINCE:
         settle += owners.due(db) + groups.due(db)
@@ -299,11 +299,11 @@ def _oldest(db: sqlite3.Connection, until_ms: int, excess: int) -> Iterator[tupl
         yield number, ended_ms
 
 
-# For a new leader
+# State that a new leader loads
 
 
 class OpenSubmission(msgspec.Struct, frozen=True, gc=False):
-    """A submission that has not ended. It `waits` for others, or for the end of all its tasks."""
+    """An unfinished submission. It `waits` if it has pending dependencies or is being ended as a whole."""
 
     id: int
     waits: bool
@@ -313,7 +313,7 @@ class OpenSubmission(msgspec.Struct, frozen=True, gc=False):
 
 
 class OpenTask(msgspec.Struct, frozen=True, gc=False):
-    """A task that has not ended; `state` is that of the table, `node` of a pending one where it was last."""
+    """An unfinished task. `state` is the column's value; a pending task's `node` is its previous one."""
 
     id: int
     state: int
@@ -340,7 +340,7 @@ def open_submissions(db: sqlite3.Connection) -> list[OpenSubmission]:
 
 
 def is_ending(db: sqlite3.Connection, submission: int) -> bool:
-    """Whether a submission was cancelled, and some of its tasks wait for their turn to be."""
+    """Whether a submission was cancelled or lost a dependency, and still has tasks to end."""
     return db.execute(_IS_ENDING, (submission,)).fetchone() is not None
 
 
@@ -356,7 +356,7 @@ class Head(msgspec.Struct, frozen=True):
 
 
 class Work(msgspec.Struct, frozen=True):
-    """An open task as its node has to know it."""
+    """Everything that a node needs to run an open task."""
 
     token: int
     spec: Spec
@@ -369,7 +369,7 @@ class Work(msgspec.Struct, frozen=True):
     service: InstanceOptions | None = None
     session: SessionOptions | None = None
     environment: dict[str, str] = {}
-    """Filled in by the leader (`scheduler/environment.py`)."""
+    """Additional environment variables, which the leader fills in (`scheduler/environment.py`)."""
 
 
 _WORK = f"""
@@ -380,7 +380,7 @@ WHERE tasks.id = ?
 
 
 def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
-    """The work of each of these tasks; those that are dropped are left out."""
+    """Return the `Work` of each task, by id. Tasks that have been deleted are omitted."""
     found: dict[int, Work] = {}
     for task in tasks:
         for number, token, item, count, blob in db.execute(_WORK, (task,)):

@@ -1,11 +1,11 @@
-"""One task as its submitter describes it: its name, its command, and the demands it makes on a node.
+"""The specification of a task: its id, its command, and its requirements on a node.
 
-**Ids.** A submission is called by the revision it was submitted at: `812`. If it is a lone task, that is the
-task's name too; the tasks of an array are `812.1`, `812.2` and so on. In tables and in commands of members
-both are one integer, `submission << 20 | number`, in which a lone task has the number 0.
+**Ids.** A submission's id is the revision at which it was submitted: `812`. A single task has the same id;
+the tasks of an array are `812.1`, `812.2` and so on. Tables and internal commands use one integer,
+`submission << 20 | number`, in which a single task has the number 0.
 
-**Needs** are whole numbers by name, and a node has so much of each: `cpu` in thousandths of a core, `memory`
-in bytes, `gpu` and any other name in pieces. A task that does not name `cpu` needs one core.
+**Needs** are integer amounts of named resources, of which each node has a capacity: `cpu` in thousandths of a
+core, `memory` in bytes, `gpu` and any other name as counts. A task that omits `cpu` needs one core.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ from raftos.state.limits import check_count, check_name, check_number, check_tex
 # Limits
 
 MAX_SPEC_BYTES = 128 * 1024
-"""Command, environment and demands together, as they are kept."""
+"""The maximum total size of a task's command, environment and working directory."""
 MAX_TEXT_BYTES = 256
-"""Of a key, a label, the name of a resource or a port."""
+"""The maximum size of an idempotency key, a label, or the name of a resource or port."""
 MAX_ITEM_BYTES = 4 * 1024
 MAX_ITEMS_BYTES = 1024 * 1024
 MAX_NAMES = 64
-"""Needs, labels or ports of one task."""
+"""The maximum number of needs, of labels, and of ports of one task."""
 MAX_AFTER = 100
 MAX_COUNT = MAX_ROWS
-"""Tasks of one submit; larger arrays come in parts (`more`)."""
+"""The maximum number of tasks in one submit; larger arrays are sent in parts (`more`)."""
 MAX_ARRAY = 2**20 - 1
 MAX_KEPT = 1_000_000
 MAX_RESULT_BYTES = 64 * 1024
@@ -49,17 +49,18 @@ MAX_PRIORITY = 100
 MAX_RETRIES = 1_000
 MAX_TIME_MS = 10 * 365 * 24 * 3_600_000
 MAX_BULK = 1_000
-"""Tasks that one command of a member names."""
+"""The maximum number of tasks in one internal command."""
 CORE = 1_000
-"""So many thousandths are a core: what a task needs of `cpu` unless it says so."""
+"""One core in units of the resource `cpu`; also a task's default CPU requirement."""
 
 KEEP_MS = 24 * 3_600_000
-"""How long an ended submission is kept, and its key is taken."""
+"""How long a finished submission is retained, and its idempotency key stays in use."""
 KEEP_TASKS = 100_000
-"""Above so many tasks the oldest that ended are dropped earlier, but never those with a key."""
+"""Above this many stored tasks, the oldest finished submissions without a key are deleted early."""
 LEAST_MS = 10 * 60_000
-"""Nor those that ended just now: somebody is about to ask for their results. A tenth of this if half of the
-tasks that may be kept are."""
+"""The minimum retention of a finished submission, so that clients can fetch its results. It shrinks to a
+tenth once half of `MAX_KEPT` is in use.
+"""
 
 PENDING, ASSIGNED, RUNNING, STOPPING, SUCCEEDED, FAILED, CANCELLED = range(7)
 """The values of the column `tasks.state`. A task below `SUCCEEDED` is unfinished."""
@@ -69,14 +70,14 @@ NUMBER_MASK = (1 << NUMBER_BITS) - 1
 
 
 def name_of(task: int) -> str:
-    """`812` or `812.17` for the integer that tables and members use."""
+    """Return the name, such as `812` or `812.17`, of an integer task id."""
     number = task & NUMBER_MASK
     return f"{task >> NUMBER_BITS}.{number}" if number else str(task >> NUMBER_BITS)
 
 
 @lru_cache(100_000)  # Agents name all their tasks in every heartbeat.
 def task_of(name: str) -> int:
-    """The integer of a task's name; raises ValueError for what is none."""
+    """Return the integer id of a task name such as `812.17`. Raises ValueError if it is malformed."""
     submission, dot, number = name.partition(".")
     if not (submission.isascii() and submission.isdecimal() and len(submission) <= 13):
         raise ValueError(name)
@@ -93,7 +94,7 @@ def rank_of(task: int, together: int) -> int:
     return ((task & NUMBER_MASK) - 1) % together
 
 
-# The work
+# The task specification
 
 Id = Annotated[
     str,
@@ -126,17 +127,17 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         ),
     ]
     env: Annotated[
-        dict[str, str], described("Added to the environment. The values are never shown, nor in events.")
+        dict[str, str], described("Additional environment variables. Responses and events omit the values.")
     ] = {}
     cwd: Annotated[str | None, described("The working directory; a private one by default.")] = None
     needs: Needs = {}
     where: Where = {}
     ports: Annotated[
         tuple[str, ...],
-        described("Ports it listens on, by name; its node picks the numbers.", maxItems=MAX_NAMES),
+        described("The names of the task's ports; its node picks the numbers.", maxItems=MAX_NAMES),
     ] = ()
     time_limit_ms: Annotated[
-        int | None, described("The time limit, after which it is stopped.", minimum=1)
+        int | None, described("The time limit, after which the task is stopped.", minimum=1)
     ] = None
     retries: Annotated[
         int, described("The maximum number of retries after a failure.", minimum=0, maximum=MAX_RETRIES)
@@ -148,7 +149,7 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     lost_after_ms: Annotated[
         int | None,
         described(
-            "How long it may keep running while its node cannot reach the cluster; defaults to "
+            "How long the task may keep running while its node cannot reach the cluster; defaults to "
             "`down_after_ms`."
         ),
     ] = None
@@ -184,7 +185,7 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
 
 def amount_of(name: str, amount: int) -> str:
-    """A need as people say it."""
+    """Format an amount of a resource for display, such as `2 cores`."""
     if name == "cpu":
         return f"{amount / CORE:g} cores"
     return f"{amount / 2**20:g} MiB of memory" if name == "memory" else f"{amount} {name}"
@@ -259,7 +260,7 @@ def check_id(name: str, *, whole: bool = False) -> None:
 
 
 def _check_argument(what: str, text: str) -> None:
-    """Arguments may have line ends, but no NUL, which ends them for the system."""
+    """Reject NUL, which would truncate the argument in `exec`. Line breaks are allowed."""
     if "\0" in text:
         raise InvalidInput(f"the {what} contains a NUL character; leave it out")
 

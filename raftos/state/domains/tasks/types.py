@@ -3,15 +3,15 @@
 | state     | assign   | start   | finish 0  | finish other | node lost | recall  | cancel     |
 |-----------|----------|---------|-----------|--------------|-----------|---------|------------|
 | pending   | assigned | stale   | stale     | stale        | -         | -       | cancelled  |
-| assigned  | -        | running | stale     | again        | pending   | pending | cancelled  |
-| running   | -        | running | succeeded | again        | again     | refused | stopping   |
-| stopping  | -        | stale   | cancelled | cancelled    | cancelled | refused | stopping   |
+| assigned  | -        | running | stale     | retry        | pending   | pending | cancelled  |
+| running   | -        | running | succeeded | retry        | retry     | ignored | stopping   |
+| stopping  | -        | stale   | cancelled | cancelled    | cancelled | ignored | stopping   |
 | ended     | -        | stale   | stale     | stale        | -         | -       | `conflict` |
 
-`again` is pending, while the task has `retries` left (or, where its node was lost, `losses`), and failed
-after that. `ended` stands for succeeded, failed and cancelled. `stopping` is shown as running. What is stale
-changes nothing and is answered, not refused: the node ends that attempt and forgets it. Every attempt has a
-number, so whatever comes late names one that is over.
+`retry` means pending while the task has `retries` left (`losses`, if its node was lost), and failed after
+that. `ended` stands for succeeded, failed and cancelled. `stopping` is shown as running. A stale report
+changes nothing, but is not rejected: the node stops that attempt and discards it. Attempts are numbered, so a
+late report names an attempt that is already over.
 """
 
 from __future__ import annotations
@@ -81,7 +81,9 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
             "An idempotency key: submitting it again returns the first submission.", maxLength=MAX_TEXT_BYTES
         ),
     ] = None
-    priority: Annotated[int, described("Higher ones are placed first.", minimum=0, maximum=MAX_PRIORITY)] = 50
+    priority: Annotated[int, described("Higher priorities start first.", minimum=0, maximum=MAX_PRIORITY)] = (
+        50
+    )
     parallel: Annotated[
         int | None, described("The maximum number of tasks that run concurrently.", minimum=1)
     ] = None
@@ -94,7 +96,7 @@ class Submit(Command, frozen=True, tag="tasks.submit"):
     ] = None
     after: Annotated[
         tuple[str, ...],
-        described("Only once these submissions succeeded; if one fails, this fails too.", maxItems=MAX_AFTER),
+        described("Submissions that must succeed first; if one fails, so does this one.", maxItems=MAX_AFTER),
     ] = ()
     owner: Annotated[str, described("The submitter. The member sets it and ignores any given value.")] = ""
     origin: OriginField = msgspec.UNSET
@@ -150,7 +152,7 @@ class Extend(Command, frozen=True, tag="tasks.extend"):
         None
     )
     items: Annotated[tuple[str, ...], described("One task is added per item.", maxItems=MAX_COUNT)] = ()
-    more: Annotated[bool, described("The array is still not complete.")] = False
+    more: Annotated[bool, described("Keep the array open for more tasks.")] = False
 
     def validate(self) -> None:
         check_id(self.id, whole=True)
@@ -186,9 +188,10 @@ class Retry(Command, frozen=True, tag="tasks.retry"):
     validate = _check_id
 
 
-# Commands of members. A planner's carry the term of its leader, and are refused once a later one leads.
+# Internal commands. Those of a planner carry the leader's term, and are rejected once a later term is
+# claimed.
 
-Term = Annotated[int, described("The term of the leader that proposes it.", minimum=1)]
+Term = Annotated[int, described("The term of the leader that proposes the command.", minimum=1)]
 Attempt = tuple[int, int]
 """A task and the number of one of its attempts, from 1."""
 Node = Annotated[str, described("The name of the node.")]
@@ -251,7 +254,7 @@ class Start(Command, frozen=True, tag="tasks.start"):
 class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
     """Time and memory that an attempt used."""
 
-    wall_ms: Annotated[int, described("How long it ran.")] = 0
+    wall_ms: Annotated[int, described("The attempt's elapsed time.")] = 0
     cpu_ms: Annotated[int, described("CPU time, including child processes.")] = 0
     memory_mib_s: Annotated[int, described("Memory in use, in MiB, times seconds.")] = 0
     peak_memory: Annotated[int, described("Peak memory, in bytes.")] = 0
@@ -261,11 +264,11 @@ class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Ending(msgspec.Struct, frozen=True, array_like=True):
-    """How an attempt ended.
+    """The outcome of an attempt.
 
-    `exit_code` is the command's, 128 + N after signal N, 124 after the time limit, 126 or 127 where it could
-    not be run; None when the exit was not observed. `reason` gives details, such as the last line of stderr.
-    Where `started` is false the node could not even try.
+    `exit_code` is the command's own, 128 + N after signal N, 124 after the time limit, 126 or 127 if it could
+    not be run, and None if the exit was not observed. `reason` gives details, such as the last line of
+    stderr. `started` is false if the node did not get as far as launching the command.
     """
 
     node: str
@@ -279,7 +282,7 @@ class Ending(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Finish(Command, frozen=True, tag="tasks.finish", omit_defaults=True):
-    """Record how attempts ended; those that are not the node's any more change nothing."""
+    """Record the outcomes of attempts. Attempts that are no longer assigned to the node are ignored."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
@@ -327,22 +330,22 @@ class Settle(Command, frozen=True, tag="tasks.settle"):
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
 
-    submission: Annotated[int, described("Its number.")]
+    submission: Annotated[int, described("The submission's id.")]
 
 
 class Trim(Command, frozen=True, tag="tasks.trim"):
-    """Drop submissions that ended long ago, each with the end that was seen, or some of their tasks."""
+    """Delete old finished submissions, in bounded steps. One whose end time has changed is skipped."""
 
     since: ClassVar[int] = TASKS_SINCE
     internal: ClassVar[bool] = True
 
-    submissions: Annotated[tuple[tuple[int, int], ...], described("Numbers, and when each ended.")]
+    submissions: Annotated[tuple[tuple[int, int], ...], described("Pairs of submission id and end time.")]
 
     def validate(self) -> None:
         check_count("submissions", len(self.submissions), 1, MAX_BULK)
 
 
-# Answers
+# Responses
 
 State = Literal["pending", "assigned", "running", "succeeded", "failed", "cancelled"]
 
@@ -391,9 +394,9 @@ class Show(Query, frozen=True, tag="tasks.show"):
 class List(Query, frozen=True, tag="tasks.list"):
     """Tasks, the latest submission first, a page at a time."""
 
-    state: Annotated[State | None, described("Only those in this state.")] = None
-    node: Annotated[str | None, described("Only those that are, or ended, on this node.")] = None
-    id: Annotated[str | None, described("Only those of this submission.")] = None
+    state: Annotated[State | None, described("Only tasks in this state.")] = None
+    node: Annotated[str | None, described("Only tasks that are on this node, or ended on it.")] = None
+    id: Annotated[str | None, described("Only tasks of this submission.")] = None
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
     cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
 
@@ -416,7 +419,7 @@ class TaskAttempt(msgspec.Struct, frozen=True):
 
 
 class Task(msgspec.Struct, frozen=True):
-    """A task as it is listed. `since_ms` is when it came into its state."""
+    """A task in a listing. `since_ms` is when it entered its current state."""
 
     id: Id
     state: State
@@ -429,10 +432,10 @@ class Task(msgspec.Struct, frozen=True):
 
 
 class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
-    """One task, or a submission as a whole.
+    """The details of one task, or of a whole submission.
 
-    An array has `count`, `states` and no attempts; its state is that of its latest part: running while any
-    runs, failed if any failed. `env` lists only the names.
+    An array has `count` and `states`, but no attempts. It is running while any task runs, and ends as failed
+    if any task failed. `env` lists only the names.
     """
 
     id: Id
@@ -472,7 +475,8 @@ class Page(msgspec.Struct, frozen=True):
     cursor: str | None
 
 
-# Events. Each names many tasks; those of nodes have the node as their subject, the others the submission.
+# Events. Each names many tasks. Its subject is the node for assignments, starts and stops, else the
+# submission.
 
 
 class Demand(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -498,7 +502,7 @@ class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):
     first: int
     count: int
     waits: bool
-    """For other submissions: `tasks.released` follows."""
+    """Whether the submission waits for dependencies; if so, `tasks.released` follows."""
     demand: Demand
 
 
@@ -542,7 +546,7 @@ class TasksReturned(Event, frozen=True, tag="tasks.returned"):
     not_before_ms: int
     why: Literal["lost", "failed", "not_started", "recalled", "retried"]
     demand: Demand | None = None
-    """Of those that are retried by somebody: their submission may have ended, and been forgotten."""
+    """The requirements, set on a manual retry: the scheduler may have dropped the finished submission."""
 
 
 class TasksEnded(Event, frozen=True, tag="tasks.ended"):
@@ -570,4 +574,4 @@ ANSWERS: Answers = {
     Show: TaskDetail,
     List: Page,
 }
-"""The answer to each command and query."""
+"""The response type of each command and query."""
