@@ -1,4 +1,4 @@
-"""Machines for the tests of the state; their invariants are checked when each test ends."""
+"""State machine fixtures. Each machine's invariants are checked when the test ends."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.unit.state.feeder import Feeder
 
 @pytest.fixture
 def feeders(tmp_path: Path) -> Iterator[Callable[..., Feeder]]:
-    """Makes any number of machines, each in a folder of its own."""
+    """A factory of state machines, each in its own directory."""
     made: list[Feeder] = []
 
     def make(**settings: object) -> Feeder:
@@ -27,7 +27,7 @@ def feeders(tmp_path: Path) -> Iterator[Callable[..., Feeder]]:
 
 @pytest.fixture
 def feeder(feeders: Callable[..., Feeder]) -> Feeder:
-    """One machine."""
+    """A single empty state machine."""
     return feeders()
 
 

@@ -1,4 +1,4 @@
-"""A machine with someone who hands it log entries, as consensus would."""
+"""A test driver that applies log entries to a state machine, in place of consensus."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ START_MS = 1_700_000_000_000
 
 
 def request_id(created_ms: int, number: int) -> bytes:
-    """A request id as clients mint them, but the same in every run."""
+    """Return a deterministic request id in the format that clients use."""
     return created_ms.to_bytes(6, "big") + b"\x70\x00\x80\x00" + number.to_bytes(6, "big")
 
 
 class Feeder:
-    """Feeds one machine, and can stop and reopen it."""
+    """Drives one state machine: builds and applies entries, runs queries, and reopens it."""
 
     def __init__(
         self,
@@ -46,25 +46,25 @@ class Feeder:
         return request_id(self.now_ms if created_ms is None else created_ms, self._ids)
 
     def entry(self, *requests: tuple[bytes, Command]) -> bytes:
-        """One log entry stamped with the present time."""
+        """Encode the requests as one log entry at the cluster time `now_ms`."""
         return encode_entry(self.now_ms, [encode_request(*request) for request in requests])
 
     def apply(self, *payloads: bytes) -> list[list[bytes]]:
-        """Apply payloads in one call; the encoded results of each."""
+        """Apply entry payloads in one call, and return the encoded results of each."""
         first = self.machine.applied_index + 1
         return self.machine.apply(list(enumerate(payloads, first)))
 
     def send(self, *requests: tuple[bytes, Command]) -> list[Result]:
-        """Apply requests as one entry; their results."""
+        """Apply requests as one entry, and return their results."""
         [results] = self.apply(self.entry(*requests))
         return [decode_result(result) for result in results]
 
     def do(self, *commands: Command) -> list[Result]:
-        """Apply commands as one entry, under new request ids; their results."""
+        """Apply commands as one entry under new request ids, and return their results."""
         return self.send(*((self.new_id(), command) for command in commands))
 
     def ok(self, command: Command) -> Any:
-        """Apply one command that has to succeed; the value of its result."""
+        """Apply one command, assert that it succeeds, and return its result's value."""
         [result] = self.do(command)
         assert isinstance(result, Ok), result
         return result.value
@@ -77,7 +77,7 @@ class Feeder:
             reader.close()
 
     def due(self, now_ms: int | None = None) -> list[Command]:
-        """What the domains want proposed by this time."""
+        """Return the commands that the domains want proposed at this cluster time."""
         reader = self.machine.reader()
         try:
             return reader.due(self.now_ms if now_ms is None else now_ms)
@@ -85,12 +85,12 @@ class Feeder:
             reader.close()
 
     def reopen(self) -> None:
-        """Stop as a process does, without any last word, and start again."""
+        """Close the machine without a final save, as a process exit does, and open it again."""
         self.machine.close()
         self.machine = Machine(self.folder, **self._settings)
 
     def rows(self) -> dict[str, list[tuple[Any, ...]]]:
-        """Every row of every table."""
+        """Return all rows of all tables, by table name."""
         db = storage.connect_reader(db_files.current_file(self.folder))
         try:
             tables = [name for (name,) in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
@@ -100,6 +100,6 @@ class Feeder:
             db.close()
 
     def close(self) -> None:
-        """The invariants hold at the end of every test."""
+        """Check the invariants, then close the machine."""
         self.machine.check()
         self.machine.close()

@@ -1,4 +1,4 @@
-"""Files as the tests of the state write them: contents are a few letters, each of them a chunk."""
+"""Helpers for the file tests. A file's content is a string in which each letter stands for one chunk."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftos.state.domains import files
 from tests.unit.state.feeder import Feeder
 
 GROUP = 2
-"""A group of three copies."""
+"""A placement group with a replication factor of three."""
 HOUR_MS = 3_600_000
 
 
@@ -36,7 +36,7 @@ def commit(cluster: Feeder, upload: bytes, path: str, text: str, expect_version:
 
 
 def put(cluster: Feeder, path: str, text: str, expect_version: int | None = None) -> Result:
-    """Upload a content of so many chunks, and make a file of it."""
+    """Upload one chunk for each letter of `text`, and commit them as a file."""
     upload = cluster.new_id()
     claim(cluster, upload, text)
     result = commit(cluster, upload, path, text, expect_version)
@@ -45,7 +45,7 @@ def put(cluster: Feeder, path: str, text: str, expect_version: int | None = None
 
 
 def put_many(cluster: Feeder, texts: Mapping[str, str], *, group: int = GROUP) -> list[dict[str, Any]]:
-    """Make files of one letter each by a bundle; what became of each."""
+    """Create single-chunk files with one bundle, and return the result for each."""
     upload = cluster.new_id()
     hashes = tuple(map(hash_of, texts.values()))
     cluster.ok(files.ClaimMany(upload, group, hashes, (files.CHUNK_BYTES,) * len(texts)))
@@ -58,12 +58,12 @@ def put_many(cluster: Feeder, texts: Mapping[str, str], *, group: int = GROUP) -
 
 
 def settle(cluster: Feeder) -> None:
-    """Have everything done that is due."""
+    """Apply due commands until none remain."""
     while due := cluster.due():
         cluster.do(*due)
 
 
 def chunks_known(cluster: Feeder) -> set[str]:
-    """The letters whose chunks somebody needs."""
+    """Return the letters whose chunks are still referenced."""
     hashes = {row[0] for row in cluster.rows()["file_chunks"]}
     return {letter for letter in "abcdefghijklmnopqrstuvwxyz" if hash_of(letter) in hashes}

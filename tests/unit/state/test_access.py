@@ -1,4 +1,4 @@
-"""Users and tokens: who is let in, until when, and how often."""
+"""Users and tokens: creation, expiry, revocation and use limits."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def level(feeder: Feeder) -> None:
 
 
 def refusal(feeder: Feeder, command: Command) -> str:
-    """The code that a command is refused with."""
+    """Apply a command that must be rejected, and return the error code."""
     [result] = feeder.do(command)
     assert isinstance(result, Rejected), result
     return result.code
@@ -40,8 +40,8 @@ def tokens(feeder: Feeder) -> dict[str, Token]:
     return {token.id: token for token in feeder.ask(access.ListTokens()).items}
 
 
-def test_a_token_is_let_in_until_it_is_revoked_or_expires(feeder: Feeder) -> None:
-    """Each change is counted, so that members forget what they remember of credentials."""
+def test_token_is_valid_until_revoked_or_expired(feeder: Feeder) -> None:
+    """Both changes bump the counter that invalidates the members' credential caches."""
     feeder.ok(CreateToken("a", HASH, "backup", "viewer"))
     feeder.ok(CreateToken("b", HASH, "guest", "user", ttl_ms=1_000))
     assert tokens(feeder)["b"] == Token("b", "guest", "user", feeder.now_ms + 1_000, None)
@@ -58,8 +58,8 @@ def test_a_token_is_let_in_until_it_is_revoked_or_expires(feeder: Feeder) -> Non
     assert feeder.machine.tallies[access.CHANGES] == changes + 2
 
 
-def test_a_token_is_used_up_by_different_machines_only(feeder: Feeder) -> None:
-    """A join that was cut off and repeated counts once."""
+def test_token_uses_are_counted_once_per_host(feeder: Feeder) -> None:
+    """A join that was interrupted and retried spends only one use."""
     feeder.ok(CreateToken("a", HASH, "join", "member", uses=2))
     for by in ("m1", "m2", "m1"):
         feeder.ok(Use("a", by))
@@ -71,8 +71,8 @@ def test_a_token_is_used_up_by_different_machines_only(feeder: Feeder) -> None:
     assert refusal(feeder, Use("b", "m1")) == "denied"
 
 
-def test_a_login_has_the_role_its_user_has_now(feeder: Feeder) -> None:
-    """It goes with the user; a password that is not given stays."""
+def test_login_follows_its_users_current_role(feeder: Feeder) -> None:
+    """Removing the user deletes the login; omitting the password leaves it unchanged."""
     assert feeder.ok(PutUser("ann", "admin", PASSWORD)) == {
         "name": "ann",
         "role": "admin",
@@ -88,8 +88,7 @@ def test_a_login_has_the_role_its_user_has_now(feeder: Feeder) -> None:
     assert tokens(feeder) == {}
 
 
-def test_who_logs_in_too_often_loses_the_oldest_login(feeder: Feeder) -> None:
-    """So that logging in never fails for that; others keep theirs."""
+def test_login_limit_evicts_the_users_oldest_login(feeder: Feeder) -> None:
     feeder.ok(PutUser("ann", "user"))
     feeder.ok(CreateToken("other", HASH, "other", "user"))
     for number in range(access.MAX_LOGINS + 1):
@@ -109,14 +108,14 @@ def test_who_logs_in_too_often_loses_the_oldest_login(feeder: Feeder) -> None:
         CreateToken("a", HASH, "x", "user", uses=0),
     ],
 )
-def test_what_makes_no_sense_is_refused_before_it_is_agreed_on(command: Command) -> None:
-    """A password in the clear above all: it would stay in the log."""
+def test_invalid_access_command_fails_validation(command: Command) -> None:
+    """A plaintext password in particular must never reach the log."""
     with pytest.raises(InvalidInput):
         command.validate()
 
 
-def test_a_derived_token_ends_with_its_source(feeder: Feeder) -> None:
-    """It lasts no longer, and the sixth takes the place of the first."""
+def test_derived_token_ends_with_its_parent(feeder: Feeder) -> None:
+    """Also checks that a sixth derived token evicts the oldest."""
     feeder.ok(PutUser("ann", "user"))
     feeder.ok(CreateToken("a", HASH, "ann", user="ann", ttl_ms=1_000))
     for number in range(access.MAX_DERIVED + 1):
@@ -129,8 +128,7 @@ def test_a_derived_token_ends_with_its_source(feeder: Feeder) -> None:
     assert refusal(feeder, DeriveToken("late", HASH, "a", 5_000)) == "denied"
 
 
-def test_a_machine_is_let_in_no_more(feeder: Feeder) -> None:
-    """With the token that was made for it; others for machines stay."""
+def test_revoke_agent_deletes_only_that_agents_token(feeder: Feeder) -> None:
     feeder.ok(CreateToken("own", HASH, "m1", "agent"))
     feeder.ok(CreateToken("join", HASH, "agent", "agent"))
     feeder.ok(CreateToken("user", HASH, "m1", "user"))

@@ -1,4 +1,4 @@
-"""The audit: a chain that shows when anything of it was changed, and that does not grow for ever."""
+"""The audit log: its hash chain detects tampering, and old entries are trimmed."""
 
 from __future__ import annotations
 
@@ -30,8 +30,7 @@ def level(feeder: Feeder) -> None:
         "UPDATE audit SET result = 'conflict' WHERE number = 5",
     ],
 )
-def test_an_entry_that_was_changed_or_taken_out_is_found(feeder: Feeder, forgery: str) -> None:
-    """By whoever recomputes the chain, as every member does in its tests of itself."""
+def test_check_detects_modified_or_deleted_entry(feeder: Feeder, forgery: str) -> None:
     feeder.ok(Note((DONE, DONE)))
     feeder.ok(Note((DONE,) * 3))
     assert [entry.number for entry in feeder.ask(audit.List()).items] == [1, 2, 3, 4, 5]
@@ -43,8 +42,8 @@ def test_an_entry_that_was_changed_or_taken_out_is_found(feeder: Feeder, forgery
         assert list(check(forged))
 
 
-def test_what_is_old_is_forgotten_and_the_chain_goes_on(feeder: Feeder) -> None:
-    """After 90 days; the last entry stays, as the next one's hash covers it."""
+def test_trim_deletes_old_entries_but_keeps_the_last(feeder: Feeder) -> None:
+    """The last entry must stay, because the next entry's hash covers it."""
     feeder.ok(Note((DONE,) * 3))
     feeder.now_ms += audit.KEPT_MS
     [trim] = feeder.due()

@@ -1,4 +1,4 @@
-"""What the chat domain answers, table by table."""
+"""The commands and queries of the chat domain."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def sequences(feeder: Feeder, **conditions: Any) -> list[int]:
 
 
 def settle(feeder: Feeder) -> None:
-    """Do what is due until nothing is, as the leader does."""
+    """Apply due commands until none remain, as the leader does."""
     while commands := feeder.due():
         assert not [result for result in feeder.do(*commands) if isinstance(result, Failed)]
 
@@ -59,8 +59,8 @@ def settle(feeder: Feeder) -> None:
 # Posting
 
 
-def test_sequences_follow_the_order_of_commitment_without_gaps(room: Feeder) -> None:
-    """Each room counts for itself from 1, and a refused post takes no number."""
+def test_sequences_follow_commit_order_without_gaps(room: Feeder) -> None:
+    """Each room counts from 1, and a rejected post takes no number."""
     room.ok(Create("s"))
     results = room.do(
         post(), post(room="s"), post(reply_to=9), post(room="t"), post(), post(room="s"), post(reply_to=2)
@@ -77,16 +77,15 @@ def test_sequences_follow_the_order_of_commitment_without_gaps(room: Feeder) -> 
     assert [code_of(result) for result in results if not isinstance(result, Ok)] == ["not_found", "not_found"]
 
 
-def test_a_post_that_is_sent_twice_is_posted_once(room: Feeder) -> None:
-    """The request id is remembered; the second answer is the first."""
+def test_retried_post_is_applied_once(room: Feeder) -> None:
     request = (room.new_id(), post())
     assert room.send(request, request) == [Ok({"room": "r", "sequence": 1, "revision": 2})] * 2
     assert room.send(request) == [Ok({"room": "r", "sequence": 1, "revision": 2})]
     assert sequences(room) == [1]
 
 
-def test_a_message_says_what_was_posted_by_whom_and_when(room: Feeder) -> None:
-    """Optional fields are left out where they say nothing."""
+def test_message_has_sender_text_and_time(room: Feeder) -> None:
+    """Optional fields are omitted when they are unset."""
     room.do(post("one\ttwo\nthree"), post("näxt 🗝", sender="böb", reply_to=1))
     room.now_ms += 12_345
     room.do(post())
@@ -103,8 +102,7 @@ def test_a_message_says_what_was_posted_by_whom_and_when(room: Feeder) -> None:
 
 
 @pytest.mark.parametrize("name", ["a", "ä", "комната", "🗝", "a b", "#a/b", LONGEST_NAME, "é" * 64])
-def test_a_room_and_a_sender_have_names_of_up_to_128_bytes(feeder: Feeder, name: str) -> None:
-    """Bytes of UTF-8 count, not characters."""
+def test_room_and_sender_names_may_have_128_bytes(feeder: Feeder, name: str) -> None:
     feeder.do(Create(name), post(LARGEST_TEXT, name, name))
     [message] = feeder.ask(History(name)).items
     assert (message.sender, message.text) == (name, LARGEST_TEXT)
@@ -159,10 +157,7 @@ BAD_COMMANDS: list[tuple[Command, type[RaftosError]]] = [
 
 
 @pytest.mark.parametrize("at", range(len(BAD_COMMANDS)))
-def test_a_command_outside_its_limits_is_refused_at_the_edge_and_by_the_machine(
-    feeder: Feeder, at: int
-) -> None:
-    """Both say the same, and the machine is as it was."""
+def test_invalid_command_is_rejected_by_validate_and_apply(feeder: Feeder, at: int) -> None:
     command, error = BAD_COMMANDS[at]
     with pytest.raises(error) as caught:
         command.validate()
@@ -172,13 +167,12 @@ def test_a_command_outside_its_limits_is_refused_at_the_edge_and_by_the_machine(
 
 @pytest.mark.parametrize("text", [" a", "\n.", "\u200bé", "\u200d🗝", "a" + chat.BLANKS, "\U000e0041", "\xad"])
 def test_one_visible_character_is_enough(room: Feeder, text: str) -> None:
-    """Kept with the blanks around it; visible is what is not in the set, whatever a font makes of it."""
+    """Any character outside `BLANKS` counts as visible, and surrounding blanks are preserved."""
     room.ok(post(text))
     assert texts(room) == [text]
 
 
-def test_text_that_is_no_unicode_is_refused_at_the_edge() -> None:
-    """A lone surrogate cannot be encoded, so it never becomes a log entry."""
+def test_lone_surrogate_fails_validation() -> None:
     with pytest.raises(InvalidInput):
         post("\ud800").validate()
 
@@ -186,8 +180,7 @@ def test_text_that_is_no_unicode_is_refused_at_the_edge() -> None:
 # Rooms
 
 
-def test_an_archived_room_can_be_read_and_redacted_but_not_written(room: Feeder) -> None:
-    """Its history stays; posting and editing are conflicts, and so is archiving it or its name again."""
+def test_archived_room_allows_reads_and_redaction_only(room: Feeder) -> None:
     room.do(post("kept"), post("regretted"))
     assert room.ok(Archive("r")) == {"room": "r", "revision": 4}
     results = room.do(post(), Edit("r", 1, "x", "ann"), Archive("r"), Create("r"))
@@ -198,8 +191,7 @@ def test_an_archived_room_can_be_read_and_redacted_but_not_written(room: Feeder)
     assert [item.archived for item in room.ask(chat.Rooms()).items] == [True]
 
 
-def test_what_is_not_there_is_not_found(room: Feeder) -> None:
-    """Every command and every query names a room that exists, and a message that does."""
+def test_missing_room_or_message_is_not_found(room: Feeder) -> None:
     commands: list[Command] = [
         post(room="x"),
         Archive("x"),
@@ -222,17 +214,16 @@ def test_what_is_not_there_is_not_found(room: Feeder) -> None:
             room.ask(query)
 
 
-def test_a_missing_room_is_named_by_its_first_64_characters(feeder: Feeder) -> None:
-    """As it was written, so that the refusal is the same under every version of Python."""
+def test_error_quotes_first_64_characters_of_room_name(feeder: Feeder) -> None:
+    """The name is not escaped, so the rejection is the same in every Python version."""
     name = "\u0378" + "r" * 100
-    [refused] = feeder.do(Archive(name))
-    assert refused == Rejected(
+    [rejected] = feeder.do(Archive(name))
+    assert rejected == Rejected(
         "not_found", f"there is no room '{name[:64]}...'; create it, or look at the list of rooms"
     )
 
 
-def test_rooms_are_listed_by_name_a_page_at_a_time(feeder: Feeder) -> None:
-    """With what they hold and keep; no room twice, none left out."""
+def test_rooms_are_listed_by_name_in_pages(feeder: Feeder) -> None:
     names = [f"r{number:02}" for number in range(23)]
     feeder.do(*(Create(name) for name in reversed(names)), Create("kept", keep_messages=5, keep_ms=1_000))
     feeder.do(post(room="r03"), post(room="r03"))
@@ -254,8 +245,7 @@ def test_rooms_are_listed_by_name_a_page_at_a_time(feeder: Feeder) -> None:
     assert listed[4] == {"room": "r03", "first": 1, "last": 2, "archived": False, "last_posted": START_AT}
 
 
-def test_there_are_as_many_rooms_as_the_quota_allows(feeder: Feeder) -> None:
-    """One more is refused as `limit_reached`, and taken once the quota is higher."""
+def test_room_quota_limits_room_creation(feeder: Feeder) -> None:
     feeder.do(quota.Set("chat.rooms", 2), Create("a"), Create("b"))
     assert [code_of(result) for result in feeder.do(Create("c"), Create("a"))] == [
         "limit_reached",
@@ -269,14 +259,13 @@ def test_there_are_as_many_rooms_as_the_quota_allows(feeder: Feeder) -> None:
 # Editing and redacting
 
 
-def test_only_its_sender_edits_and_redacts_a_message(room: Feeder) -> None:
-    """Anybody else is denied; the sequence and the time of the post never change."""
+def test_only_the_sender_can_edit_or_redact(room: Feeder) -> None:
     room.do(post("frist"), post("second", sender="bob"))
     room.now_ms += 1_000
-    refused = room.do(
+    rejected = room.do(
         Edit("r", 1, "mine", "bob"), Redact("r", 1, "bob"), Edit("r", 3, "x", "ann"), Redact("r", 3, "ann")
     )
-    assert [code_of(result) for result in refused] == ["denied", "denied", "not_found", "not_found"]
+    assert [code_of(result) for result in rejected] == ["denied", "denied", "not_found", "not_found"]
     assert room.ok(Edit("r", 1, "first", "ann")) == {"room": "r", "sequence": 1, "revision": 4}
     assert room.ok(Redact("r", 2, "bob")) == {"room": "r", "sequence": 2, "revision": 5}
     assert msgspec.to_builtins(room.ask(History("r")).items) == [
@@ -291,8 +280,8 @@ def test_only_its_sender_edits_and_redacts_a_message(room: Feeder) -> None:
     ]
 
 
-def test_a_redacted_message_stays_redacted(room: Feeder) -> None:
-    """It is not edited any more; redacting it again changes nothing and tells nobody."""
+def test_redacted_message_cannot_be_edited(room: Feeder) -> None:
+    """Redacting it again succeeds, but emits no event."""
     room.do(post("regretted"), Redact("r", 1, "ann"))
     [edit, again] = room.do(Edit("r", 1, "x", "ann"), Redact("r", 1, "ann"))
     assert code_of(edit) == "conflict"
@@ -305,8 +294,7 @@ def events(feeder: Feeder) -> list[dict[str, Any]]:
     return [event for _, _, body in rows for _, event in msgspec.msgpack.decode(body)]
 
 
-def test_events_say_what_changed_and_not_the_content(room: Feeder) -> None:
-    """Each names its room, which is what watchers filter by."""
+def test_events_name_the_room_and_omit_the_text(room: Feeder) -> None:
     room.do(post("secret"), Edit("r", 1, "secret too", "ann"), Mark("r", "bob", 1), Redact("r", 1, "ann"))
     room.do(Mark("r", "bob", 0), Archive("r"), Create("s", keep_messages=1))
     room.do(post(room="s"), post(room="s"), Trim("s", 9))
@@ -325,12 +313,11 @@ def test_events_say_what_changed_and_not_the_content(room: Feeder) -> None:
     ]
 
 
-def test_a_full_state_takes_no_more_text_but_lets_it_shrink(feeder: Feeder) -> None:
-    """Posts, rooms, readers and longer texts are refused; redacting, moving a marker and trimming go on."""
+def test_full_state_rejects_only_growing_chat_commands(feeder: Feeder) -> None:
     feeder.do(quota.Set("state.bytes", 1024 * 1024), Create("r", keep_messages=1))
     feeder.do(post("short"), Mark("r", "ann", 1), *[post(LARGEST_TEXT)] * 16)
-    refused = feeder.do(post("x"), Create("s"), Mark("r", "bob", 1), Edit("r", 1, "longer", "ann"))
-    assert [code_of(result) for result in refused] == ["no_space"] * 4
+    rejected = feeder.do(post("x"), Create("s"), Mark("r", "bob", 1), Edit("r", 1, "longer", "ann"))
+    assert [code_of(result) for result in rejected] == ["no_space"] * 4
     feeder.ok(Mark("r", "ann", 2))
     feeder.ok(Edit("r", 1, "less", "ann"))
     feeder.ok(Redact("r", 2, "ann"))
@@ -369,10 +356,9 @@ def test_a_full_state_takes_no_more_text_but_lets_it_shrink(feeder: Feeder) -> N
         ({"since_ms": START_MS + 1, "last": 3}, [4, 5, 6], True),
     ],
 )
-def test_history_is_read_by_sequence_by_time_and_from_the_end(
+def test_history_filters_by_sequence_time_and_last(
     room: Feeder, conditions: dict[str, int], expected: list[int], more: bool
 ) -> None:
-    """All conditions hold together; `more` tells of what they meet and the page does not have."""
     room.ok(Create("other"))
     for _ in range(3):
         room.do(post(), post(room="other"), post())
@@ -382,8 +368,7 @@ def test_history_is_read_by_sequence_by_time_and_from_the_end(
     assert (answer.more, answer.first, answer.last) == (more, 1, 6)
 
 
-def test_a_page_ends_early_where_its_texts_are_large(room: Feeder) -> None:
-    """70 texts of 64 KiB do not come at once; reading on from either end misses none."""
+def test_history_page_is_limited_by_size(room: Feeder) -> None:
     for _ in range(7):
         room.do(*[post(LARGEST_TEXT)] * 10)
     forward, back = room.ask(History("r", limit=1_000)), room.ask(History("r", last=1_000))
@@ -415,8 +400,7 @@ BAD_QUERIES: list[Query] = [
 
 
 @pytest.mark.parametrize("query", BAD_QUERIES)
-def test_a_query_outside_its_limits_is_refused(room: Feeder, query: Query) -> None:
-    """Whether the room exists or not."""
+def test_invalid_query_is_rejected(room: Feeder, query: Query) -> None:
     with pytest.raises(InvalidInput):
         room.ask(query)
 
@@ -424,8 +408,8 @@ def test_a_query_outside_its_limits_is_refused(room: Feeder, query: Query) -> No
 # Markers
 
 
-def test_a_marker_only_moves_forward_and_counts_what_is_unread(room: Feeder) -> None:
-    """Going back is answered with where it is; 0 takes it away; trimmed messages are not unread."""
+def test_marker_only_moves_forward_and_counts_unread(room: Feeder) -> None:
+    """Moving back returns the current position, and 0 removes the marker."""
     room.do(*[post()] * 5)
     steps = [(3, 3), (2, 3), (3, 3), (5, 5)]
     for sequence, now in steps:
@@ -445,8 +429,7 @@ def test_a_marker_only_moves_forward_and_counts_what_is_unread(room: Feeder) -> 
     assert [marker.reader for marker in room.ask(Markers("r")).items] == ["ann"]
 
 
-def test_a_room_has_at_most_1_000_readers(room: Feeder) -> None:
-    """One more is refused until one is forgotten; those there are go on reading."""
+def test_room_has_at_most_1000_readers(room: Feeder) -> None:
     room.do(post(), post())
     room.do(*(Mark("r", f"reader {number}", 1) for number in range(1_000)))
     assert [code_of(result) for result in room.do(Mark("r", "late", 1))] == ["limit_reached"]
@@ -459,8 +442,7 @@ def test_a_room_has_at_most_1_000_readers(room: Feeder) -> None:
 # Retention
 
 
-def test_the_newest_messages_are_kept_and_sequences_go_on(feeder: Feeder) -> None:
-    """What is trimmed is not found any more, and its numbers are not given again."""
+def test_retention_keeps_newest_messages_and_never_reuses_sequences(feeder: Feeder) -> None:
     feeder.do(Create("r", keep_messages=3), *[post()] * 10, Mark("r", "ann", 2))
     assert feeder.due()[0] == Trim("r", 8)
     settle(feeder)
@@ -475,8 +457,8 @@ def test_the_newest_messages_are_kept_and_sequences_go_on(feeder: Feeder) -> Non
     assert (listed.first, listed.last) == (8, 11)
 
 
-def test_old_messages_are_forgotten_when_their_time_is_over(feeder: Feeder) -> None:
-    """Not a millisecond earlier; an empty room keeps counting, and its next message ages anew."""
+def test_messages_expire_exactly_at_keep_ms(feeder: Feeder) -> None:
+    """An emptied room keeps its sequence counter, and its next message gets the full retention."""
     feeder.do(Create("r", keep_ms=1_000), post("first"))
     feeder.now_ms += 500
     feeder.do(post("second"))
@@ -496,19 +478,18 @@ def test_old_messages_are_forgotten_when_their_time_is_over(feeder: Feeder) -> N
     assert feeder.due(feeder.now_ms + 1_000) == [Trim("r", 4)]
 
 
-def test_a_trim_does_no_harm_whoever_sends_it(room: Feeder) -> None:
-    """It forgets only what the room itself does not want to keep, and never more than it names."""
+def test_trim_deletes_only_what_retention_allows(room: Feeder) -> None:
     room.do(Create("s", keep_messages=2), *[post(), post(room="s")] * 5)
-    refused = room.do(Trim("r", 2**40), Trim("s", 1))
-    assert [code_of(result) for result in refused] == ["conflict", "conflict"]
+    rejected = room.do(Trim("r", 2**40), Trim("s", 1))
+    assert [code_of(result) for result in rejected] == ["conflict", "conflict"]
     assert room.ok(Trim("s", 3)) == {"room": "s", "trimmed": 2, "first": 3}
     assert room.ok(Trim("s", 2**40)) == {"room": "s", "trimmed": 1, "first": 4}
     assert [code_of(result) for result in room.do(Trim("s", 2**40))] == ["conflict"]
     assert sequences(room) == [1, 2, 3, 4, 5]
 
 
-def test_a_large_surplus_is_forgotten_in_bounded_steps(feeder: Feeder) -> None:
-    """500 messages, or 256 KiB of text, in each command; the fullest room comes first."""
+def test_large_trim_runs_in_bounded_steps(feeder: Feeder) -> None:
+    """Each command deletes up to 500 messages or 256 KiB of text; the fullest room comes first."""
     feeder.do(Create("r", keep_messages=1), Create("large", keep_messages=1))
     feeder.do(*[post(LARGEST_TEXT, "large")] * 12, *[post()] * 1_201)
     trims = [command for command in feeder.due() if isinstance(command, Trim)]
@@ -518,8 +499,8 @@ def test_a_large_surplus_is_forgotten_in_bounded_steps(feeder: Feeder) -> None:
     assert feeder.ask(History("large")).first == 12
 
 
-def test_what_is_due_is_bounded_and_found_through_an_index(room: Feeder) -> None:
-    """Twice a second the leader asks: with nothing to do it reads no room and no message."""
+def test_due_is_bounded_and_uses_indexes(room: Feeder) -> None:
+    """The leader calls `due` twice a second, so it must not scan rooms or messages."""
     db = storage.connect_reader(room.folder / storage.FILE_NAME)
     for statement, index in (
         (queries._FULL, "INDEX chat_full"),
@@ -537,8 +518,7 @@ def test_what_is_due_is_bounded_and_found_through_an_index(room: Feeder) -> None
     assert len(trims) == chat.MAX_TRIMS
 
 
-def test_no_command_meets_a_fault(feeder: Feeder) -> None:
-    """Refusals above were refusals, not bugs."""
+def test_invalid_commands_cause_no_fault(feeder: Feeder) -> None:
     results = feeder.do(*(command for command, _ in BAD_COMMANDS))
     assert not [result for result in results if isinstance(result, Failed)]
     assert feeder.machine.faults == 0

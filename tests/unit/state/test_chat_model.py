@@ -1,4 +1,4 @@
-"""Chat against plain lists: whatever happens in whatever order, both say the same."""
+"""A model-based test that compares the chat domain with plain lists under random operations."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SEQUENCES = st.integers(1, 8)
 
 
 class Said(msgspec.Struct):
-    """A message as it should be, and the revision of its post, by which it is newer than others."""
+    """The model of a message; `revision` is that of its post, and orders messages across rooms."""
 
     sender: str
     text: str
@@ -37,7 +37,7 @@ class Said(msgspec.Struct):
 
 
 class Room(msgspec.Struct):
-    """What a room should be: its messages by sequence, in their order."""
+    """The model of a room, with its messages by sequence in posting order."""
 
     keep_messages: int | None
     keep_ms: int | None
@@ -47,10 +47,10 @@ class Room(msgspec.Struct):
     markers: dict[str, int] = {}
 
     def surplus(self, now_ms: int, before: int) -> list[int]:
-        """The sequences before this one that need not be kept, from the oldest on."""
+        """Return the sequences below `before` that retention allows to delete, oldest first."""
         found = []
-        for sequence, said in self.messages.items():
-            is_old = self.keep_ms is not None and said.sent_ms <= now_ms - self.keep_ms
+        for sequence, message in self.messages.items():
+            is_old = self.keep_ms is not None and message.sent_ms <= now_ms - self.keep_ms
             is_over = self.keep_messages is not None and sequence <= self.last - self.keep_messages
             if sequence >= before or not (is_old or is_over):
                 break
@@ -59,7 +59,7 @@ class Room(msgspec.Struct):
 
 
 class ChatModel(RuleBasedStateMachine):
-    """A machine and what plain lists say it should hold."""
+    """Applies random chat commands to both a state machine and a model."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -73,7 +73,7 @@ class ChatModel(RuleBasedStateMachine):
         shutil.rmtree(self.folder)
 
     def send(self, command: Command, expected: str | None) -> Any:
-        """Apply the command; `expected` is the code of the refusal the model foresees."""
+        """Apply a command; `expected` is the error code that the model predicts, or None for success."""
         result: Result
         [result] = self.feeder.do(command)
         if expected is not None:
@@ -86,30 +86,30 @@ class ChatModel(RuleBasedStateMachine):
 
     @rule(room=ROOMS, keep_messages=st.none() | st.integers(1, 3), keep_ms=st.none() | st.integers(1, 30))
     def create(self, room: str, keep_messages: int | None, keep_ms: int | None) -> None:
-        refused = "conflict" if room in self.rooms else None
-        if self.send(Create(room, keep_messages, keep_ms), refused):
+        expected_code = "conflict" if room in self.rooms else None
+        if self.send(Create(room, keep_messages, keep_ms), expected_code):
             self.rooms[room] = Room(keep_messages, keep_ms)
 
     @rule(room=ROOMS)
     def archive(self, room: str) -> None:
         known = self.rooms.get(room)
-        refused = "not_found" if known is None else "conflict" if known.archived else None
-        if self.send(Archive(room), refused) and known:
+        expected_code = "not_found" if known is None else "conflict" if known.archived else None
+        if self.send(Archive(room), expected_code) and known:
             known.archived = True
 
     @rule(room=ROOMS, sender=SENDERS, text=TEXTS, reply_to=st.none() | SEQUENCES)
     def post(self, room: str, sender: str, text: str, reply_to: int | None) -> None:
         known = self.rooms.get(room)
-        refused = None
+        expected_code = None
         if known is None or (not known.archived and (reply_to or 0) > known.last):
-            refused = "not_found"
+            expected_code = "not_found"
         elif known.archived:
-            refused = "conflict"
-        answer = self.send(Post(room, sender, text, reply_to), refused)
+            expected_code = "conflict"
+        answer = self.send(Post(room, sender, text, reply_to), expected_code)
         if answer and known:
             known.last += 1
-            said = Said(sender, text, self.feeder.now_ms, self.revision, reply_to)
-            known.messages[known.last] = said
+            message = Said(sender, text, self.feeder.now_ms, self.revision, reply_to)
+            known.messages[known.last] = message
             assert answer == {"room": room, "sequence": known.last, "revision": self.revision}
 
     def refusal(self, room: str, sequence: int, sender: str) -> str | None:
@@ -120,12 +120,14 @@ class ChatModel(RuleBasedStateMachine):
 
     @rule(room=ROOMS, sequence=SEQUENCES, sender=SENDERS, text=TEXTS)
     def edit(self, room: str, sequence: int, sender: str, text: str) -> None:
-        refused = self.refusal(room, sequence, sender)
-        if refused is None and (self.rooms[room].archived or not self.rooms[room].messages[sequence].text):
-            refused = "conflict"
-        if self.send(Edit(room, sequence, text, sender), refused):
-            said = self.rooms[room].messages[sequence]
-            said.text, said.edited = text, True
+        expected_code = self.refusal(room, sequence, sender)
+        if expected_code is None and (
+            self.rooms[room].archived or not self.rooms[room].messages[sequence].text
+        ):
+            expected_code = "conflict"
+        if self.send(Edit(room, sequence, text, sender), expected_code):
+            message = self.rooms[room].messages[sequence]
+            message.text, message.edited = text, True
 
     @rule(room=ROOMS, sequence=SEQUENCES, sender=SENDERS)
     def redact(self, room: str, sequence: int, sender: str) -> None:
@@ -135,8 +137,8 @@ class ChatModel(RuleBasedStateMachine):
     @rule(room=ROOMS, reader=SENDERS, sequence=st.integers(0, 8))
     def mark(self, room: str, reader: str, sequence: int) -> None:
         known = self.rooms.get(room)
-        refused = "not_found" if known is None or sequence > known.last else None
-        if self.send(Mark(room, reader, sequence), refused) and known:
+        expected_code = "not_found" if known is None or sequence > known.last else None
+        if self.send(Mark(room, reader, sequence), expected_code) and known:
             if sequence == 0:
                 known.markers.pop(reader, None)
             else:
@@ -146,14 +148,14 @@ class ChatModel(RuleBasedStateMachine):
     def trim(self, room: str, before: int) -> None:
         known = self.rooms.get(room)
         gone = known.surplus(self.feeder.now_ms, before) if known else []
-        refused = "not_found" if known is None else None if gone else "conflict"
-        if self.send(Trim(room, before), refused) and known:
+        expected_code = "not_found" if known is None else None if gone else "conflict"
+        if self.send(Trim(room, before), expected_code) and known:
             for sequence in gone:
                 del known.messages[sequence]
 
     @rule(share=st.integers(1, 3))
     def lead(self, share: int) -> None:
-        """Some of what is due is done; none of it meets a bug."""
+        """Apply some of the due commands, as the leader would."""
         due = self.feeder.due()
         for command in due[: len(due) // share]:
             [result] = self.feeder.do(command)
@@ -177,15 +179,15 @@ class ChatModel(RuleBasedStateMachine):
         leave_out=st.booleans(),
     )
     def search(self, room: str | None, word: str, leave_out: bool) -> None:
-        """The newest first, over all rooms or in one."""
+        """Check that a search returns the model's matches, newest first, in one room or in all."""
         if room is not None and room not in self.rooms:
             return
         matching = [
-            (said.revision, name, sequence)
+            (message.revision, name, sequence)
             for name, known in self.rooms.items()
             if room in {None, name}
-            for sequence, said in known.messages.items()
-            if re.search(word, said.text, re.IGNORECASE) and not (leave_out and "there" in said.text)
+            for sequence, message in known.messages.items()
+            if re.search(word, message.text, re.IGNORECASE) and not (leave_out and "there" in message.text)
         ]
         found = self.feeder.ask(Search(f"{word} -there" if leave_out else word, room)).items
         expected = [(name, sequence) for _, name, sequence in sorted(matching, reverse=True)][:20]
@@ -206,8 +208,8 @@ class ChatModel(RuleBasedStateMachine):
                 (each.sequence, each.sender, each.text, each.reply_to, each.edited_at is not None)
                 for each in history.items
             ] == [
-                (sequence, said.sender, said.text, said.reply_to, said.edited)
-                for sequence, said in known.messages.items()
+                (sequence, message.sender, message.text, message.reply_to, message.edited)
+                for sequence, message in known.messages.items()
             ]
             markers = self.feeder.ask(chat.Markers(name)).items
             assert {each.reader: each.sequence for each in markers} == known.markers

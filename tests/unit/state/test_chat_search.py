@@ -1,4 +1,4 @@
-"""What the chat domain finds: words, phrases and prefixes, in what is indexed and in what is not yet."""
+"""Chat search for words, phrases and prefixes, in both indexed and unindexed messages."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ def found(feeder: Feeder, text: str, room: str | None = None) -> list[tuple[str,
 
 
 @pytest.mark.parametrize("newest", [0, 1, 3, 2_000])
-def test_a_search_finds_words_phrases_and_prefixes_newest_first(
+def test_search_finds_words_phrases_and_prefixes_newest_first(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch, newest: int
 ) -> None:
-    """In all rooms or in one, whether the messages are indexed yet or not, and wherever it looks first."""
+    """The results depend neither on how much is indexed nor on how many texts are scanned."""
     monkeypatch.setattr(fulltext, "NEWEST_TEXTS", newest)
     monkeypatch.setattr(fulltext, "BATCH_TEXTS", 2)
     feeder.do(Create("r"), Create("s"))
-    said = [
+    posts = [
         ("r", "The quick brown fox"),
         ("s", "quick, brown... FÖX!"),
         ("r", "a brown quick fox"),
@@ -59,8 +59,8 @@ def test_a_search_finds_words_phrases_and_prefixes_newest_first(
         'OR "NOT NEAR(a)"': [],
         "missing": [],
     }
-    for indexed in range(len(said) + 1):
-        feeder.do(*(post(text, room) for room, text in said[indexed : indexed + 1]))
+    for indexed in range(len(posts) + 1):
+        feeder.do(*(post(text, room) for room, text in posts[indexed : indexed + 1]))
         if indexed in {2, 3}:
             settle(feeder)
     for again in range(2):
@@ -71,8 +71,7 @@ def test_a_search_finds_words_phrases_and_prefixes_newest_first(
         settle(feeder)
 
 
-def test_a_search_follows_edits_redactions_and_trims(feeder: Feeder) -> None:
-    """The index forgets what a message does not say any more, indexed or not."""
+def test_search_reflects_edits_redactions_and_trims(feeder: Feeder) -> None:
     feeder.do(Create("r", keep_messages=3), *(post(f"word{number} same") for number in range(1, 5)))
     for indexed in (False, True):
         feeder.do(Edit("r", 4, f"edited{indexed} same", "ann"))
@@ -112,8 +111,7 @@ def test_a_search_follows_edits_redactions_and_trims(feeder: Feeder) -> None:
         "é" * 513,
     ],
 )
-def test_a_search_that_cannot_be_understood_is_refused_with_a_sentence(room: Feeder, text: str) -> None:
-    """It says what to do about it, and never comes as far as SQLite."""
+def test_malformed_search_is_rejected_with_a_hint(room: Feeder, text: str) -> None:
     with pytest.raises(InvalidInput) as caught:
         room.ask(Search(text))
     assert ";" in caught.value.message or "at most" in caught.value.message or "*" in caught.value.message
@@ -136,14 +134,12 @@ def test_a_search_that_cannot_be_understood_is_refused_with_a_sentence(room: Fee
         "part:1",
     ],
 )
-def test_what_means_something_to_the_index_means_nothing_to_a_search(room: Feeder, text: str) -> None:
-    """Operators, columns and parentheses are words, or the marks between them."""
+def test_fts5_operators_are_treated_as_plain_text(room: Feeder, text: str) -> None:
     room.ok(post("unrelated"))
     assert found(room, text.replace("+", "plus")) == []
 
 
-def test_a_search_says_whether_there_are_older_ones(room: Feeder) -> None:
-    """At most `limit` come, the newest."""
+def test_search_reports_whether_more_results_exist(room: Feeder) -> None:
     room.do(*[post()] * 3)
     settle(room)
     room.do(*[post()] * 2)
@@ -153,8 +149,7 @@ def test_a_search_says_whether_there_are_older_ones(room: Feeder) -> None:
     assert ([each.sequence for each in page.items], page.more) == ([5, 4, 3, 2, 1], False)
 
 
-def test_of_many_only_the_newest_are_looked_through(room: Feeder) -> None:
-    """As many as are asked for, a batch at a time: the tail may be long."""
+def test_search_returns_newest_matches_of_a_long_tail(room: Feeder) -> None:
     room.do(*(post(f"hello {number}") for number in range(1, 1_001)))
     assert found(room, "hello") == found(room, "hel*") == [("r", at) for at in range(1_000, 900, -1)]
     assert found(room, '"hello 7"') == [("r", 7)]
@@ -165,8 +160,8 @@ def test_of_many_only_the_newest_are_looked_through(room: Feeder) -> None:
     assert len(found(room, "hell*", room="r")) == 100
 
 
-def test_the_newest_of_a_room_are_found_through_an_index(room: Feeder) -> None:
-    """However many other rooms there are: nothing is sorted, and nobody else's messages are read."""
+def test_scan_of_newest_messages_uses_an_index(room: Feeder) -> None:
+    """The scan must neither sort nor read the messages of other rooms."""
     db = storage.connect_reader(room.folder / storage.FILE_NAME)
     for statement, index in (
         (FULL_TEXT._newest_of_part, "INDEX"),
@@ -178,12 +173,12 @@ def test_the_newest_of_a_room_are_found_through_an_index(room: Feeder) -> None:
 
 
 def test_messages_are_indexed_in_bounded_steps(room: Feeder) -> None:
-    """500 messages, or 256 KiB of text, in each command; the index is where the leader saw it, or nothing."""
+    """Each step covers up to 500 messages or 256 KiB, and is rejected unless it starts at the index's end."""
     room.do(*[post()] * 700, *[post(LARGEST_TEXT)] * 6)
     steps = room.due()
     assert steps == [chat.Index(0, 501), chat.Index(501, 705), chat.Index(705, 707)]
-    refused = room.do(steps[1], chat.Index(0, 1))
-    assert [code_of(result) for result in refused] == ["conflict", "conflict"]
+    rejected = room.do(steps[1], chat.Index(0, 1))
+    assert [code_of(result) for result in rejected] == ["conflict", "conflict"]
     assert room.ok(chat.Index(0, 2**53 - 1)) == {"indexed": 501}
     assert [code_of(result) for result in room.do(steps[0])] == ["conflict"]
     assert [result for result in room.do(*steps[1:]) if not isinstance(result, Ok)] == []
@@ -192,10 +187,10 @@ def test_messages_are_indexed_in_bounded_steps(room: Feeder) -> None:
     assert len(found(room, "hello")) == 100
 
 
-def test_the_index_is_kept_in_the_same_pieces_however_the_log_is_cut(
+def test_index_segments_do_not_depend_on_batching(
     feeders: Callable[..., Feeder],
 ) -> None:
-    """Otherwise copies of one state would differ, and nobody could tell that from damage."""
+    """Otherwise the members' states would differ, which would look like corruption."""
     together, singly = feeders(), feeders()
     entries: list[list[Command]] = [
         [Create("r", keep_messages=90)],
@@ -211,8 +206,7 @@ def test_the_index_is_kept_in_the_same_pieces_however_the_log_is_cut(
     assert together.rows() == singly.rows()
 
 
-def test_a_wrong_index_is_noticed(feeders: Callable[..., Feeder]) -> None:
-    """The invariants compare it with what the messages say."""
+def test_check_detects_an_inconsistent_index(feeders: Callable[..., Feeder]) -> None:
     feeder = feeders()
     feeder.do(Create("r"), post())
     settle(feeder)
@@ -224,8 +218,7 @@ def test_a_wrong_index_is_noticed(feeders: Callable[..., Feeder]) -> None:
     db.close()
 
 
-def test_a_step_is_as_short_as_it_says() -> None:
-    """Rows come until their sizes reach the most, one at least."""
+def test_until_takes_rows_up_to_the_size_limit() -> None:
     assert fulltext.until(10, [(1, 99), (2, 1)]) == [(1, 99)]
     assert fulltext.until(10, [(1, 5), (2, 5), (3, 1)]) == [(1, 5), (2, 5)]
     assert fulltext.until(10, []) == []

@@ -1,4 +1,4 @@
-"""Dates that people read are those of the clocks on the walls, whatever cluster time did meanwhile."""
+"""Dates shown to users follow the wall clock, even where cluster time has fallen behind it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OFF_MS = 78_000
 
 
 def at(feeder: Feeder, time_ms: int, wall_ms: int, *commands: Command) -> None:
-    """Apply an entry of this cluster time and this wall clock."""
+    """Apply the commands as one entry with the given cluster time and wall-clock time."""
     feeder.now_ms = time_ms
     requests = [encode_request(feeder.new_id(), command) for command in commands]
     [results] = feeder.apply(encode_entry(time_ms, requests, wall_ms))
@@ -30,20 +30,19 @@ def ms_of(message: chat.Message) -> int:
 
 @pytest.fixture
 def night(feeder: Feeder) -> Feeder:
-    """Two messages, between which all members were off for a while."""
+    """A machine with two messages, between which all members were down for `OFF_MS`."""
     at(feeder, START_MS, START_MS, chat.Create("r"), chat.Post("r", "ada", "good night"))
     at(feeder, START_MS + 1, START_MS + 1 + OFF_MS, chat.Post("r", "ada", "good morning"))
     return feeder
 
 
-def test_a_cluster_that_was_off_shows_right_dates_from_then_on(night: Feeder) -> None:
-    """And those of before stay; also after a restart. Events have them too."""
+def test_dates_are_correct_before_and_after_an_outage(night: Feeder) -> None:
     at(night, START_MS + 2, START_MS + 2 + OFF_MS, members.Register("m", "n", "", "", "", 2))
     for _ in range(2):
         history = night.ask(chat.History("r")).items
         assert [ms_of(message) for message in history] == [START_MS, START_MS + 1 + OFF_MS]
         reader = night.machine.reader()
-        assert [told.wall_ms - told.time_ms for told in reader.events(0, 1 << 20).entries] == [
+        assert [batch.wall_ms - batch.time_ms for batch in reader.events(0, 1 << 20).entries] == [
             0,
             OFF_MS,
             OFF_MS,
@@ -53,8 +52,7 @@ def test_a_cluster_that_was_off_shows_right_dates_from_then_on(night: Feeder) ->
         night.reopen()
 
 
-def test_leases_count_by_cluster_time_and_show_the_other(night: Feeder) -> None:
-    """A key that was to live for a minute does so, although more than that has passed on the wall."""
+def test_ttl_uses_cluster_time_but_shows_wall_time(night: Feeder) -> None:
     for command in (kv.Put("a", b"", ttl_ms=60_000), kv.Touch("a", ttl_ms=60_000)):
         at(night, night.now_ms + 1, night.now_ms + 1 + OFF_MS, command)
         [item] = night.ask(kv.List()).items
@@ -68,13 +66,12 @@ def test_leases_count_by_cluster_time_and_show_the_other(night: Feeder) -> None:
     ("since_ms", "found"),
     [(0, 2), (START_MS, 2), (START_MS + 1, 1), (START_MS + OFF_MS, 1), (START_MS + 2 + OFF_MS, 0)],
 )
-def test_a_history_from_a_time_on_goes_by_what_is_shown(night: Feeder, since_ms: int, found: int) -> None:
-    """Also by a time at which nobody was there."""
+def test_history_since_ms_is_wall_clock_time(night: Feeder, since_ms: int, found: int) -> None:
     assert len(night.ask(chat.History("r", since_ms=since_ms)).items) == found
 
 
-def test_a_wall_clock_may_jump_and_be_no_date_at_all(feeder: Feeder) -> None:
-    """The order of messages stays, and nothing stops; what is before 1970 or after 9999 is passed over."""
+def test_wall_clock_may_jump_or_be_out_of_range(feeder: Feeder) -> None:
+    """Messages keep their order, and wall-clock times before 1970 or after 9999 are ignored."""
     feeder.ok(chat.Create("r"))
     walls = (START_MS, START_MS - 3_600_000, -5, 2**60, START_MS + 3 + DIFFERENCE_MS - 1)
     for later_ms, wall_ms in enumerate(walls):
@@ -83,8 +80,7 @@ def test_a_wall_clock_may_jump_and_be_no_date_at_all(feeder: Feeder) -> None:
     assert shown == [0, -3_600_000, 1 - 3_600_000, 2 - 3_600_000, 3 + DIFFERENCE_MS - 1]
 
 
-def test_members_note_the_same_and_not_without_end(feeders: Callable[..., Feeder]) -> None:
-    """However the entries are cut into turns."""
+def test_clock_offsets_are_bounded_and_independent_of_batching(feeders: Callable[..., Feeder]) -> None:
     one, other = feeders(), feeders()
     source = random.Random(3)
     entries = [

@@ -1,4 +1,4 @@
-"""Feature levels: what holds one down, what enables it, and what is refused until then."""
+"""Feature levels: what blocks a level, what enables it, and what is rejected until then."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ from raftos.state.machine import CannotApply
 from raftos.state.tally import Tally
 from tests.unit.state.feeder import Feeder
 
-# A command of a version to come.
+# A domain whose command needs a higher feature level.
 
 
 class Fresh(Command, frozen=True, tag="fresh.do"):
-    """Do something that level 2 brought."""
+    """A command that needs level 2."""
 
     since: ClassVar[int] = 2
 
 
 class Nothing(Query, frozen=True, tag="fresh.nothing"):
-    """Nothing."""
+    """A placeholder query."""
 
 
 class Done(msgspec.Struct, frozen=True):
@@ -62,7 +62,7 @@ def registered(number: int, level: int) -> members.Register:
 
 
 def upgraded(feeder: Feeder, *levels: int) -> None:
-    """The cluster began at level 1, and its members m-1, m-2, ... are of these levels now."""
+    """Start the cluster at level 1, then register the members m-1, m-2, ... with these levels."""
     for number, level in enumerate((1, *levels)):
         feeder.ok(registered(max(number, 1), level))
 
@@ -73,16 +73,14 @@ def refusal(feeder: Feeder, command: Command) -> Rejected:
     return result
 
 
-def test_a_cluster_begins_at_the_level_of_its_first_member(feeder: Feeder) -> None:
-    """So a new one has everything at once; who is older has to be upgraded first."""
+def test_cluster_starts_at_its_first_members_level(feeder: Feeder) -> None:
     assert feeder.machine.level == 0
     feeder.ok(registered(1, 2))
     assert feeder.machine.level == feeder.ask(cluster.Show()).level == 2
     assert refusal(feeder, registered(2, 1)).code == "conflict"
 
 
-def test_an_enabled_level_rises_once(feeder: Feeder) -> None:
-    """Enabled is what the log says, and it is still so after a restart."""
+def test_enabled_level_persists_and_never_goes_down(feeder: Feeder) -> None:
     upgraded(feeder, 2, 2)
     assert feeder.machine.level == feeder.ask(cluster.Show()).level == 1
     assert feeder.ok(cluster.Enable(2, ("m-1", "m-2"))) == {"level": 2}
@@ -100,48 +98,45 @@ def test_an_enabled_level_rises_once(feeder: Feeder) -> None:
         ((2, 1), ("m-1",), "n2"),
     ],
 )
-def test_one_old_member_holds_the_level_down(
+def test_one_old_member_blocks_the_level(
     feeder: Feeder, levels: tuple[int, ...], named: tuple[str, ...], blamed: str
 ) -> None:
-    """Named or alive, or never registered: who cannot read what comes with a level is named."""
+    """The rejection names the member, whether it is listed, alive or not yet registered."""
     upgraded(feeder, *levels)
-    refused = refusal(feeder, cluster.Enable(2, named))
-    assert refused.code == "not_enabled"
-    assert blamed in refused.message
+    rejected = refusal(feeder, cluster.Enable(2, named))
+    assert rejected.code == "not_enabled"
+    assert blamed in rejected.message
     assert feeder.machine.level == 1
 
 
-def test_a_member_that_is_down_and_no_longer_named_holds_nothing_down(feeder: Feeder) -> None:
-    """It was removed: its row tells of the past."""
+def test_down_member_outside_the_configuration_does_not_block(feeder: Feeder) -> None:
     upgraded(feeder, 2, 1)
     feeder.ok(members.Mark("m-2", state="down", expect_state="alive"))
     assert refusal(feeder, cluster.Enable(2, ("m-1", "m-2"))).code == "not_enabled"
     feeder.ok(cluster.Enable(2, ("m-1",)))
 
 
-def test_nobody_registers_below_the_enabled_level(feeder: Feeder) -> None:
-    """A member of an old version could not read the log; it is told which version to install."""
+def test_member_below_the_enabled_level_cannot_register(feeder: Feeder) -> None:
     upgraded(feeder, 2)
     feeder.ok(cluster.Enable(2, ("m-1",)))
-    refused = refusal(feeder, registered(2, 1))
-    assert refused.code == "conflict"
-    assert "install the version" in refused.message
+    rejected = refusal(feeder, registered(2, 1))
+    assert rejected.code == "conflict"
+    assert "install the version" in rejected.message
     assert [member.id for member in feeder.ask(members.List()).items] == ["m-1"]
 
 
-def test_what_came_with_a_level_is_refused_until_it_is_enabled(feeders: Callable[..., Feeder]) -> None:
-    """In the machine as well: an entry proposed just before is no way around."""
+def test_command_is_rejected_until_its_level_is_enabled(feeders: Callable[..., Feeder]) -> None:
     feeder = feeders(domains=(*DOMAINS, FRESH))
     upgraded(feeder, 2)
-    refused = refusal(feeder, Fresh())
-    assert refused.code == "not_enabled"
-    assert "fresh.do" in refused.message
+    rejected = refusal(feeder, Fresh())
+    assert rejected.code == "not_enabled"
+    assert "fresh.do" in rejected.message
     feeder.do(cluster.Enable(2, ("m-1",)))
     assert feeder.ok(Fresh()) == {"done": True}
 
 
-def test_a_quota_is_known_once_its_level_is_enabled(feeders: Callable[..., Feeder]) -> None:
-    """Members of two versions answer alike: the newer one counts already what the older does not know."""
+def test_quota_appears_once_its_level_is_enabled(feeders: Callable[..., Feeder]) -> None:
+    """Until then, members of different versions must give the same results."""
     newer, older = feeders(domains=(*DOMAINS, FRESH)), feeders()
     for feeder in (newer, older):
         upgraded(feeder, 2)
@@ -154,8 +149,8 @@ def test_a_quota_is_known_once_its_level_is_enabled(feeders: Callable[..., Feede
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-def test_a_member_stops_at_a_level_its_version_does_not_know(feeder: Feeder, is_new: bool) -> None:
-    """The others enable it, in a new cluster or an old one; to pass over it would make another state."""
+def test_member_stops_at_an_unsupported_level(feeder: Feeder, is_new: bool) -> None:
+    """Skipping the entry would make its state diverge from that of the other members."""
     command: Command = registered(1, LEVEL + 1)
     if not is_new:
         upgraded(feeder, LEVEL + 1)
@@ -166,8 +161,8 @@ def test_a_member_stops_at_a_level_its_version_does_not_know(feeder: Feeder, is_
     assert (feeder.machine.applied_index, feeder.machine.state_hash) == before
 
 
-def test_stamps_are_noted_at_the_same_indexes_and_only_once_saved(tmp_path: Path) -> None:
-    """However the log is cut into turns; a start notes where it stands."""
+def test_stamps_are_recorded_at_fixed_indexes_after_success(tmp_path: Path) -> None:
+    """Batching does not affect the stamps, and a restart records the current position."""
     one, other = Feeder(tmp_path / "one"), Feeder(tmp_path / "other")
     entries = [one.entry((one.new_id(), members.Register("m", "n", "", "", str(at), 1))) for at in range(200)]
     for entry in entries:

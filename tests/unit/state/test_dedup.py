@@ -1,4 +1,4 @@
-"""Every request is applied once: repetitions, other bodies, late and early ids, and what is forgotten."""
+"""Request deduplication: retries, reused ids, ids that are too old or too new, and eviction."""
 
 from __future__ import annotations
 
@@ -21,12 +21,11 @@ def refused(result: Result, code: str, words: str = "") -> bool:
 
 
 def counted(feeder: Feeder) -> int:
-    """How often the key was really written."""
+    """Return how many times the key `a` was actually written."""
     return int(feeder.ask(kv.Get("a")).version)
 
 
-def test_the_same_request_later_gets_its_first_answer(feeder: Feeder) -> None:
-    """No new version, no revision, no event."""
+def test_retry_returns_the_first_result(feeder: Feeder) -> None:
     request = (feeder.new_id(), PUT)
     first = feeder.send(request)
     feeder.do(kv.Put("b", b"1"))
@@ -36,16 +35,14 @@ def test_the_same_request_later_gets_its_first_answer(feeder: Feeder) -> None:
     assert feeder.rows()["events"] == events
 
 
-def test_the_same_request_within_one_entry_gets_its_first_answer(feeder: Feeder) -> None:
-    """Also when others stand between, and when it comes a third time."""
+def test_retry_within_one_entry_returns_the_first_result(feeder: Feeder) -> None:
     request = (feeder.new_id(), PUT)
     results = feeder.send(request, (feeder.new_id(), kv.Put("b", b"1")), request, request)
     assert results[0] == results[2] == results[3] != results[1]
     assert counted(feeder) == 1
 
 
-def test_a_refusal_is_remembered_as_well(feeder: Feeder) -> None:
-    """What was refused once stays refused, even if it would succeed by now."""
+def test_retry_returns_the_first_rejection(feeder: Feeder) -> None:
     request = (feeder.new_id(), kv.Put("a", b"1", expect_version=1))
     [first] = feeder.send(request)
     feeder.do(PUT)
@@ -53,8 +50,7 @@ def test_a_refusal_is_remembered_as_well(feeder: Feeder) -> None:
     assert feeder.send(request) == [first]
 
 
-def test_a_remembered_answer_survives_a_restart(feeder: Feeder) -> None:
-    """The memory is rebuilt from the rows."""
+def test_stored_results_survive_a_restart(feeder: Feeder) -> None:
     batch = [(feeder.new_id(), kv.Put("a", bytes([number]))) for number in range(20)]
     first = feeder.send(*batch)
     feeder.reopen()
@@ -63,8 +59,7 @@ def test_a_remembered_answer_survives_a_restart(feeder: Feeder) -> None:
 
 
 @pytest.mark.parametrize("same_entry", [True, False])
-def test_the_same_id_with_another_body_is_a_conflict(feeder: Feeder, same_entry: bool) -> None:
-    """An id names one request for good; the other one changes nothing."""
+def test_reused_id_with_another_body_is_a_conflict(feeder: Feeder, same_entry: bool) -> None:
     request = feeder.new_id()
     if same_entry:
         results = feeder.send((request, PUT), (request, kv.Put("a", b"2")))
@@ -85,16 +80,14 @@ def test_the_same_id_with_another_body_is_a_conflict(feeder: Feeder, same_entry:
         (MINUTE_MS + 1, "ahead of cluster time"),
     ],
 )
-def test_an_id_counts_from_ten_minutes_back_to_one_minute_ahead(
+def test_id_is_valid_from_ten_minutes_back_to_one_minute_ahead(
     feeder: Feeder, created_after_ms: int, words: str | None
 ) -> None:
-    """Older ids may have been forgotten, younger ones would never be."""
     [result] = feeder.send((feeder.new_id(START_MS + created_after_ms), PUT))
     assert refused(result, "expired", words) if words else isinstance(result, Ok)
 
 
-def test_an_id_ahead_of_the_clock_is_taken_once_the_clock_is_there(feeder: Feeder) -> None:
-    """Its refusal is not remembered: nothing was applied under it."""
+def test_future_id_is_accepted_once_cluster_time_catches_up(feeder: Feeder) -> None:
     request = (feeder.new_id(START_MS + 2 * MINUTE_MS), PUT)
     assert refused(feeder.send(request)[0], "expired", "ahead")
     feeder.now_ms += 2 * MINUTE_MS
@@ -102,13 +95,11 @@ def test_an_id_ahead_of_the_clock_is_taken_once_the_clock_is_there(feeder: Feede
 
 
 @pytest.mark.parametrize("request_id", [b"", b"short", b"\xff" * 15, START_MS.to_bytes(6, "big") + b"x" * 11])
-def test_an_id_of_another_length_is_refused(feeder: Feeder, request_id: bytes) -> None:
-    """It would not fit its place in the row."""
+def test_id_of_wrong_length_is_rejected(feeder: Feeder, request_id: bytes) -> None:
     assert refused(feeder.send((request_id, PUT))[0], "invalid", "16 bytes")
 
 
-def test_a_repetition_after_its_answer_may_be_forgotten_is_refused(feeder: Feeder) -> None:
-    """It is never taken for a new request: not when refused by age, not when its row is gone."""
+def test_late_retry_is_rejected_and_never_reapplied(feeder: Feeder) -> None:
     request = (feeder.new_id(), PUT)
     feeder.send(request)
     for _ in range(30):
@@ -121,8 +112,7 @@ def test_a_repetition_after_its_answer_may_be_forgotten_is_refused(feeder: Feede
     assert min(row[0] for row in feeder.rows()["requests"]) > 1
 
 
-def test_too_many_requests_move_the_horizon(feeders: Callable[..., Feeder]) -> None:
-    """Count evicts the oldest, and nothing as old as what was evicted is taken from then on."""
+def test_eviction_by_count_advances_the_horizon(feeders: Callable[..., Feeder]) -> None:
     feeder = feeders(max_requests=50)
     sent = []
     for _ in range(100):
@@ -141,8 +131,7 @@ def test_too_many_requests_move_the_horizon(feeders: Callable[..., Feeder]) -> N
     assert feeder.machine.revision == 100
 
 
-def test_an_entry_larger_than_the_memory_is_applied(feeders: Callable[..., Feeder]) -> None:
-    """The next entry's requests have to be younger than it."""
+def test_entry_larger_than_the_table_is_applied(feeders: Callable[..., Feeder]) -> None:
     feeder = feeders(max_requests=10)
     batch = [(feeder.new_id(), PUT) for _ in range(40)]
     assert all(isinstance(result, Ok) for result in feeder.send(*batch))
@@ -151,8 +140,8 @@ def test_an_entry_larger_than_the_memory_is_applied(feeders: Callable[..., Feede
     assert refused(feeder.send(batch[0])[0], "expired")
 
 
-def test_one_client_ahead_of_time_does_not_shut_the_others_out(feeders: Callable[..., Feeder]) -> None:
-    """Its ids are kept until their time has come, so the horizon does not jump past the present."""
+def test_client_with_a_fast_clock_does_not_block_others(feeders: Callable[..., Feeder]) -> None:
+    """Its ids are not evicted early, so the horizon does not move into the future."""
     feeder = feeders(max_requests=50)
     feeder.send((feeder.new_id(START_MS + 5_000), PUT))
     for _ in range(80):
@@ -163,8 +152,8 @@ def test_one_client_ahead_of_time_does_not_shut_the_others_out(feeders: Callable
     assert len(feeder.rows()["requests"]) <= 50
 
 
-def test_memory_stays_bounded_whatever_clocks_clients_have(feeders: Callable[..., Feeder]) -> None:
-    """At twice the size even ids ahead of time are forgotten; then the horizon does jump."""
+def test_table_is_bounded_despite_future_ids(feeders: Callable[..., Feeder]) -> None:
+    """At twice the limit, future ids are evicted too, and the horizon moves into the future."""
     feeder = feeders(max_requests=50)
     for _ in range(300):
         feeder.send((feeder.new_id(feeder.now_ms + 5_000), PUT))
@@ -172,8 +161,7 @@ def test_memory_stays_bounded_whatever_clocks_clients_have(feeders: Callable[...
     assert refused(feeder.do(PUT)[0], "expired")
 
 
-def test_an_id_is_found_only_where_ids_stand(feeder: Feeder) -> None:
-    """Sixteen bytes across the border of two ids are no id."""
+def test_match_across_two_ids_is_ignored(feeder: Feeder) -> None:
     first, second = feeder.new_id(), feeder.new_id()
     row = first + second + bytes(8)
     assert dedup.split_ids(row) == [first, second]
@@ -186,7 +174,7 @@ def test_an_id_is_found_only_where_ids_stand(feeder: Feeder) -> None:
 
 @pytest.mark.nightly
 def test_a_quarter_million_ids_take_at_most_40_mb(feeder: Feeder) -> None:
-    """One request an entry, the dearest way, is measured on what the memory itself allocates."""
+    """Measures the table's own allocations in the worst case, with one request per entry."""
     ids = (request_id(START_MS, number) for number in range(dedup.MAX_REQUESTS))
     payloads = [encode_entry(START_MS, [encode_request(request, PUT)]) for request in ids]
     for at in range(0, len(payloads), 500):

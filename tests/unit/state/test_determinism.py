@@ -1,4 +1,4 @@
-"""The same log gives the same state: however it is cut into calls, and wherever the process restarted."""
+"""The same log gives the same state, however it is batched and wherever the process restarts."""
 
 from __future__ import annotations
 
@@ -78,14 +78,14 @@ def some_chat(random: Random) -> list[Command]:
 
 
 def some_indexing(now_ms: int, number: int) -> bytes:
-    """An entry that takes one step of indexing, wherever the index is."""
+    """Return an entry that advances the full-text index, whatever its current position."""
     steps = [chat.Index(after, 2**40) for after in range(150)]
     requests = [(request_id(now_ms, 1_000 * number + at), step) for at, step in enumerate(steps)]
     return encode_entry(now_ms, [encode_request(*request) for request in requests])
 
 
 def some_log(seed: int, entries: int = 60) -> list[bytes]:
-    """Entries with fresh, repeated, reused, early and late ids, empty ones, and a clock that jumps."""
+    """Return a random log with new, retried, reused, early and late ids, no-ops, and jumps in time."""
     random = Random(seed)
     log: list[bytes] = []
     sent: list[tuple[bytes, Command]] = []
@@ -111,7 +111,7 @@ def some_log(seed: int, entries: int = 60) -> list[bytes]:
 
 
 def feed(feeder: Feeder, log: list[bytes], cuts: list[int], *, reopen: bool = False) -> list[list[bytes]]:
-    """Apply the log cut into calls at these places; all results."""
+    """Apply the log in batches that are split at `cuts`, and return all results."""
     results: list[list[bytes]] = []
     edges = [0, *sorted(cuts), len(log)]
     for start, end in pairwise(edges):
@@ -123,10 +123,9 @@ def feed(feeder: Feeder, log: list[bytes], cuts: list[int], *, reopen: bool = Fa
 
 @settings(max_examples=25, deadline=None)
 @given(seed=st.integers(0, 10_000), cuts=st.lists(st.integers(0, 60), max_size=6))
-def test_two_machines_agree_however_the_log_is_cut(
+def test_machines_agree_regardless_of_batching_and_restarts(
     tmp_path_factory: pytest.TempPathFactory, seed: int, cuts: list[int]
 ) -> None:
-    """One entry a call, many a call, and with restarts in between: results, rows and hashes are equal."""
     folder: Path = tmp_path_factory.mktemp("agree")
     log = some_log(seed)
     singly, cut, restarted = (
@@ -141,8 +140,7 @@ def test_two_machines_agree_however_the_log_is_cut(
         feeder.close()
 
 
-def test_the_hash_tells_any_two_logs_apart(tmp_path: Path) -> None:
-    """Another value, another id, another time, an entry more: another hash."""
+def test_state_hash_distinguishes_different_logs(tmp_path: Path) -> None:
 
     def hash_of(name: str, *payloads: bytes) -> bytes:
         feeder = Feeder(tmp_path / name)
@@ -165,8 +163,8 @@ def test_the_hash_tells_any_two_logs_apart(tmp_path: Path) -> None:
     assert len(hashes) == len(logs)
 
 
-def test_time_never_goes_back(feeder: Feeder) -> None:
-    """A new leader's clock may be behind; the entry then happens at the time before."""
+def test_cluster_time_never_goes_back(feeder: Feeder) -> None:
+    """An entry from a leader whose clock is behind is applied at the previous cluster time."""
     feeder.do(kv.Put("a", b"1"))
     early = encode_entry(START_MS - 5_000, [encode_request(feeder.new_id(), kv.Put("b", b"1", ttl_ms=10))])
     feeder.apply(early)
@@ -174,8 +172,7 @@ def test_time_never_goes_back(feeder: Feeder) -> None:
     assert feeder.ask(kv.Get("b")).expires_ms == START_MS + 10
 
 
-def test_entries_out_of_order_are_a_mistake_of_the_caller(feeder: Feeder) -> None:
-    """An index twice or left out is refused before anything happens."""
+def test_out_of_order_entries_raise_before_any_change(feeder: Feeder) -> None:
     payload = feeder.entry((feeder.new_id(), kv.Put("a", b"1")))
     for indexes in ((0,), (2,), (1, 3), (1, 1)):
         with pytest.raises(ValueError, match="was due"):
@@ -184,8 +181,8 @@ def test_entries_out_of_order_are_a_mistake_of_the_caller(feeder: Feeder) -> Non
     assert feeder.machine.apply([]) == []
 
 
-def test_what_is_kept_of_old_requests_is_swept_by_index(feeder: Feeder) -> None:
-    """The sweep's rhythm is the log's, so machines that restarted at other times sweep alike."""
+def test_old_requests_are_evicted_at_fixed_indexes(feeder: Feeder) -> None:
+    """The log index triggers the sweep, so restarts do not affect when it runs."""
     feeder.do(kv.Put("a", b"1"))
     feeder.now_ms += requests.FORGOTTEN_AFTER_MS + 1
     feeder.apply(*[feeder.entry((feeder.new_id(), kv.Put("a", b"1")))] * (requests.SWEEP_INDEXES - 2))

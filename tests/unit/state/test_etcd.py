@@ -1,4 +1,4 @@
-"""The key space of etcd: leases, and what may be forgotten. tests/etcd compares the rest with etcd itself."""
+"""The etcd key space: leases, compaction and limits. tests/etcd compares the rest with etcd itself."""
 
 from __future__ import annotations
 
@@ -41,27 +41,27 @@ def keys(feeder: Feeder, revision: int = 0) -> list[bytes]:
     return [pair.key for pair in feeder.ask(etcd.Range(b"\0", b"\0", revision=revision)).pairs]
 
 
-def test_the_keys_of_a_lease_go_with_it(feeder: Feeder) -> None:
-    """Renewed it lasts its whole time again; the plan of a moment ago ends nothing that was renewed since."""
+def test_lease_expiry_deletes_its_keys_unless_renewed(feeder: Feeder) -> None:
+    """An expiry that was planned before a renewal has no effect."""
     feeder.ok(Grant(7, 10))
     feeder.ok(put(b"bound", 7))
     feeder.ok(put(b"free"))
-    [over] = feeder.due(feeder.now_ms + 10_000)
+    [expire] = feeder.due(feeder.now_ms + 10_000)
     feeder.now_ms += 9_000
     feeder.ok(Renew(7))
     feeder.now_ms += 1_000
-    feeder.ok(over)
+    feeder.ok(expire)
     assert keys(feeder) == [b"bound", b"free"]
     feeder.now_ms += 9_000
-    [over] = feeder.due()
-    feeder.ok(over)
+    [expire] = feeder.due()
+    feeder.ok(expire)
     assert keys(feeder) == [b"free"]
-    [refused] = feeder.do(put(b"late", 7))
-    assert refused == Rejected("not_found", etcd.NO_LEASE)
+    [rejected] = feeder.do(put(b"late", 7))
+    assert rejected == Rejected("not_found", etcd.NO_LEASE)
 
 
-def test_no_lease_ends_before_its_owner_could_renew_it(feeder: Feeder) -> None:
-    """After an outage the present leader waits for as long as the lease lasts."""
+def test_new_leader_waits_a_full_ttl_before_expiring_a_lease(feeder: Feeder) -> None:
+    """After an outage, the lease's owner needs a chance to renew it."""
     feeder.ok(Grant(7, 10))
     due = tuple(feeder.due(feeder.now_ms + 3_600_000))
     assert due
@@ -69,20 +69,19 @@ def test_no_lease_ends_before_its_owner_could_renew_it(feeder: Feeder) -> None:
     assert expiry.plan(View(leading_ms=10_000, down_after_ms=5_000, due=due)) == list(due)
 
 
-def test_long_leases_hold_up_no_short_one(feeder: Feeder) -> None:
-    """A new leader leaves them for their whole time. Were they all it sees, no dead primary was noticed."""
+def test_long_leases_do_not_delay_short_ones(feeder: Feeder) -> None:
+    """A new leader postpones long leases; if those filled the due list, short ones would never expire."""
     feeder.do(*(Grant(number, 3_600) for number in range(1, etcd.MAX_ENDING + 1)))
     feeder.now_ms += 3_600_000
     feeder.ok(Grant(7_000, 10))
     feeder.now_ms += 10_000
     due = tuple(feeder.due())
-    [over] = expiry.plan(View(leading_ms=60_000, down_after_ms=5_000, due=due))
-    feeder.ok(over)
+    [expire] = expiry.plan(View(leading_ms=60_000, down_after_ms=5_000, due=due))
+    feeder.ok(expire)
     assert 7_000 not in feeder.ask(etcd.ListLeases()).ids
 
 
-def test_a_lease_with_very_many_keys_ends_in_steps(feeder: Feeder) -> None:
-    """No command touches more rows than it may; meanwhile nothing new is bound to the lease."""
+def test_lease_with_many_keys_is_revoked_in_steps(feeder: Feeder) -> None:
     feeder.ok(Grant(7, 10))
     for first in range(0, 1_000, 100):
         feeder.ok(Txn((Branch(success=tuple(Put(b"%03d" % (first + each), b"", 7) for each in range(100))),)))
@@ -94,17 +93,15 @@ def test_a_lease_with_very_many_keys_ends_in_steps(feeder: Feeder) -> None:
     assert keys(feeder) == []
 
 
-def test_a_deletion_is_made_whole_or_not_at_all(feeder: Feeder) -> None:
-    """One that covers too many keys is refused, and every key is still there."""
+def test_oversized_delete_is_rejected_atomically(feeder: Feeder) -> None:
     for first in range(0, 500, 100):
         feeder.ok(Txn((Branch(success=tuple(Put(b"%03d" % (first + each)) for each in range(100))),)))
-    [refused] = feeder.do(Txn((Branch(success=(Put(b"x"), Remove(b"0", b"9"))),)))
-    assert isinstance(refused, Rejected)
+    [rejected] = feeder.do(Txn((Branch(success=(Put(b"x"), Remove(b"0", b"9"))),)))
+    assert isinstance(rejected, Rejected)
     assert len(keys(feeder)) == 500
 
 
-def test_compaction_keeps_what_can_still_be_read(feeder: Feeder) -> None:
-    """The newest state and that of the compacted revision; the rows before go, and give their bytes back."""
+def test_compaction_keeps_readable_revisions_and_frees_the_rest(feeder: Feeder) -> None:
     for _ in range(3):
         feeder.ok(put(b"a"))
     feeder.ok(put(b"b"))
@@ -122,35 +119,35 @@ def test_compaction_keeps_what_can_still_be_read(feeder: Feeder) -> None:
     assert [change.pair.version for change in feeder.ask(etcd.Changes(since=5)).changes] == [1, 0]
 
 
-def test_everything_is_replaced_at_once(feeder: Feeder) -> None:
-    """A deletion of all keys from one on may come with new ones, but not with one that keeps what it was."""
+def test_open_ended_delete_may_be_combined_with_puts(feeder: Feeder) -> None:
+    """A put that keeps the old value is the exception, because that value was just deleted."""
     feeder.do(put(b"a"), put(b"b"))
     everything = Remove(b"\0", b"\0")
     feeder.ok(Txn((Branch(success=(everything, Put(b"a", b"new"))),)))
     assert keys(feeder) == [b"a"]
     changes = feeder.ask(etcd.Changes(since=4)).changes
     assert [(change.pair.key, change.pair.version) for change in changes] == [(b"a", 0), (b"b", 0), (b"a", 1)]
-    [refused] = feeder.do(Txn((Branch(success=(everything, Put(b"a", keep_value=True))),)))
-    assert refused == Rejected("invalid", etcd.WRITTEN_TWICE)
+    [rejected] = feeder.do(Txn((Branch(success=(everything, Put(b"a", keep_value=True))),)))
+    assert rejected == Rejected("invalid", etcd.WRITTEN_TWICE)
 
 
-def test_a_lease_may_have_a_negative_id(feeder: Feeder) -> None:
-    """Programs make ids of 64 bits, and half of those are."""
+def test_lease_id_may_be_negative(feeder: Feeder) -> None:
+    """Clients generate random 64-bit ids, half of which are negative."""
     feeder.ok(Grant(-7, 10))
     feeder.ok(put(b"a", -7))
     feeder.ok(Revoke(-7))
     assert keys(feeder) == []
 
 
-def test_no_branch_stands_for_two_steps(feeder: Feeder) -> None:
-    """Forty that do, one in the other, would keep every member busy for days."""
+def test_branch_cannot_be_referenced_twice(feeder: Feeder) -> None:
+    """Forty levels of doubled references would keep every member busy for days."""
     twice = [Branch(success=(Nested(place), Nested(place))) for place in range(1, 40)]
-    [refused] = feeder.do(Txn((*twice, Branch())))
-    assert isinstance(refused, Rejected)
+    [rejected] = feeder.do(Txn((*twice, Branch())))
+    assert isinstance(rejected, Rejected)
 
 
-def test_history_goes_as_fast_as_it_comes(feeder: Feeder) -> None:
-    """The leader asks twice a second what is due: one command each time would let the state fill up."""
+def test_trimming_keeps_up_with_writes(feeder: Feeder) -> None:
+    """The leader calls `due` twice a second; one trim per call would let the state fill up."""
     for _ in range(10):
         feeder.do(*[put(b"a")] * 500)
     feeder.ok(Compact(5_001))
@@ -159,16 +156,15 @@ def test_history_goes_as_fast_as_it_comes(feeder: Feeder) -> None:
     assert feeder.due() == []
 
 
-def test_the_largest_limit_is_none(feeder: Feeder) -> None:
-    """Programs write so that they want everything; it was a bug in a transaction, and a failure in a read."""
+def test_maximum_limit_returns_all_keys(feeder: Feeder) -> None:
+    """Clients pass the largest 64-bit integer to mean no limit, so adding 1 must not overflow."""
     feeder.ok(put(b"a"))
     done = feeder.ok(Txn((Branch(success=(Find(b"a", limit=etcd.NEWEST, sort_target="mod"),)),)))
     assert done["branches"][0]["outcomes"][0]["count"] == 1
     assert feeder.ask(etcd.Range(b"a", limit=etcd.NEWEST)).count == 1
 
 
-def test_a_deletion_can_be_watched_from_its_own_revision_on(feeder: Feeder) -> None:
-    """Also once everything before it is compacted; etcd called it a bug where it was missing."""
+def test_deletion_at_the_compacted_revision_can_be_watched(feeder: Feeder) -> None:
     feeder.ok(put(b"a"))
     feeder.ok(Txn((Branch(success=(Remove(b"a"),)),)))
     feeder.ok(Compact(3))
@@ -181,8 +177,8 @@ def test_a_deletion_can_be_watched_from_its_own_revision_on(feeder: Feeder) -> N
     assert [row[0] for row in feeder.rows()["etcd_rows"]] == [4]
 
 
-def test_a_key_put_and_deleted_at_once_is_told_as_two_changes(feeder: Feeder) -> None:
-    """Nested branches may do that in one revision. Both changes have the key as it was before it."""
+def test_put_and_delete_in_one_revision_are_two_changes(feeder: Feeder) -> None:
+    """Nested branches allow this. Both changes have the previous revision's value as `prev`."""
     feeder.ok(put(b"a"))
     feeder.ok(Txn((
         Branch(success=(Nested(1), Nested(2))),
@@ -193,8 +189,8 @@ def test_a_key_put_and_deleted_at_once_is_told_as_two_changes(feeder: Feeder) ->
     assert [(change.pair.version, change.prev.value) for change in changes] == [(2, b"value"), (0, b"value")]
 
 
-def test_large_changes_come_a_few_at_a_time(feeder: Feeder) -> None:
-    """A thousand at once took a gigabyte, and a minute in which the member answered nothing else."""
+def test_page_of_changes_is_limited_by_size(feeder: Feeder) -> None:
+    """A page of a thousand large values would take a gigabyte and stall the member."""
     for _ in range(6):
         feeder.ok(Txn((Branch(success=(Put(b"a", bytes(400_000)),)),)))
     pages, since = [], 2
@@ -204,8 +200,7 @@ def test_large_changes_come_a_few_at_a_time(feeder: Feeder) -> None:
     assert pages == [[2, 3, 4], [5, 6, 7]]
 
 
-def test_history_is_read_through_indexes(feeder: Feeder) -> None:
-    """A watch that resumes, and a lease that ends, read no rows but their own, however many there are."""
+def test_history_and_leases_are_read_through_indexes(feeder: Feeder) -> None:
     db = storage.connect_reader(feeder.folder / storage.FILE_NAME)
     for statement, values in ((queries._CHANGES, (1, 1)), (queries._LEASE, (1, 1)), (apply._BOUND, (1,))):
         plan = db.execute(f"EXPLAIN QUERY PLAN {statement}", values).fetchall()

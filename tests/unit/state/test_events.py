@@ -1,4 +1,4 @@
-"""What watchers are told, and for how long it is kept."""
+"""The events that watchers receive, and their retention."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from tests.unit.state.feeder import Feeder
 
 
 def kept(feeder: Feeder) -> list[list[Any]]:
-    """All events that are kept, as `[revision, event]`."""
+    """Return all stored events, as `[revision, event]`."""
     rows = feeder.rows()["events"]
     return [stamped for row in rows for stamped in msgspec.msgpack.decode(row[2])]
 
 
-def test_every_change_is_told_under_its_revision(feeder: Feeder) -> None:
-    """All events of one command share it; refusals tell nothing."""
+def test_events_carry_their_commands_revision(feeder: Feeder) -> None:
+    """A rejected command emits no event."""
     feeder.do(
         kv.Put("a", b"1", ttl_ms=1),
         kv.Put("a", b"2", expect_version=7),
@@ -43,15 +43,13 @@ def test_every_change_is_told_under_its_revision(feeder: Feeder) -> None:
     ]
 
 
-def test_an_entry_without_events_takes_no_row(feeder: Feeder) -> None:
-    """A refusal is no news."""
+def test_entry_without_events_stores_no_row(feeder: Feeder) -> None:
     feeder.do(kv.Delete("missing"))
     assert feeder.rows()["events"] == []
 
 
 @pytest.mark.parametrize("passed_ms", [0, events.KEEP_MS + 1])
 def test_events_older_than_a_day_are_dropped(feeder: Feeder, passed_ms: int) -> None:
-    """At the next index that the sweep's rhythm names."""
     feeder.do(kv.Put("old", b"1"))
     feeder.now_ms += passed_ms
     for _ in range(events.SWEEP_INDEXES):
@@ -63,7 +61,6 @@ def test_events_older_than_a_day_are_dropped(feeder: Feeder, passed_ms: int) -> 
 def test_events_of_more_than_100_000_revisions_ago_are_dropped(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Counted in revisions, whatever the number of entries."""
     monkeypatch.setattr(events, "KEEP_REVISIONS", 100)
     for _ in range(events.SWEEP_INDEXES):
         feeder.do(*(kv.Put("a", b"1") for _ in range(5)))
@@ -71,12 +68,11 @@ def test_events_of_more_than_100_000_revisions_ago_are_dropped(
     assert revisions == list(range(221, 321))
 
 
-def test_who_resumes_in_the_middle_of_an_entry_is_told_only_what_follows(feeder: Feeder) -> None:
-    """The events of many commands share a row, but what came up to the revision is known already."""
+def test_resuming_inside_an_entry_returns_only_later_events(feeder: Feeder) -> None:
     feeder.do(*(kv.Put(key, b"") for key in "abc"))
     feeder.do(kv.Put("d", b""))
     reader = feeder.machine.reader()
-    told = {
+    received = {
         after: [
             (entry.last_revision, revision)
             for entry in reader.events(after, 1_000).entries
@@ -85,7 +81,7 @@ def test_who_resumes_in_the_middle_of_an_entry_is_told_only_what_follows(feeder:
         for after in range(5)
     }
     reader.close()
-    assert told == {
+    assert received == {
         0: [(3, 1), (3, 2), (3, 3), (4, 4)],
         1: [(3, 2), (3, 3), (4, 4)],
         2: [(3, 3), (4, 4)],
@@ -94,10 +90,8 @@ def test_who_resumes_in_the_middle_of_an_entry_is_told_only_what_follows(feeder:
     }
 
 
-def test_events_dropped_while_a_page_is_read_are_not_passed_over_in_silence(
-    feeder: Feeder, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Readers live on threads of their own: the machine may sweep between their statements."""
+def test_events_dropped_during_a_read_are_reported(feeder: Feeder, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Readers run on their own threads, so the machine may sweep between their statements."""
     monkeypatch.setattr(events, "KEEP_REVISIONS", 10)
     feeder.do(kv.Put("a", b""))
     reader = feeder.machine.reader()
@@ -106,7 +100,7 @@ def test_events_dropped_while_a_page_is_read_are_not_passed_over_in_silence(
         if "FROM events" in statement:
             feeder.apply(*(feeder.entry((feeder.new_id(), kv.Put("a", b""))) for _ in range(100)))
 
-    # SQLite calls this as a statement begins, before it has chosen what it sees.
+    # SQLite calls the trace callback when a statement starts, before it takes its read snapshot.
     reader._db.set_trace_callback(sweep)
     page = reader.events(0, 10_000)
     reader.close()
@@ -114,10 +108,9 @@ def test_events_dropped_while_a_page_is_read_are_not_passed_over_in_silence(
     assert page.dropped > 0
 
 
-def test_contents_stay_beside_their_events(feeder: Feeder) -> None:
-    """Also when a command between them turns out to be a bug, and is taken back."""
-    told: list[events.EventBatch] = []
-    feeder.machine.on_events(told.extend)
+def test_contents_stay_aligned_with_events_after_a_rollback(feeder: Feeder) -> None:
+    received: list[events.EventBatch] = []
+    feeder.machine.on_events(received.extend)
     feeder.machine.tells_contents = True
 
     def broken(*_: object) -> Result:
@@ -131,7 +124,7 @@ def test_contents_stay_beside_their_events(feeder: Feeder) -> None:
         kv.Put("a", b"3"),
     )
     assert feeder.machine.faults == 1
-    [entry] = told
+    [entry] = received
     subjects = [event["key"] for _, event in msgspec.msgpack.decode(entry.body)]
     assert list(zip(subjects, entry.contents, strict=True)) == [
         ("a", b"1"),
@@ -141,8 +134,7 @@ def test_contents_stay_beside_their_events(feeder: Feeder) -> None:
     ]
 
 
-def test_a_page_ends_where_its_contents_are_enough(feeder: Feeder) -> None:
-    """Small events may be about large values; each entry is whole, and the next page goes on."""
+def test_event_page_is_limited_by_content_size(feeder: Feeder) -> None:
     for key in "abc":
         feeder.do(kv.Put(key, b"x" * 1_000))
     reader = feeder.machine.reader()
@@ -154,8 +146,7 @@ def test_a_page_ends_where_its_contents_are_enough(feeder: Feeder) -> None:
     reader.close()
 
 
-def test_a_listener_that_fails_does_not_have_the_entry_applied_again(feeder: Feeder) -> None:
-    """It hears of a turn that was saved: that cannot be taken back."""
+def test_failing_listener_does_not_reapply_the_entry(feeder: Feeder) -> None:
 
     def fail(_: object) -> None:
         raise RuntimeError("no room for news")

@@ -1,4 +1,4 @@
-"""Bugs in domain code and trouble of this machine: one becomes a result, the other never does."""
+"""Bugs in domain code become `Failed` results; errors local to a member never become results."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from raftos.state.domains.kv.domain import DOMAIN as KV
 from raftos.state.machine import CannotApply
 from tests.unit.state.feeder import START_MS, Feeder
 
-# A domain as one of the coming ones, with every mistake one could make in it.
+# A test domain with every mistake that an apply function could make.
 
 
 class Break(Command, frozen=True, tag="broken.break"):
-    """Write something, then make a mistake."""
+    """Write a row, then make the mistake that `how` names."""
 
     how: Annotated[str, described("The mistake.")]
 
@@ -43,7 +43,7 @@ class Break(Command, frozen=True, tag="broken.break"):
 
 
 class Count(Query, frozen=True, tag="broken.count"):
-    """How many rows there are."""
+    """Count the rows of the table `broken`."""
 
 
 class Counted(msgspec.Struct, frozen=True):
@@ -107,7 +107,6 @@ MISTAKES = ["raise", "sql", "constraint", "binding", "none", "value", "event", "
 
 @pytest.mark.parametrize("how", MISTAKES)
 def test_a_bug_fails_one_command_and_no_other(broken: Feeder, how: str) -> None:
-    """What stood before and after it in its batch is applied; health turns red."""
     broken.do(kv.Put("before", b"1"))
     results = broken.do(kv.Put("a", b"1"), Break(how), Break("nothing"), kv.Put("a", b"2"))
     assert [type(result) for result in results] == [Ok, Failed, Ok, Ok]
@@ -118,16 +117,16 @@ def test_a_bug_fails_one_command_and_no_other(broken: Feeder, how: str) -> None:
     assert len(msgspec.msgpack.decode(broken.rows()["events"][1][2])) == 3
 
 
-def test_a_bug_leaves_the_command_after_it_nothing_that_its_own_sql_had_noted(broken: Feeder) -> None:
-    """Where both are of one turn: another member may take them in two, and must come to the same state."""
+def test_failed_command_leaves_no_noted_values_behind(broken: Feeder) -> None:
+    """Another member may apply the two commands in separate batches, and must reach the same state."""
     failed, put = broken.do(Break("noted"), kv.Put("new", b"1"))
     assert isinstance(failed, Failed)
     assert isinstance(put, Ok)
     assert broken.ask(kv.Get("new")).version == 1
 
 
-def test_every_member_gives_a_bug_the_same_words(feeders: Callable[..., Feeder]) -> None:
-    """The result and the hash are replicated, so they hold nothing of one member's own."""
+def test_fault_result_is_identical_on_all_members(feeders: Callable[..., Feeder]) -> None:
+    """The result is replicated and hashed, so it must not include the exception's text."""
     machines = [feeders(domains=DOMAINS) for _ in range(2)]
     payloads = [
         machines[0].entry((machines[0].new_id(), kv.Put("a", b"1"))),
@@ -143,16 +142,14 @@ def test_every_member_gives_a_bug_the_same_words(feeders: Callable[..., Feeder])
     assert [feeder.machine.faults for feeder in machines] == [2, 2]
 
 
-def test_a_failed_request_is_remembered_like_any_other(broken: Feeder) -> None:
-    """Sent again, it fails again without being tried again."""
+def test_retry_of_a_failed_request_is_not_executed_again(broken: Feeder) -> None:
     request = (broken.new_id(), Break("raise"))
     assert broken.send(request) == broken.send(request)
     assert broken.machine.faults == 1
 
 
 @pytest.mark.parametrize("how", ["memory", "disk"])
-def test_trouble_of_this_machine_is_never_a_result(broken: Feeder, how: str) -> None:
-    """Not even beside a bug: nothing of the call has happened, and it may be made again."""
+def test_local_error_raises_cannot_apply_and_changes_nothing(broken: Feeder, how: str) -> None:
     broken.do(kv.Put("a", b"1"))
     before = (broken.rows(), broken.machine.state_hash, broken.machine.applied_index)
     request = (broken.new_id(), kv.Put("a", b"2"))
@@ -167,7 +164,7 @@ def test_trouble_of_this_machine_is_never_a_result(broken: Feeder, how: str) -> 
 
 @pytest.fixture
 def small(feeder: Feeder) -> Iterator[Callable[[int], None]]:
-    """Limits how many pages the database may have, as a full disk would; 0 lifts the limit."""
+    """A function that caps the database's growth in pages, to simulate a full disk; 0 lifts the cap."""
     db = feeder.machine._db
 
     def limit(more_pages: int) -> None:
@@ -178,10 +175,10 @@ def small(feeder: Feeder) -> Iterator[Callable[[int], None]]:
     limit(0)
 
 
-def test_a_full_disk_undoes_the_whole_call_and_nothing_is_lost_once_there_is_space(
+def test_full_disk_rolls_back_the_call_and_a_retry_succeeds(
     feeder: Feeder, small: Callable[[int], None]
 ) -> None:
-    """SQLITE_FULL in the middle of the second entry: neither the first nor any request id stays."""
+    """SQLITE_FULL in the second entry also undoes the first entry and all request ids."""
     feeder.do(kv.Put("a", b"1"))
     before = (feeder.rows(), feeder.machine.state_hash)
     requests = [(feeder.new_id(), kv.Put(f"k{number}", bytes(50_000))) for number in range(8)]
@@ -200,10 +197,9 @@ def test_a_full_disk_undoes_the_whole_call_and_nothing_is_lost_once_there_is_spa
     assert len(feeder.ask(kv.List()).items) == 9
 
 
-def test_what_was_forgotten_in_an_undone_call_is_known_again(
+def test_rollback_restores_evicted_request_ids(
     feeders: Callable[..., Feeder],
 ) -> None:
-    """The memory of request ids follows the transaction in both directions."""
     feeder = feeders(domains=DOMAINS, max_requests=5)
     sent = [(feeder.new_id(), kv.Put("a", bytes([number]))) for number in range(5)]
     first = [feeder.send(request) for request in sent]
@@ -215,8 +211,8 @@ def test_what_was_forgotten_in_an_undone_call_is_known_again(
     assert [feeder.send(request) for request in sent] == first
 
 
-def test_a_lock_that_is_held_is_trouble_of_this_machine(feeder: Feeder) -> None:
-    """Somebody's sqlite3 shell must not make a member skip an entry."""
+def test_locked_database_raises_cannot_apply(feeder: Feeder) -> None:
+    """An operator's sqlite3 shell must not make a member skip an entry."""
     payload = feeder.entry((feeder.new_id(), kv.Put("a", b"1")))
     other = storage.connect(feeder.folder / storage.FILE_NAME)
     other.execute("BEGIN IMMEDIATE")
@@ -245,8 +241,8 @@ UNREADABLE = {
 
 
 @pytest.mark.parametrize("what", UNREADABLE)
-def test_an_entry_this_version_cannot_read_is_kept_for_one_that_can(feeder: Feeder, what: str) -> None:
-    """Never skipped, and what stood before it in the call is not applied either."""
+def test_unreadable_entry_raises_cannot_apply(feeder: Feeder, what: str) -> None:
+    """The entry is never skipped, and earlier entries of the same call are not applied either."""
     good = feeder.entry((feeder.new_id(), kv.Put("a", b"1")))
     with pytest.raises(CannotApply, match="log entry 2 cannot be read"):
         feeder.apply(good, UNREADABLE[what])
@@ -254,8 +250,7 @@ def test_an_entry_this_version_cannot_read_is_kept_for_one_that_can(feeder: Feed
     assert is_ok(feeder.apply(good)[0][0])
 
 
-def test_an_unknown_command_is_unreadable_too(feeder: Feeder) -> None:
-    """A member of the next version may propose one too early."""
+def test_unknown_command_raises_cannot_apply(feeder: Feeder) -> None:
     unknown = Break("a command this machine has no domain for")
     payload = msgspec.msgpack.encode([1, START_MS, [msgspec.Raw(encode_request(feeder.new_id(), unknown))]])
     with pytest.raises(CannotApply, match="start this member with the leader's version"):
@@ -263,10 +258,10 @@ def test_an_unknown_command_is_unreadable_too(feeder: Feeder) -> None:
 
 
 @pytest.mark.parametrize("keep_bytes", [storage.WAL_KEEP_BYTES, 100_000])
-def test_checkpoints_run_beside_writing(
+def test_checkpoints_run_concurrently_with_writes(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch, keep_bytes: int
 ) -> None:
-    """On a thread of their own; a write-ahead log that is long starts again although writing never stops."""
+    """A long WAL is restarted even though the writes never stop."""
     monkeypatch.setattr(storage, "WAL_KEEP_BYTES", keep_bytes)
     wal = feeder.folder / f"{storage.FILE_NAME}-wal"
     stop = threading.Event()
@@ -285,7 +280,7 @@ def test_checkpoints_run_beside_writing(
     thread.start()
     for number in range(400):
         feeder.do(kv.Put(f"k{number % 10}", bytes(10_000)))
-        if number % 40 == 0:  # However busy the machine is, the two keep about the same pace.
+        if number % 40 == 0:  # keep the two threads in step, however busy the host is
             ended.clear()
             ended.wait()
     stop.set()
@@ -293,10 +288,9 @@ def test_checkpoints_run_beside_writing(
     assert not failures
     assert feeder.machine.revision == 400
     if keep_bytes == 100_000:
-        assert wal.stat().st_size < 400 * 10_000  # Never started again, it would have 7.3 MB.
+        assert wal.stat().st_size < 400 * 10_000  # without a restart it would have 7.3 MB
 
 
-def test_results_have_one_type_each(broken: Feeder) -> None:
-    """Ok, Rejected and Failed are told apart after encoding."""
+def test_result_types_survive_encoding(broken: Feeder) -> None:
     results: list[Result] = broken.do(Break("nothing"), kv.Delete("a"), Break("raise"))
     assert [type(result) for result in results] == [Ok, Rejected, Failed]

@@ -1,4 +1,4 @@
-"""Files: what users see of versions, folders and deletions, and which chunks are needed meanwhile."""
+"""File versions, folders and deletions, and the chunk references behind them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DAY_MS = 24 * HOUR_MS
 
 @pytest.fixture
 def cluster(feeders: Callable[..., Feeder]) -> Feeder:
-    """A machine that knows files."""
+    """A machine with the current feature level enabled."""
     feeder = feeders()
     enabled(feeder.machine)
     return feeder
@@ -37,7 +37,7 @@ def code_of(result: object) -> str:
 
 
 def text_of(cluster: Feeder, path: str, version: int | None = None) -> str:
-    """The contents that a reader gets, as letters."""
+    """Read a file's content, as one letter for each chunk."""
     opened = cluster.ask(files.Open(path, version))
     hashes = [
         each
@@ -47,8 +47,8 @@ def text_of(cluster: Feeder, path: str, version: int | None = None) -> str:
     return "".join(next(letter for letter in "abcdefgh" if hash_of(letter) == each) for each in hashes)
 
 
-def test_of_two_writers_that_expect_the_same_version_one_wins(cluster: Feeder) -> None:
-    """The second is told, changes nothing, and its chunks are released."""
+def test_only_one_of_two_conditional_writes_succeeds(cluster: Feeder) -> None:
+    """The loser gets a conflict, and its chunks are released."""
     assert code_of(put(cluster, "/a", "a", 0)) == "ok"
     assert code_of(put(cluster, "/a", "b", 1)) == "ok"
     assert code_of(put(cluster, "/a", "c", 1)) == "conflict"
@@ -58,8 +58,7 @@ def test_of_two_writers_that_expect_the_same_version_one_wins(cluster: Feeder) -
     assert chunks_known(cluster) == {"a", "b"}
 
 
-def test_what_an_upload_sent_is_looked_at_again_where_holders_changed(cluster: Feeder) -> None:
-    """The member that has it now may be the last one; groups that stay as they were cost nothing."""
+def test_moved_chunks_lists_upload_chunks_of_reassigned_groups(cluster: Feeder) -> None:
 
     def moved(upload: bytes) -> dict[int, list[bytes]]:
         with closing(cluster.machine.reader()) as reader:
@@ -77,8 +76,8 @@ def test_what_an_upload_sent_is_looked_at_again_where_holders_changed(cluster: F
     assert moved(upload) == {}
 
 
-def test_a_chunk_is_needed_from_its_claim_until_its_last_file_is_gone(cluster: Feeder) -> None:
-    """Claimed before it is sent; kept for old versions and deleted files, and an hour more for readers."""
+def test_chunk_is_referenced_from_claim_until_last_version_expires(cluster: Feeder) -> None:
+    """After the retention period, the chunk stays one more hour for reads in progress."""
     claim(cluster, upload := cluster.new_id(), "aab")
     [claimed] = cluster.ask(files.Needed(hash_of("a"))).items
     assert not claimed.stored
@@ -99,8 +98,7 @@ def test_a_chunk_is_needed_from_its_claim_until_its_last_file_is_gone(cluster: F
     assert chunks_known(cluster) == set()
 
 
-def test_an_upload_that_is_cut_off_leaves_nothing(cluster: Feeder) -> None:
-    """An hour after its last claim, whatever it had; a repeated claim gives it another hour."""
+def test_interrupted_upload_expires_an_hour_after_its_last_claim(cluster: Feeder) -> None:
     upload = cluster.new_id()
     assert code_of(claim(cluster, upload, "a" * 400)) == "ok"
     assert code_of(claim(cluster, upload, "bc", 1)) == "ok"
@@ -117,8 +115,8 @@ def test_an_upload_that_is_cut_off_leaves_nothing(cluster: Feeder) -> None:
     assert code_of(commit(cluster, upload, "/x", "a" * 400 + "bc")) == "not_found"
 
 
-def test_an_upload_that_expired_does_not_go_on(cluster: Feeder) -> None:
-    """Its chunks were deleted, and who pauses for an hour in the middle would not send them again."""
+def test_expired_upload_cannot_be_continued(cluster: Feeder) -> None:
+    """Its earlier chunks were deleted, and the client would not send them again."""
     grown = files.Claim(cluster.new_id(), 0, GROUP, tuple(map(hash_of, "ab")), size_of("ab"), sent=1)
     assert code_of(claim(cluster, grown.upload, "a")) == "ok"
     cluster.now_ms += HOUR_MS
@@ -127,8 +125,8 @@ def test_an_upload_that_expired_does_not_go_on(cluster: Feeder) -> None:
     assert code_of(commit(cluster, grown.upload, "/x", "ab")) == "not_found"
 
 
-def test_a_segment_grows_chunk_by_chunk(cluster: Feeder) -> None:
-    """Whoever receives a stream learns its chunks one by one; nothing follows on a chunk that is not full."""
+def test_segment_can_grow_chunk_by_chunk(cluster: Feeder) -> None:
+    """A streaming upload learns its chunks one by one. No chunk may follow a partial one."""
     upload = cluster.new_id()
     for text in ("a", "ab", "ab", "aba"):
         assert code_of(claim(cluster, upload, text)) == "ok"
@@ -141,8 +139,7 @@ def test_a_segment_grows_chunk_by_chunk(cluster: Feeder) -> None:
     assert text_of(cluster, "/x") == "abac"
 
 
-def test_history_goes_on_after_a_deletion(cluster: Feeder) -> None:
-    """A deletion is a version, and a new file at the path goes on from there."""
+def test_versions_continue_after_a_deletion(cluster: Feeder) -> None:
     put(cluster, "/docs/a", "a")
     cluster.ok(files.Remove("/docs/a"))
     with pytest.raises(NotFound):
@@ -155,8 +152,7 @@ def test_history_goes_on_after_a_deletion(cluster: Feeder) -> None:
     assert cluster.ask(files.Stat("/docs/a")).version == 4
 
 
-def test_a_deleted_folder_comes_back_whole_or_in_part(cluster: Feeder) -> None:
-    """One file of it first, then the rest, under another name; totals follow."""
+def test_deleted_folder_can_be_restored_whole_or_in_part(cluster: Feeder) -> None:
     put(cluster, "/a/b/x", "ab")
     put(cluster, "/a/b/y", "c")
     put(cluster, "/a/z", "d")
@@ -170,8 +166,8 @@ def test_a_deleted_folder_comes_back_whole_or_in_part(cluster: Feeder) -> None:
     assert text_of(cluster, "/old/a/b/x") == "ab"
 
 
-def test_what_was_deleted_last_comes_back_first(cluster: Feeder) -> None:
-    """An older file of the same name was deleted by itself, the newest one with its folder."""
+def test_restore_picks_the_latest_deletion(cluster: Feeder) -> None:
+    """The older file was deleted by itself, and the newer one with its folder."""
     put(cluster, "/a/x", "a")
     cluster.ok(files.Remove("/a/x"))
     put(cluster, "/saved", "b")
@@ -181,7 +177,7 @@ def test_what_was_deleted_last_comes_back_first(cluster: Feeder) -> None:
     assert text_of(cluster, "/a/x") == "b"
 
 
-def test_a_folder_moves_at_once_and_never_into_itself(cluster: Feeder) -> None:
+def test_folder_moves_atomically_and_never_into_itself(cluster: Feeder) -> None:
     put(cluster, "/a/b/x", "a")
     assert refused(cluster, files.Move("/a", "/a/b/c")) == "conflict"
     assert refused(cluster, files.Move("/a", "/a")) == "conflict"
@@ -196,8 +192,8 @@ def test_a_folder_moves_at_once_and_never_into_itself(cluster: Feeder) -> None:
     assert text_of(cluster, "/back") == "a"
 
 
-def test_a_file_that_replaces_another_is_no_version_that_anybody_has_seen(cluster: Feeder) -> None:
-    """Whoever read the one before, and writes on that condition, would overwrite this one unseen."""
+def test_replacing_move_gives_the_file_an_unused_version(cluster: Feeder) -> None:
+    """Otherwise a conditional write based on the replaced file would overwrite the new one."""
     put(cluster, "/a", "a")
     put(cluster, "/a", "b")
     put(cluster, "/saved", "c")
@@ -208,8 +204,8 @@ def test_a_file_that_replaces_another_is_no_version_that_anybody_has_seen(cluste
     assert code_of(put(cluster, "/a", "e", expect_version=3)) == "ok"
 
 
-def test_a_quota_holds_for_everything_beneath(cluster: Feeder) -> None:
-    """Uploads, copies, moves and restores; what replaces something counts by the difference."""
+def test_folder_quota_covers_the_whole_subtree(cluster: Feeder) -> None:
+    """An overwrite counts only the difference in size."""
     put(cluster, "/p/q/x", "aa")
     put(cluster, "/big", "bbb")
     cluster.ok(files.Set("/p", quota_bytes=size_of("aaa")))
@@ -239,8 +235,7 @@ def test_a_policy_is_inherited_until_a_folder_has_its_own(cluster: Feeder) -> No
     assert [each.version for each in cluster.ask(files.Log("/p/q/x")).items] == [2]
 
 
-def test_a_known_chunk_moves_only_to_a_group_with_more_copies(cluster: Feeder) -> None:
-    """Its new holders learn of it by its revision; a group with fewer copies leaves it where it is."""
+def test_existing_chunk_moves_only_to_a_group_with_more_copies(cluster: Feeder) -> None:
     put(cluster, "/x", "a")
     five, one = 7, 0
     claimed = claim(cluster, cluster.new_id(), "ab", group=one)
@@ -272,13 +267,12 @@ def test_a_known_chunk_moves_only_to_a_group_with_more_copies(cluster: Feeder) -
         "/a" * 600,
     ],
 )
-def test_no_file_can_have_a_bad_path(path: str) -> None:
+def test_invalid_path_fails_validation(path: str) -> None:
     with pytest.raises(InvalidInput):
         files.Stat(path).validate()
 
 
-def test_a_folder_is_listed_in_pages(cluster: Feeder) -> None:
-    """Files and folders in the order of their keys, each once."""
+def test_folder_is_listed_in_pages_in_key_order(cluster: Feeder) -> None:
     for name in ("a", "a-b", "a.b", "b/x", "c"):
         put(cluster, f"/{name}", "a")
     names, after = [], ""
@@ -291,8 +285,7 @@ def test_a_folder_is_listed_in_pages(cluster: Feeder) -> None:
     assert names == ["a", "a-b", "a.b", "b", "c"]
 
 
-def test_groups_change_only_as_they_were_seen(cluster: Feeder) -> None:
-    """A plan made from an older view changes nothing."""
+def test_placement_from_a_stale_revision_is_skipped(cluster: Feeder) -> None:
     first = files.Place((files.Placing(5, 0, ("m1", "m2")),))
     assert cluster.ok(first) == {"groups": [5]}
     assert cluster.ok(first) == {"groups": []}

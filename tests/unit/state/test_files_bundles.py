@@ -1,4 +1,4 @@
-"""Bundles: many short files by two commands, each of them judged by itself."""
+"""Bundles: many small files written with two commands, each file validated separately."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def bundle(cluster: Feeder, text: str) -> bytes:
     return upload
 
 
-def test_one_that_is_refused_keeps_no_other_from_being_made(cluster: Feeder) -> None:
-    """Also where an earlier one of the same bundle is in its way; its chunk is released."""
+def test_rejected_file_does_not_block_the_rest_of_the_bundle(cluster: Feeder) -> None:
+    """The conflict may be with an earlier file of the bundle. A rejected file's chunk is released."""
     made = put_many(cluster, {"/a/x": "a", "/a/x/y": "b", "/a/z": "c", "/a": "d", "/b/c/d": "e"})
     assert [each.get("code", "") for each in made] == ["", "conflict", "", "conflict", ""]
     assert [each.get("version") for each in made] == [1, None, 1, None, 1]
@@ -36,16 +36,14 @@ def test_one_that_is_refused_keeps_no_other_from_being_made(cluster: Feeder) -> 
     assert cluster.ask(files.Stat("/a")).files == 2
 
 
-def test_a_quota_counts_what_the_same_bundle_has_made(cluster: Feeder) -> None:
-    """Two of three files fit, as they would one after the other."""
+def test_quota_counts_earlier_files_of_the_same_bundle(cluster: Feeder) -> None:
     cluster.ok(files.Mkdir("/a/b"))
     cluster.ok(files.Set("/a", quota_bytes=2 * files.CHUNK_BYTES))
     made = put_many(cluster, {"/a/b/1": "a", "/a/2": "b", "/a/b/3": "c", "/4": "d"})
     assert [each.get("code", "") for each in made] == ["", "", "limit_reached", ""]
 
 
-def test_a_file_of_a_bundle_is_one_like_any_other(cluster: Feeder) -> None:
-    """It has versions, its chunk is to be on all holders, and it reads back."""
+def test_bundled_file_behaves_like_any_other_file(cluster: Feeder) -> None:
     put_many(cluster, {"/a": "a"})
     upload = bundle(cluster, "bb")
     items = (files.Bundled("/a", 1, 5, SHA256, 1, {"kind": "text"}), files.Bundled("/b", 0, 5, SHA256, 1))
@@ -59,15 +57,13 @@ def test_a_file_of_a_bundle_is_one_like_any_other(cluster: Feeder) -> None:
     assert [each.author for each in cluster.ask(files.Log("/a")).items] == ["ann", "ann"]
 
 
-def test_a_wrong_size_in_a_claim_of_others_changes_no_file(cluster: Feeder) -> None:
-    """The size of a file is what its own client has said."""
+def test_wrong_size_in_another_claim_does_not_affect_the_file(cluster: Feeder) -> None:
     cluster.ok(files.ClaimMany(cluster.new_id(), 2, (hash_of("a"),), (1,)))
     cluster.ok(files.CommitMany(bundle(cluster, "a"), (files.Bundled("/a", 0, 5, SHA256),)))
     assert cluster.ask(files.Stat("/a")).size_bytes == 5
 
 
-def test_a_bundle_that_is_cut_off_leaves_nothing(cluster: Feeder) -> None:
-    """Its claim holds the chunks for an hour, and then lets them go."""
+def test_uncommitted_bundle_expires_after_an_hour(cluster: Feeder) -> None:
     upload = bundle(cluster, "ab")
     assert chunks_known(cluster) == {"a", "b"}
     cluster.now_ms += files.UPLOAD_MS
@@ -78,22 +74,20 @@ def test_a_bundle_that_is_cut_off_leaves_nothing(cluster: Feeder) -> None:
     assert late.code == "not_found"
 
 
-def test_a_bundle_and_an_upload_are_not_taken_for_each_other(cluster: Feeder) -> None:
-    """The chunks of a bundle are no content, and those of a content no files."""
+def test_bundle_and_plain_upload_are_not_interchangeable(cluster: Feeder) -> None:
     upload, other = bundle(cluster, "ab"), cluster.new_id()
     claim(cluster, other, "a")
-    refused = [
+    rejected = [
         commit(cluster, upload, "/a", "ab"),
         claim(cluster, upload, "ab"),
         *cluster.do(files.CommitMany(other, (files.Bundled("/a", 0, 5, SHA256),))),
         *cluster.do(files.ClaimMany(other, 2, (hash_of("a"),), (5,))),
         *cluster.do(files.CommitMany(upload, (files.Bundled("/a", 2, 5, SHA256),))),
     ]
-    assert [result.code for result in refused if isinstance(result, Rejected)] == ["conflict"] * 5
+    assert [result.code for result in rejected if isinstance(result, Rejected)] == ["conflict"] * 5
 
 
-def test_what_cannot_be_judged_one_after_the_other_is_no_bundle() -> None:
-    """A path or a chunk twice, and more folders than one command makes."""
+def test_bundle_with_duplicates_or_too_many_folders_is_invalid() -> None:
     deep = "/a" * 60
     for items in (
         (files.Bundled("/a", 0, 5, SHA256), files.Bundled("/a", 1, 5, SHA256)),

@@ -1,4 +1,4 @@
-"""The tree against a dictionary: whatever is done to it in whatever order, names, totals and chunks agree."""
+"""A model-based test that compares the file tree with a dictionary under random operations."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def some_path(random: Random) -> str:
 
 
 class Tree:
-    """The files by path, as letters."""
+    """The model: each file's content by path, as one letter for each chunk."""
 
     def __init__(self) -> None:
         self.files: dict[str, str] = {}
@@ -39,14 +39,14 @@ class Tree:
 
 
 def bundled(random: Random, cluster: Feeder) -> dict[str, str]:
-    """Write a few files at once; those that the machine took."""
+    """Write a few random files as one bundle, and return those that were accepted."""
     texts = {some_path(random): random.choice("abcdefgh") for _ in range(random.randint(1, 5))}
     made = put_many(cluster, texts)
     return {path: text for (path, text), each in zip(texts.items(), made, strict=True) if "version" in each}
 
 
 def step(random: Random, cluster: Feeder, reader: Reader, tree: Tree) -> None:
-    """Do the same to both; the dictionary follows only what the machine took."""
+    """Apply one random operation to the machine and, if it succeeds, to the model."""
     path, to = some_path(random), some_path(random)
     kind = random.choice(
         ["put", "put", "bundle", "bundle", "remove", "move", "copy", "mkdir", "restore", "wait"]
@@ -61,7 +61,7 @@ def step(random: Random, cluster: Feeder, reader: Reader, tree: Tree) -> None:
     elif kind == "bundle":
         tree.files |= bundled(random, cluster)
     elif kind == "restore":
-        # What comes back is read from the machine: the dictionary has no memory.
+        # The model has no trash, so read the restored files from the machine.
         if isinstance(cluster.do(files.Restore(path))[0], Ok):
             tree.files.update({each: text for each, text in walk(reader).items() if each not in tree.files})
     else:
@@ -86,7 +86,7 @@ LETTERS = {hash_of(letter): letter for letter in "abcdefgh"}
 
 
 def walk(reader: Reader, path: str = "") -> dict[str, str]:
-    """All files with their contents."""
+    """Return the content of every file under `path`, by path."""
     found: dict[str, str] = {}
     for entry in reader.query(files.List(path or "/")).items:
         inner = f"{path}/{entry.name}"
@@ -101,8 +101,8 @@ def walk(reader: Reader, path: str = "") -> dict[str, str]:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_tree_is_what_a_dictionary_would_be(tmp_path: Path, seed: int) -> None:
-    """Then everything is deleted, and once its time is over no row is left."""
+def test_file_tree_matches_the_model(tmp_path: Path, seed: int) -> None:
+    """Finally everything is deleted, and only the root folder remains after the retention period."""
     random, tree = Random(seed), Tree()
     cluster = Feeder(tmp_path / "state")
     enabled(cluster.machine)

@@ -1,4 +1,4 @@
-"""Files that come in parts, and the order in which the files beneath a folder are listed."""
+"""Multipart uploads, and the order of recursive listings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DAY_MS = 24 * HOUR_MS
 
 @pytest.fixture
 def cluster(feeders: Callable[..., Feeder]) -> Feeder:
-    """A machine that knows files."""
+    """A machine with the current feature level enabled."""
     feeder = feeders()
     enabled(feeder.machine)
     return feeder
@@ -31,7 +31,7 @@ def begin(cluster: Feeder, path: str) -> bytes:
 
 
 def add(cluster: Feeder, whole: bytes, number: int, text: str) -> int:
-    """Upload a part; the number of its contents."""
+    """Upload a part, and return its content id."""
     claim(cluster, upload := cluster.new_id(), text)
     digest = sha256(text.encode()).hexdigest()
     return int(cluster.ok(files.Part(whole, number, upload, size_of(text), digest))["content"])
@@ -44,15 +44,15 @@ def read(cluster: Feeder, path: str) -> str:
     return "".join(letters[each] for hashes in found for each in hashes)
 
 
-def test_parts_are_joined_by_their_numbers_and_the_last_of_each_counts(cluster: Feeder) -> None:
-    """Those that are left out or came twice is released at once, the others when the file is gone."""
+def test_join_uses_the_latest_upload_of_each_part(cluster: Feeder) -> None:
+    """Unused and replaced parts are released immediately, the others when the file expires."""
     whole = begin(cluster, "/b/x")
     second = add(cluster, whole, 2, "cd")
     replaced = add(cluster, whole, 1, "e")
     add(cluster, whole, 7, "f")
     first = add(cluster, whole, 1, "ab")
-    [refused] = cluster.do(files.Join(whole, (replaced, second)))
-    assert isinstance(refused, Rejected)
+    [rejected] = cluster.do(files.Join(whole, (replaced, second)))
+    assert isinstance(rejected, Rejected)
     cluster.ok(files.Join(whole, (first, second), expect_version=0, headers={"color": "blue"}))
     assert read(cluster, "/b/x") == "abcd"
     assert cluster.ask(files.Open("/b/x")).headers == {"color": "blue"}
@@ -74,8 +74,8 @@ def test_parts_are_joined_by_their_numbers_and_the_last_of_each_counts(cluster: 
     cluster.machine.check()
 
 
-def test_what_is_never_joined_is_released_a_week_after_its_last_part(cluster: Feeder) -> None:
-    """Or at once when it is given up; and it takes no chunks of its own."""
+def test_unjoined_upload_expires_a_week_after_its_last_part(cluster: Feeder) -> None:
+    """Aborting releases it immediately, and it cannot claim chunks of its own."""
     whole, other = begin(cluster, "/b/x"), begin(cluster, "/b/y")
     assert isinstance(claim(cluster, whole, "a"), Rejected)
     cluster.now_ms += 6 * DAY_MS
@@ -94,44 +94,42 @@ def test_what_is_never_joined_is_released_a_week_after_its_last_part(cluster: Fe
     cluster.machine.check()
 
 
-def test_a_folder_made_on_purpose_can_go_with_its_last_file(cluster: Feeder) -> None:
-    """At once if it has none."""
+def test_loosened_folder_is_deleted_when_empty(cluster: Feeder) -> None:
     cluster.ok(files.Mkdir("/b"))
     cluster.ok(files.Mkdir("/b/c/d"))
     assert isinstance(put(cluster, "/b/c/x", "a"), Ok)
     for path in ("/b/c/d", "/b/c"):
         cluster.ok(files.Loosen(path))
     assert [each.name for each in cluster.ask(files.List("/b/c")).items] == ["x"]
-    [refused] = cluster.do(files.Remove("/b/c", only_file=True))
-    assert isinstance(refused, Rejected)
+    [rejected] = cluster.do(files.Remove("/b/c", only_file=True))
+    assert isinstance(rejected, Rejected)
     cluster.ok(files.Remove("/b/c/x"))
     assert not cluster.ask(files.List("/b")).items
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_walk_is_a_sorted_list_of_names(cluster: Feeder, seed: int) -> None:
-    """Whatever the prefix, the name to go on after, and the size of a page."""
+def test_walk_returns_sorted_names_for_any_prefix_and_cursor(cluster: Feeder, seed: int) -> None:
     random = Random(seed)
     names = {
         "/".join(random.choices(["a", "ab", "b", "b!", "b0", "c"], k=random.randint(1, 3))) for _ in range(40)
     }
-    there = [name for name in sorted(names, key=len) if isinstance(put(cluster, f"/top/{name}", "a"), Ok)]
+    existing = [name for name in sorted(names, key=len) if isinstance(put(cluster, f"/top/{name}", "a"), Ok)]
     made = [
         name for name in ("a", "empty", "b!/e") if isinstance(cluster.do(files.Mkdir(f"/top/{name}"))[0], Ok)
     ]
-    there = sorted([*there, *(f"{name}/" for name in made)])
+    existing = sorted([*existing, *(f"{name}/" for name in made)])
     for _ in range(100):
-        after = random.choice(["", "a", "a/", "b/z", random.choice(there)])
-        prefix = random.choice(["", "a", "a/", "b", "b!/", random.choice(there)[:3]])
+        after = random.choice(["", "a", "a/", "b/z", random.choice(existing)])
+        prefix = random.choice(["", "a", "a/", "b", "b!/", random.choice(existing)[:3]])
         limit = random.choice([1, 3, 1000])
         found = cluster.ask(files.Walk("/top", prefix, after, limit=limit))
-        wanted = [each for each in there if each.startswith(prefix) and each > after]
-        assert [each.name for each in found.items] == wanted[:limit]
-        assert found.more == (len(wanted) > limit)
+        expected = [each for each in existing if each.startswith(prefix) and each > after]
+        assert [each.name for each in found.items] == expected[:limit]
+        assert found.more == (len(expected) > limit)
         flat = cluster.ask(files.Walk("/top", prefix, after, deep=False))
         cut = {
             prefix + each[len(prefix) :].partition("/")[0] + "/" * ("/" in each[len(prefix) :])
-            for each in there
+            for each in existing
             if each.startswith(prefix)
         }
         assert [each.name for each in flat.items] == sorted(each for each in cut if each > after)

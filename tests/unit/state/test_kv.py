@@ -1,4 +1,4 @@
-"""What the kv domain answers, table by table."""
+"""The commands and queries of the kv domain."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ def code_of(result: object) -> str:
     return result.code
 
 
-def test_a_put_counts_versions_per_key_and_revisions_over_all(feeder: Feeder) -> None:
-    """The version belongs to the key, the revision to the cluster."""
+def test_versions_are_per_key_and_revisions_are_global(feeder: Feeder) -> None:
     answers = [feeder.ok(put(key)) for key in ("a", "b", "a")]
     assert answers == [
         {"key": "a", "version": 1, "revision": 1},
@@ -34,8 +33,7 @@ def test_a_put_counts_versions_per_key_and_revisions_over_all(feeder: Feeder) ->
     assert feeder.ask(kv.Get("a")) == kv.Item("a", 2, 3, b"1", None)
 
 
-def test_a_deleted_key_starts_again_at_version_1(feeder: Feeder) -> None:
-    """Versions tell writes of one life apart; revisions tell lives apart."""
+def test_deleted_key_restarts_at_version_1(feeder: Feeder) -> None:
     feeder.do(put("a"), put("a"), kv.Delete("a"))
     assert feeder.ok(put("a")) == {"key": "a", "version": 1, "revision": 4}
 
@@ -56,10 +54,10 @@ def test_a_deleted_key_starts_again_at_version_1(feeder: Feeder) -> None:
         (1, 2**53, "invalid"),
     ],
 )
-def test_a_put_needs_the_version_it_expects(
+def test_put_checks_the_expected_version(
     feeder: Feeder, writes: int, expect_version: int | None, code: str | None
 ) -> None:
-    """0 means that the key must not exist; a refusal changes nothing."""
+    """Version 0 means that the key must not exist."""
     feeder.do(*[put("a")] * writes)
     before = feeder.rows()["kv"]
     [result] = feeder.do(kv.Put("a", b"new", expect_version=expect_version))
@@ -83,10 +81,9 @@ def test_a_put_needs_the_version_it_expects(
         (1, 0, "conflict"),
     ],
 )
-def test_a_delete_needs_the_key_and_the_version_it_expects(
+def test_delete_checks_existence_and_the_expected_version(
     feeder: Feeder, writes: int, expect_version: int | None, code: str | None
 ) -> None:
-    """A missing key is `not_found`, another version a conflict."""
     feeder.do(*[put("a")] * writes)
     [result] = feeder.do(kv.Delete("a", expect_version=expect_version))
     if code is None:
@@ -98,8 +95,7 @@ def test_a_delete_needs_the_key_and_the_version_it_expects(
 
 
 @pytest.mark.parametrize("key", ["a", "ä", "ключ", "🗝", "a b", "a/b", LONGEST_KEY, "é" * 512, "🗝" * 256])
-def test_a_key_of_up_to_1024_bytes_is_kept(feeder: Feeder, key: str) -> None:
-    """Bytes of UTF-8 count, not characters."""
+def test_key_may_have_1024_bytes(feeder: Feeder, key: str) -> None:
     put(key).validate()
     feeder.ok(put(key))
     assert feeder.ask(kv.Get(key)).key == key
@@ -142,10 +138,7 @@ BAD_COMMANDS: list[tuple[Command, type[RaftosError]]] = [
 
 
 @pytest.mark.parametrize("at", range(len(BAD_COMMANDS)))
-def test_a_command_outside_its_limits_is_refused_at_the_edge_and_by_the_machine(
-    feeder: Feeder, at: int
-) -> None:
-    """Both say the same, and the machine is as it was."""
+def test_invalid_command_is_rejected_by_validate_and_apply(feeder: Feeder, at: int) -> None:
     command, error = BAD_COMMANDS[at]
     with pytest.raises(error) as caught:
         command.validate()
@@ -153,21 +146,18 @@ def test_a_command_outside_its_limits_is_refused_at_the_edge_and_by_the_machine(
     assert feeder.rows()["kv"] == []
 
 
-def test_text_that_is_no_unicode_is_refused_at_the_edge() -> None:
-    """A lone surrogate cannot be encoded, so it never becomes a log entry."""
+def test_lone_surrogate_fails_validation() -> None:
     with pytest.raises(InvalidInput):
         put("\ud800").validate()
 
 
-def test_a_value_of_one_mebibyte_is_kept(feeder: Feeder) -> None:
-    """The limit itself is allowed, and so is nothing at all."""
+def test_value_may_be_empty_or_one_mebibyte(feeder: Feeder) -> None:
     feeder.do(put("large", LARGEST_VALUE), put("empty", b""))
     assert feeder.ask(kv.Get("large")).value == LARGEST_VALUE
     assert feeder.ask(kv.Get("empty")).value == b""
 
 
-def test_a_prefix_is_deleted_in_bounded_steps(feeder: Feeder) -> None:
-    """Each step takes the first keys in order and says whether some are left."""
+def test_prefix_is_deleted_in_bounded_steps(feeder: Feeder) -> None:
     feeder.do(*(put(f"a/{number}") for number in range(7)), put("a"), put("b"))
     steps = [feeder.ok(kv.DeletePrefix("a/", limit=3)) for _ in range(4)]
     assert [(step["deleted"], step["more"]) for step in steps] == [
@@ -190,23 +180,20 @@ def test_a_prefix_is_deleted_in_bounded_steps(feeder: Feeder) -> None:
         ("", ["a", "é", "\U0010ffff"], []),
     ],
 )
-def test_a_prefix_means_the_first_characters_and_nothing_else(
-    feeder: Feeder, prefix: str, inside: list[str], outside: list[str]
-) -> None:
-    """Also at the ends of Unicode, and with what SQL would take for a pattern."""
+def test_prefix_matches_literally(feeder: Feeder, prefix: str, inside: list[str], outside: list[str]) -> None:
+    """Covers the boundaries of Unicode, and SQL's wildcard characters."""
     feeder.do(*(put(key) for key in inside + outside))
     assert {item.key for item in feeder.ask(kv.List(prefix=prefix)).items} == set(inside)
     assert feeder.ok(kv.DeletePrefix(prefix)) == {"deleted": len(inside), "more": False}
     assert {item.key for item in feeder.ask(kv.List()).items} == set(outside)
 
 
-def test_a_transaction_writes_everything_or_nothing(feeder: Feeder) -> None:
-    """All comparisons hold, or no write happens; the results are in the order of the writes."""
+def test_transaction_is_atomic(feeder: Feeder) -> None:
     feeder.do(put("a"), put("a"), put("b"))
     writes = (kv.TxnPut("a", b"x"), kv.TxnDelete("b"), kv.TxnDelete("missing"), kv.TxnPut("c", b"y"))
     before = feeder.rows()["kv"]
-    refused = kv.Txn(writes=writes, compare=(kv.Compare("a", 2), kv.Compare("c", 1)))
-    assert [code_of(result) for result in feeder.do(refused)] == ["conflict"]
+    rejected = kv.Txn(writes=writes, compare=(kv.Compare("a", 2), kv.Compare("c", 1)))
+    assert [code_of(result) for result in feeder.do(rejected)] == ["conflict"]
     assert feeder.rows()["kv"] == before
     done = feeder.ok(kv.Txn(writes=writes, compare=(kv.Compare("a", 2), kv.Compare("c", 0))))
     assert done == {
@@ -221,15 +208,13 @@ def test_a_transaction_writes_everything_or_nothing(feeder: Feeder) -> None:
     assert [(item.key, item.value) for item in feeder.ask(kv.List()).items] == [("a", b"x"), ("c", b"y")]
 
 
-def test_a_transaction_of_128_comparisons_and_writes_is_taken(feeder: Feeder) -> None:
-    """The limits themselves are allowed."""
+def test_transaction_may_have_128_comparisons_and_writes(feeder: Feeder) -> None:
     compare = tuple(kv.Compare(f"key{at}", 0) for at in range(128))
     writes = tuple(kv.TxnPut(f"key{at}", b"") for at in range(128))
     assert len(feeder.ok(kv.Txn(writes=writes, compare=compare))["results"]) == 128
 
 
-def test_pages_follow_each_other_without_gap_or_overlap(feeder: Feeder) -> None:
-    """Every key once, in the order of its bytes."""
+def test_pages_have_no_gaps_or_overlaps(feeder: Feeder) -> None:
     keys = sorted((f"k{number}" for number in range(23)), key=str.encode)
     feeder.do(*(put(key, key.encode()) for key in reversed(keys)), put("other"))
     found: list[str] = []
@@ -242,16 +227,14 @@ def test_pages_follow_each_other_without_gap_or_overlap(feeder: Feeder) -> None:
     assert cursor is None
 
 
-def test_a_listing_of_keys_only_leaves_the_values_out(feeder: Feeder) -> None:
-    """Versions and revisions are there."""
+def test_keys_only_listing_omits_values(feeder: Feeder) -> None:
     feeder.do(put("a", b"large"))
     [item] = feeder.ask(kv.List(keys_only=True)).items
     assert (item.key, item.version, item.revision) == ("a", 1, 1)
     assert not item.value
 
 
-def test_a_page_ends_early_where_its_values_are_large(feeder: Feeder) -> None:
-    """Six values of 1 MiB do not come at once; the cursor leads on."""
+def test_page_is_limited_by_value_size(feeder: Feeder) -> None:
     for number in range(6):
         feeder.ok(put(f"k{number}", LARGEST_VALUE))
     page = feeder.ask(kv.List())
@@ -278,14 +261,12 @@ BAD_QUERIES: list[Query] = [
 
 
 @pytest.mark.parametrize("query", BAD_QUERIES)
-def test_a_query_outside_its_limits_is_refused(feeder: Feeder, query: Query) -> None:
-    """A cursor that this listing did not give is as wrong as a limit of 0."""
+def test_invalid_query_or_cursor_is_rejected(feeder: Feeder, query: Query) -> None:
     with pytest.raises(InvalidInput):
         feeder.ask(query)
 
 
-def test_time_to_live_ends_by_command_and_only_for_the_revision_that_was_seen(feeder: Feeder) -> None:
-    """A key stays readable until it is expired; one written again in between stays altogether."""
+def test_expire_deletes_only_keys_at_the_observed_revision(feeder: Feeder) -> None:
     feeder.do(put("old", ttl_ms=1_000), put("renewed", ttl_ms=1_000), put("later", ttl_ms=5_000), put("kept"))
     assert feeder.ask(kv.Get("old")).expires_ms == START_MS + 1_000
     feeder.now_ms += 1_000
@@ -299,15 +280,13 @@ def test_time_to_live_ends_by_command_and_only_for_the_revision_that_was_seen(fe
     assert [item.key for item in feeder.ask(kv.List()).items] == ["kept", "later", "renewed"]
 
 
-def test_a_put_without_time_to_live_takes_an_earlier_one_away(feeder: Feeder) -> None:
-    """What is written without an end has none."""
+def test_put_without_ttl_clears_an_earlier_ttl(feeder: Feeder) -> None:
     feeder.do(put("a", ttl_ms=1), put("a"))
     assert feeder.ask(kv.Get("a")).expires_ms is None
     assert feeder.due(START_MS * 2) == []
 
 
-def test_expiry_is_proposed_in_commands_of_bounded_size(feeder: Feeder) -> None:
-    """The earliest first, each command one that the machine takes, none of them large."""
+def test_expiry_is_proposed_in_bounded_commands(feeder: Feeder) -> None:
     for first in range(0, 600, 100):
         feeder.do(*(put(f"{number:01024}", ttl_ms=1 + number) for number in range(first, first + 100)))
     commands = feeder.due(feeder.now_ms + 1_000)
@@ -318,8 +297,7 @@ def test_expiry_is_proposed_in_commands_of_bounded_size(feeder: Feeder) -> None:
     assert [seen.revision for part in planned for seen in part] == list(range(1, 601))
 
 
-def test_no_command_meets_a_fault(feeder: Feeder) -> None:
-    """Refusals above were refusals, not bugs."""
+def test_invalid_commands_cause_no_fault(feeder: Feeder) -> None:
     results = feeder.do(*(command for command, _ in BAD_COMMANDS))
     assert not [result for result in results if isinstance(result, Failed)]
     assert feeder.machine.faults == 0

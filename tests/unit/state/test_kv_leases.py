@@ -1,4 +1,4 @@
-"""What locks stand on: a time-to-live that touch renews, and revisions that tell lives of a key apart."""
+"""The basis of locks: TTLs that `kv.touch` renews, and revisions that identify a recreated key."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ def lease(key: str = "a") -> kv.Put:
     return kv.Put(key, b"mine", expect_version=0, ttl_ms=TTL_MS)
 
 
-def test_a_touch_changes_the_time_to_live_and_nothing_else(feeder: Feeder) -> None:
-    """Value, version and revision stay, and nobody who watches is told."""
+def test_touch_changes_only_the_ttl_and_emits_no_event(feeder: Feeder) -> None:
     feeder.do(lease(), kv.Put("b", b""))
     events = feeder.rows()["events"]
     feeder.now_ms += 700
@@ -28,16 +27,14 @@ def test_a_touch_changes_the_time_to_live_and_nothing_else(feeder: Feeder) -> No
     assert feeder.rows()["events"] == events
 
 
-def test_a_touch_can_shorten_and_can_give_an_end_to_what_had_none(feeder: Feeder) -> None:
-    """It sets the time-to-live, whatever it was before."""
+def test_touch_can_shorten_or_add_a_ttl(feeder: Feeder) -> None:
     feeder.do(lease(), kv.Put("endless", b""))
     for key in ("a", "endless"):
         feeder.ok(kv.Touch(key, 10))
         assert feeder.ask(kv.Get(key)).expires_ms == START_MS + 10
 
 
-def test_an_expiry_that_was_proposed_before_a_touch_deletes_nothing(feeder: Feeder) -> None:
-    """The revision is the one that was seen, but the time has not passed any more."""
+def test_expiry_proposed_before_a_touch_deletes_nothing(feeder: Feeder) -> None:
     feeder.do(lease())
     feeder.now_ms += TTL_MS
     [expire] = feeder.due()
@@ -46,8 +43,7 @@ def test_an_expiry_that_was_proposed_before_a_touch_deletes_nothing(feeder: Feed
     assert feeder.ask(kv.Get("a")).revision == 1
 
 
-def test_a_touch_that_comes_after_the_expiry_revives_nothing(feeder: Feeder) -> None:
-    """Its holder learns that the lease is over."""
+def test_touch_after_expiry_is_not_found(feeder: Feeder) -> None:
     feeder.do(lease())
     feeder.now_ms += TTL_MS
     feeder.do(*feeder.due())
@@ -75,10 +71,10 @@ REFUSED: list[tuple[Command, str]] = [
 
 
 @pytest.mark.parametrize(("command", "sentence"), REFUSED)
-def test_another_revision_is_refused_with_both_revisions_named(
+def test_wrong_revision_is_rejected_and_both_are_named(
     feeder: Feeder, command: Command, sentence: str
 ) -> None:
-    """The second life of a key has the versions of the first, but not its revision; nothing is changed."""
+    """A recreated key repeats its earlier versions, but not its earlier revision."""
     feeder.do(lease(), kv.Delete("a"), lease(), kv.Put("b", b""))
     before = feeder.rows()["kv"]
     [result] = feeder.do(command)
@@ -98,14 +94,12 @@ MATCHING: list[Command] = [
 
 
 @pytest.mark.parametrize("command", MATCHING)
-def test_the_revision_of_this_life_is_taken(feeder: Feeder, command: Command) -> None:
-    """Alone, or together with the version."""
+def test_current_revision_is_accepted(feeder: Feeder, command: Command) -> None:
     feeder.do(lease(), kv.Delete("a"), lease(), kv.Put("b", b""))
     assert isinstance(feeder.do(command)[0], Ok)
 
 
-def test_a_touch_keeps_what_a_fence_compares(feeder: Feeder) -> None:
-    """However often a lock was renewed, the token of its acquisition lets its holder write."""
+def test_touch_preserves_the_fencing_token(feeder: Feeder) -> None:
     token = feeder.ok(lease())["revision"]
     for _ in range(3):
         feeder.now_ms += 500
@@ -128,10 +122,9 @@ BAD_COMMANDS: list[tuple[Command, type[RaftosError]]] = [
 
 
 @pytest.mark.parametrize(("command", "error"), BAD_COMMANDS)
-def test_what_no_key_can_be_is_refused_at_the_edge_and_by_the_machine(
+def test_invalid_ttl_revision_or_comparison_is_rejected(
     feeder: Feeder, command: Command, error: type[RaftosError]
 ) -> None:
-    """No key is of revision 0, no lease lasts no time, and no comparison compares nothing."""
     with pytest.raises(error) as caught:
         command.validate()
     assert feeder.do(command) == [Rejected(caught.value.code, released_text(caught.value.args[0]))]

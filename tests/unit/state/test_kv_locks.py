@@ -1,4 +1,4 @@
-"""Locks in the state: taken, renewed and released."""
+"""Acquiring, renewing and releasing locks in the state machine."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ def lock(name: str = "a") -> kv.Lock:
     return kv.Lock(name, b"me", TTL_MS)
 
 
-def test_a_lock_has_one_holder_until_its_time_is_over(feeder: Feeder) -> None:
-    """The next one gets a greater token; the old one renews and releases nothing any more."""
+def test_lock_has_one_holder_until_it_expires(feeder: Feeder) -> None:
+    """The next holder gets a greater token, and the old token can neither renew nor release."""
     assert feeder.ok(lock()) == {"name": "a", "token": 1, "expires_ms": START_MS + TTL_MS}
     assert feeder.do(lock()) == [Rejected("conflict", "lock 'a' is held with token 1")]
     feeder.now_ms += TTL_MS - 1
@@ -33,9 +33,9 @@ def test_a_lock_has_one_holder_until_its_time_is_over(feeder: Feeder) -> None:
         assert feeder.do(late) == [Rejected("conflict", f"lock 'a' is held with token {token}")]
     feeder.ok(kv.Unlock("a", token))
     for late in (kv.Renew("a", token, TTL_MS), kv.Unlock("a", token)):
-        [refused] = feeder.do(late)
-        assert isinstance(refused, Rejected)
-        assert refused.code == "not_found"
+        [rejected] = feeder.do(late)
+        assert isinstance(rejected, Rejected)
+        assert rejected.code == "not_found"
 
 
 WRITES: list[Command] = [
@@ -71,8 +71,7 @@ def test_a_put_and_a_lock_exclude_each_other(feeder: Feeder) -> None:
 
 
 @pytest.mark.parametrize("prefix", ["", "l", "lock"])
-def test_a_prefix_passes_locks_over(feeder: Feeder, prefix: str) -> None:
-    """Deleting and listing alike, with a page that ends before and one that begins behind them."""
+def test_prefix_list_and_delete_skip_locks(feeder: Feeder, prefix: str) -> None:
     keys = ["lock", "lock.", "lock0", "locks"]
     feeder.do(*(kv.Put(key, b"") for key in keys), lock("a"), lock("b"))
     first = feeder.ask(kv.List(prefix, limit=2))
@@ -84,21 +83,20 @@ def test_a_prefix_passes_locks_over(feeder: Feeder, prefix: str) -> None:
     assert feeder.machine.tallies["kv.locks"] == 2
 
 
-def test_a_full_state_refuses_no_lock(feeder: Feeder) -> None:
-    """Whoever makes room may need one; only locks themselves fill the room for locks."""
+def test_lock_can_be_acquired_while_the_state_is_full(feeder: Feeder) -> None:
+    """A client may need a lock to free space, so only the lock quota limits locks."""
     feeder.do(kv.Put("a", b""), quota.Set(STATE_BYTES, 1), quota.Set("kv.keys", 1), quota.Set("kv.locks", 1))
     assert isinstance(feeder.do(kv.Put("b", b""))[0], Rejected)
     feeder.ok(lock())
-    [refused] = feeder.do(lock("b"))
-    assert isinstance(refused, Rejected)
-    assert refused.code == "limit_reached"
+    [rejected] = feeder.do(lock("b"))
+    assert isinstance(rejected, Rejected)
+    assert rejected.code == "limit_reached"
 
 
-def test_a_transaction_compares_locks_and_values(feeder: Feeder) -> None:
-    """The fence of a holder; and what stands under a key, whoever wrote it."""
+def test_transaction_compares_lock_tokens_and_values(feeder: Feeder) -> None:
     feeder.do(lock(), kv.Put("a", b"on"))
     writes = (kv.TxnPut("b", b""),)
-    for compare, is_so in (
+    for compare, should_succeed in (
         (kv.Compare("lock/a", revision=1), True),
         (kv.Compare("lock/a", revision=2), False),
         (kv.Compare("a", value=b"on"), True),
@@ -107,4 +105,4 @@ def test_a_transaction_compares_locks_and_values(feeder: Feeder) -> None:
         (kv.Compare("a", version=1, value=b"on"), True),
     ):
         [result] = feeder.do(kv.Txn(writes, (compare,)))
-        assert isinstance(result, Ok) is is_so, compare
+        assert isinstance(result, Ok) is should_succeed, compare

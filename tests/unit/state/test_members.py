@@ -1,4 +1,4 @@
-"""What the members domain answers, table by table."""
+"""The commands and queries of the members domain."""
 
 from __future__ import annotations
 
@@ -27,8 +27,7 @@ def register(member_id: str = "m-1", name: str = "n1", version: str = "1.0") -> 
     )
 
 
-def test_a_registered_member_is_found_by_its_id_and_by_its_name(feeder: Feeder) -> None:
-    """And it is alive."""
+def test_registered_member_is_found_by_id_and_name(feeder: Feeder) -> None:
     feeder.ok(register())
     expected = members.Member(
         "m-1", "n1", "http://127.0.0.1:1", "127.0.0.1:2", "1.0", "alive", START_MS, LEVEL
@@ -38,8 +37,7 @@ def test_a_registered_member_is_found_by_its_id_and_by_its_name(feeder: Feeder) 
     assert feeder.ask(members.List()) == members.Members([expected])
 
 
-def test_registering_again_changes_attributes_and_keeps_the_id(feeder: Feeder) -> None:
-    """A restarted member has a new version; its name may change as well."""
+def test_registering_again_updates_attributes_and_keeps_the_id(feeder: Feeder) -> None:
     feeder.ok(register())
     feeder.now_ms += 5
     feeder.ok(register(name="renamed", version="2.0"))
@@ -47,8 +45,7 @@ def test_registering_again_changes_attributes_and_keeps_the_id(feeder: Feeder) -
     assert (member.id, member.name, member.version, member.since_ms) == ("m-1", "renamed", "2.0", START_MS)
 
 
-def test_a_name_belongs_to_one_member(feeder: Feeder) -> None:
-    """The second one is refused; once it is given up, it may be taken."""
+def test_member_names_are_unique(feeder: Feeder) -> None:
     feeder.ok(register())
     [result] = feeder.do(register("m-2", "n1"))
     assert isinstance(result, Rejected)
@@ -62,7 +59,7 @@ def announce(member_id: str = "m-1", name: str = "n1") -> members.Announce:
 
 
 def bring(feeder: Feeder, state: str | None) -> None:
-    """Bring member m-1 into a state of the table."""
+    """Put the member m-1 into the given state."""
     steps: dict[str | None, list[Command]] = {
         None: [],
         "joining": [announce()],
@@ -94,10 +91,10 @@ def bring(feeder: Feeder, state: str | None) -> None:
         ("removed", members.Forget("m-1"), "removed"),
     ],
 )
-def test_every_other_command_follows_the_life_cycle_too(
+def test_announce_register_and_forget_follow_the_state_table(
     feeder: Feeder, recorded: str | None, command: Command, outcome: str
 ) -> None:
-    """The table of the domain's essay, line by line."""
+    """Checks the table in `members/types.py`, cell by cell."""
     bring(feeder, recorded)
     [result] = feeder.do(command)
     if isinstance(result, Rejected):
@@ -109,10 +106,9 @@ def test_every_other_command_follows_the_life_cycle_too(
         assert feeder.ask(members.Get(id="m-1")).state == outcome
 
 
-def test_a_forgotten_name_is_free_and_the_latest_are_remembered(
+def test_removal_frees_the_name_and_only_recent_removals_are_retained(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The id is not free for as long as it is remembered, and so many are."""
     monkeypatch.setattr(members.domain, "MAX_REMOVED", 3)
     for number in range(5):
         feeder.now_ms += 1
@@ -123,10 +119,9 @@ def test_a_forgotten_name_is_free_and_the_latest_are_remembered(
 
 
 @pytest.mark.parametrize("newcomer", [announce("m-9", "n9"), register("m-9", "n9")])
-def test_so_many_members_are_known_and_no_more(
+def test_member_limit_rejects_only_new_members(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch, newcomer: Command
 ) -> None:
-    """Those that are known may change and come back; one that is forgotten makes room."""
     monkeypatch.setattr(members.domain, "MAX_MEMBERS", 2)
     feeder.ok(announce("m-1", "n1"))
     feeder.ok(register("m-2", "n2"))
@@ -154,10 +149,10 @@ def test_so_many_members_are_known_and_no_more(
         ("down", "down", "down", "invalid"),
     ],
 )
-def test_a_mark_follows_the_life_cycle(
+def test_mark_follows_the_state_table(
     feeder: Feeder, recorded: str | None, state: Marking, expect_state: Marking, outcome: str
 ) -> None:
-    """The table of the domain's essay, line by line."""
+    """Checks the table in `members/types.py`, cell by cell."""
     bring(feeder, recorded)
     feeder.now_ms += 7
     [result] = feeder.do(members.Mark("m-1", state=state, expect_state=expect_state))
@@ -169,8 +164,7 @@ def test_a_mark_follows_the_life_cycle(
         assert result.code == outcome
 
 
-def test_registering_brings_a_member_back(feeder: Feeder) -> None:
-    """A member that starts is up, whatever was recorded."""
+def test_registering_marks_a_down_member_alive(feeder: Feeder) -> None:
     feeder.do(register(), members.Mark("m-1", state="down", expect_state="alive"))
     feeder.now_ms += 9
     feeder.ok(register())
@@ -194,10 +188,9 @@ def test_registering_brings_a_member_back(feeder: Feeder) -> None:
         (members.Forget(""), InvalidInput),
     ],
 )
-def test_a_command_outside_its_limits_is_refused(
+def test_invalid_command_is_rejected_by_validate_and_apply(
     feeder: Feeder, command: Command, error: type[InvalidInput]
 ) -> None:
-    """At the edge and by the machine alike."""
     with pytest.raises(error) as caught:
         command.validate()
     assert feeder.do(command) == [Rejected(caught.value.code, released_text(caught.value.args[0]))]
@@ -213,10 +206,9 @@ def test_a_command_outside_its_limits_is_refused(
         (members.Get(name="n9"), NotFound),
     ],
 )
-def test_a_query_says_what_is_wrong_with_it(
+def test_get_needs_exactly_one_existing_id_or_name(
     feeder: Feeder, query: members.Get, error: type[InvalidInput | NotFound]
 ) -> None:
-    """Exactly one of id and name, and a member that exists."""
     feeder.ok(register())
     with pytest.raises(error):
         feeder.ask(query)

@@ -1,4 +1,4 @@
-"""kv, its quota and members against a dictionary: whatever happens in whatever order, both say the same."""
+"""A model-based test that compares kv, its quota and members with dictionaries under random operations."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KEYS = st.sampled_from(["a", "a/1", "a/2", "b", "é", "\U0010ffff"])
 VALUES = st.binary(max_size=3)
 VERSIONS = st.none() | st.integers(0, 3)
 BESIDE = st.none() | st.integers(0, 1)
-"""How far beside the true revision of a key the one expected is; None: no revision is expected."""
+"""The offset of the expected revision from a key's actual one; None to expect no revision."""
 TTLS = st.none() | st.integers(1, 50)
 MEMBERS = st.sampled_from(["m-1", "m-2", "m-3"])
 NAMES = st.sampled_from(["n1", "n2", "n3"])
@@ -30,7 +30,7 @@ STATES = st.sampled_from(["alive", "down"])
 
 
 class StateModel(RuleBasedStateMachine):
-    """A machine and what a dictionary says it should hold."""
+    """Applies random commands to both a state machine and a dictionary model."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -47,7 +47,7 @@ class StateModel(RuleBasedStateMachine):
         shutil.rmtree(self.folder)
 
     def send(self, command: Command, expected: str | None) -> Any:
-        """Apply the command; `expected` is the code of the refusal the model foresees."""
+        """Apply a command; `expected` is the error code that the model predicts, or None for success."""
         request_id = self.feeder.new_id()
         [result] = self.feeder.send((request_id, command))
         self.last = request_id, command, result
@@ -71,7 +71,7 @@ class StateModel(RuleBasedStateMachine):
         return revision is None or (key in self.items and self.items[key].revision == revision)
 
     def crowded(self, keys: Iterable[str]) -> str | None:
-        """The refusal of writing these keys, if some are new and too many."""
+        """Return `limit_reached` if writing these keys would exceed the key quota, else None."""
         new = sum(key not in self.items for key in keys)
         return "limit_reached" if new and len(self.items) + new > self.most_keys else None
 
@@ -81,8 +81,8 @@ class StateModel(RuleBasedStateMachine):
 
     @rule(key=KEYS, value=VALUES, expect=VERSIONS, ttl_ms=TTLS)
     def put(self, key: str, value: bytes, expect: int | None, ttl_ms: int | None) -> None:
-        refused = "conflict" if expect not in {None, self.version(key)} else self.crowded([key])
-        answer = self.send(kv.Put(key, value, expect, ttl_ms), refused)
+        expected_code = "conflict" if expect not in {None, self.version(key)} else self.crowded([key])
+        answer = self.send(kv.Put(key, value, expect, ttl_ms), expected_code)
         if answer is not None:
             self.items[key] = self.written(key, value, ttl_ms)
             assert answer == {"key": key, "version": self.version(key), "revision": self.revision}
@@ -90,10 +90,12 @@ class StateModel(RuleBasedStateMachine):
     @rule(key=KEYS, expect=VERSIONS, beside=BESIDE)
     def delete(self, key: str, expect: int | None, beside: int | None) -> None:
         revision = self.revision_beside(key, beside)
-        refused = "not_found" if key not in self.items else None
-        if refused is None and (expect not in {None, self.version(key)} or not self.is_at(key, revision)):
-            refused = "conflict"
-        if self.send(kv.Delete(key, expect, revision), refused) is not None:
+        expected_code = "not_found" if key not in self.items else None
+        if expected_code is None and (
+            expect not in {None, self.version(key)} or not self.is_at(key, revision)
+        ):
+            expected_code = "conflict"
+        if self.send(kv.Delete(key, expect, revision), expected_code) is not None:
             del self.items[key]
 
     @rule(prefix=st.sampled_from(["", "a", "a/", "x"]), limit=st.integers(1, 3))
@@ -126,12 +128,12 @@ class StateModel(RuleBasedStateMachine):
             for each in conditions
         )
         puts = [key for key, value in writes.items() if value is not None]
-        refused = self.crowded(puts) if matches else "conflict"
+        expected_code = self.crowded(puts) if matches else "conflict"
         operations = tuple(
             kv.TxnDelete(key) if value is None else kv.TxnPut(key, value, ttl_ms)
             for key, value in writes.items()
         )
-        if self.send(kv.Txn(writes=operations, compare=tuple(conditions)), refused) is None:
+        if self.send(kv.Txn(writes=operations, compare=tuple(conditions)), expected_code) is None:
             return
         for key, value in writes.items():
             if value is None:
@@ -141,7 +143,7 @@ class StateModel(RuleBasedStateMachine):
 
     @rule(behind=st.integers(0, 1))
     def expire(self, behind: int) -> None:
-        """Everything that has a time-to-live is named, some at a revision that is not theirs."""
+        """Send an expiry for every key with a TTL, at its own revision or at a wrong one."""
         named = [item for item in self.items.values() if item.expires_ms is not None]
         if not named:
             return
@@ -153,8 +155,10 @@ class StateModel(RuleBasedStateMachine):
     @rule(key=KEYS, ttl_ms=st.integers(1, 50), beside=BESIDE)
     def touch(self, key: str, ttl_ms: int, beside: int | None) -> None:
         revision = self.revision_beside(key, beside)
-        refused = "not_found" if key not in self.items else None if self.is_at(key, revision) else "conflict"
-        answer = self.send(kv.Touch(key, ttl_ms, revision), refused)
+        expected_code = (
+            "not_found" if key not in self.items else None if self.is_at(key, revision) else "conflict"
+        )
+        answer = self.send(kv.Touch(key, ttl_ms, revision), expected_code)
         if answer is not None:
             expires_ms = self.feeder.now_ms + ttl_ms
             assert answer == {"key": key, "revision": self.items[key].revision, "expires_ms": expires_ms}
@@ -176,13 +180,13 @@ class StateModel(RuleBasedStateMachine):
     def mark(self, member: str, state: Any) -> None:
         expect: Any = "down" if state == "alive" else "alive"
         known = self.members.get(member)
-        refused = "not_found" if known is None else None if known[1] == expect else "conflict"
-        if self.send(members.Mark(member, state, expect), refused) is not None and known:
+        expected_code = "not_found" if known is None else None if known[1] == expect else "conflict"
+        if self.send(members.Mark(member, state, expect), expected_code) is not None and known:
             self.members[member] = (known[0], state)
 
     @rule()
     def repeat(self) -> None:
-        """The last request once more gives its first answer and changes nothing."""
+        """Retry the last request, which must return its first result and change nothing."""
         if self.last is not None:
             request_id, command, result = self.last
             assert self.feeder.send((request_id, command)) == [result]

@@ -1,4 +1,4 @@
-"""What is counted, how much there may be, and what goes on when there is no more space."""
+"""Tallies and quotas, and the commands that still work when the state is full."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ MIB = 1024 * 1024
 
 
 def fill(feeder: Feeder, spare_bytes: int) -> None:
-    """Allow 1 MiB, and use all of it but `spare_bytes`."""
+    """Set the state's quota to 1 MiB, and use all of it except `spare_bytes`."""
     feeder.ok(quota.Set(STATE_BYTES, MIB))
     feeder.ok(kv.Put("fill", bytes(MIB - spare_bytes - ROW_BYTES - len("fill"))))
     assert feeder.machine.tallies[STATE_BYTES] == MIB - spare_bytes
 
 
 def code_of(feeder: Feeder, command: Command) -> str | None:
-    """The code a command is refused with, or None when it is taken."""
+    """Apply a command, and return its error code, or None if it is accepted."""
     [result] = feeder.do(command)
     return result.code if isinstance(result, Rejected) else None
 
@@ -39,8 +39,8 @@ def code_of(feeder: Feeder, command: Command) -> str | None:
 # Setting and listing.
 
 
-def test_all_quotas_are_listed_with_what_there_is(feeder: Feeder) -> None:
-    """By name, and without the machine's own bookkeeping."""
+def test_quotas_are_listed_with_usage(feeder: Feeder) -> None:
+    """Bookkeeping tallies are omitted."""
     feeder.ok(kv.Put("key", b"value"))
     items = {item.name: item for item in feeder.ask(quota.List()).items}
     assert items["kv.keys"] == Quota("kv.keys", 1, kv.MAX_KEYS)
@@ -49,11 +49,10 @@ def test_all_quotas_are_listed_with_what_there_is(feeder: Feeder) -> None:
     assert list(items) == sorted(items)
 
 
-def test_a_quota_that_was_set_is_kept(feeder: Feeder) -> None:
-    """It counts from the next command on, is listed, told to watchers, and survives a restart."""
+def test_set_quota_emits_an_event_and_survives_a_restart(feeder: Feeder) -> None:
     assert feeder.ok(quota.Set("kv.keys", 1)) == {"name": "kv.keys", "value": 0, "most": 1}
-    [told] = feeder.rows()["events"]
-    assert b"quota.changed" in told[2]
+    [event_row] = feeder.rows()["events"]
+    assert b"quota.changed" in event_row[2]
     for _ in range(2):
         assert Quota("kv.keys", 0, 1) in feeder.ask(quota.List()).items
         assert feeder.machine.limits["kv.keys"] == 1
@@ -61,8 +60,8 @@ def test_a_quota_that_was_set_is_kept(feeder: Feeder) -> None:
 
 
 @pytest.mark.parametrize("name", ["kv.nothing", EVENTS_DROPPED])
-def test_what_nobody_can_limit_is_not_found(feeder: Feeder, name: str) -> None:
-    """The refusal names what there is."""
+def test_unknown_quota_is_not_found(feeder: Feeder, name: str) -> None:
+    """The error message lists the quotas that exist."""
     [result] = feeder.do(quota.Set(name, 5))
     assert isinstance(result, Rejected)
     assert result.code == "not_found"
@@ -71,8 +70,8 @@ def test_what_nobody_can_limit_is_not_found(feeder: Feeder, name: str) -> None:
     assert EVENTS_DROPPED not in known
 
 
-def test_a_refusal_is_the_same_text_in_every_version_of_python(feeder: Feeder) -> None:
-    """`repr` would escape what the Unicode of its Python does not know."""
+def test_rejection_text_is_independent_of_the_python_version(feeder: Feeder) -> None:
+    """`repr` would escape characters that its version of Unicode does not know."""
     name = "not yet a letter: \u0378"
     [result] = feeder.do(quota.Set(name, 5))
     assert isinstance(result, Rejected)
@@ -83,8 +82,7 @@ def test_a_refusal_is_the_same_text_in_every_version_of_python(feeder: Feeder) -
     ("name", "most"),
     [(STATE_BYTES, MIB - 1), (STATE_BYTES, 0), ("kv.keys", -1), ("kv.keys", 2**53), ("", 1), ("a\n", 1)],
 )
-def test_a_quota_has_limits_itself(feeder: Feeder, name: str, most: int) -> None:
-    """Also for commands that came past the edge: they are refused, and change nothing."""
+def test_invalid_quota_is_rejected(feeder: Feeder, name: str, most: int) -> None:
     before = dict(feeder.machine.limits)
     assert code_of(feeder, quota.Set(name, most)) == "invalid"
     assert feeder.machine.limits == before
@@ -95,16 +93,14 @@ def test_a_quota_has_limits_itself(feeder: Feeder, name: str, most: int) -> None
 # Space.
 
 
-def test_the_last_byte_may_be_used(feeder: Feeder) -> None:
-    """One byte below the quota a write is taken, at the quota none is."""
+def test_writes_are_accepted_until_the_quota_is_reached(feeder: Feeder) -> None:
     fill(feeder, spare_bytes=1)
     assert code_of(feeder, kv.Put("fill", bytes(MIB - ROW_BYTES - 4))) is None
     assert feeder.machine.tallies[STATE_BYTES] == MIB
     assert code_of(feeder, kv.Put("fill", bytes(MIB - ROW_BYTES - 4))) == "no_space"
 
 
-def test_a_full_state_refuses_only_what_would_grow_it(feeder: Feeder) -> None:
-    """Reads, deletes, touches and transactions that only delete go on; puts do again after a delete."""
+def test_full_state_rejects_only_growing_commands(feeder: Feeder) -> None:
     fill(feeder, spare_bytes=ROW_BYTES + 2)
     feeder.ok(kv.Put("a", b"1", ttl_ms=60_000))
     growing: list[Command] = [
@@ -134,7 +130,6 @@ def test_a_full_state_refuses_only_what_would_grow_it(feeder: Feeder) -> None:
     ],
 )
 def test_writes_resume_once_there_is_space(feeder: Feeder, shrinking: Command) -> None:
-    """However it came about."""
     feeder.ok(quota.Set(STATE_BYTES, MIB))
     feeder.ok(kv.Put("fill", bytes(MIB - ROW_BYTES - 4), ttl_ms=1))
     feeder.now_ms += 10
@@ -143,8 +138,7 @@ def test_writes_resume_once_there_is_space(feeder: Feeder, shrinking: Command) -
     assert code_of(feeder, kv.Put("a", b"")) is None
 
 
-def test_a_quota_below_what_there_is_deletes_nothing(feeder: Feeder) -> None:
-    """Growing writes are refused until what is left fits, and no earlier."""
+def test_quota_below_current_usage_deletes_nothing(feeder: Feeder) -> None:
     for number in range(3):
         feeder.ok(kv.Put(f"k{number}", bytes(MIB)))
     feeder.ok(quota.Set(STATE_BYTES, MIB + 1))
@@ -157,25 +151,22 @@ def test_a_quota_below_what_there_is_deletes_nothing(feeder: Feeder) -> None:
     assert code_of(feeder, kv.Put("a", b"")) is None
 
 
-def test_a_refused_request_is_remembered_like_any_other(feeder: Feeder) -> None:
-    """Sent again when there is space, it still says what it said: the answer belongs to the id."""
+def test_retry_returns_no_space_even_after_space_is_freed(feeder: Feeder) -> None:
     fill(feeder, spare_bytes=0)
     request = (feeder.new_id(), kv.Put("a", b""))
-    refused = feeder.send(request)
+    rejected = feeder.send(request)
     feeder.ok(kv.Delete("fill"))
-    assert feeder.send(request) == refused
+    assert feeder.send(request) == rejected
     assert code_of(feeder, kv.Put("a", b"")) is None
 
 
-def test_the_space_within_one_entry_is_counted_command_by_command(feeder: Feeder) -> None:
-    """The command that fills the state is taken, the next one of its batch is not."""
+def test_space_is_checked_for_each_command_of_an_entry(feeder: Feeder) -> None:
     feeder.ok(quota.Set(STATE_BYTES, MIB))
     results = feeder.do(kv.Put("a", bytes(MIB)), kv.Put("b", b""), kv.Delete("a"), kv.Put("c", b""))
     assert [type(result) for result in results] == [Ok, Rejected, Ok, Ok]
 
 
-def test_the_number_of_keys_has_its_own_error(feeder: Feeder) -> None:
-    """`limit_reached` for a new key; an existing one can be written, and a deleted one makes room."""
+def test_key_quota_rejects_new_keys_with_limit_reached(feeder: Feeder) -> None:
     feeder.ok(kv.Put("a", b""))
     feeder.ok(quota.Set("kv.keys", 1))
     assert code_of(feeder, kv.Put("b", b"")) == "limit_reached"
@@ -185,8 +176,7 @@ def test_the_number_of_keys_has_its_own_error(feeder: Feeder) -> None:
     assert code_of(feeder, kv.Put("b", b"")) is None
 
 
-def test_a_number_of_keys_below_the_present_one_refuses_new_keys_alone(feeder: Feeder) -> None:
-    """What exists can still be written and deleted, one by one and in transactions."""
+def test_key_quota_below_current_count_allows_existing_keys(feeder: Feeder) -> None:
     for key in "abc":
         feeder.ok(kv.Put(key, b""))
     feeder.ok(quota.Set("kv.keys", 1))
@@ -197,11 +187,10 @@ def test_a_number_of_keys_below_the_present_one_refuses_new_keys_alone(feeder: F
     assert code_of(feeder, kv.Put("b", b"")) is None
 
 
-# Members agree.
+# Determinism.
 
 
-def test_members_refuse_the_same_commands(feeders: Callable[..., Feeder]) -> None:
-    """Whether entries come singly or together, and with a restart in between."""
+def test_quota_rejections_are_independent_of_batching_and_restarts(feeders: Callable[..., Feeder]) -> None:
     one, other = feeders(), feeders()
     entries = [
         one.entry((one.new_id(), command))
@@ -224,11 +213,11 @@ def test_members_refuse_the_same_commands(feeders: Callable[..., Feeder]) -> Non
     assert one.machine.tallies == other.machine.tallies
 
 
-# What is rolled back is rolled back whole.
+# Rollback.
 
 
 class Count(Command, frozen=True, tag="counting.count"):
-    """Count, set a limit, and then perhaps fail."""
+    """Change tallies and a limit, then fail as `how` says."""
 
     how: str
 
@@ -255,8 +244,8 @@ COUNTING = Domain(
 
 
 @pytest.mark.parametrize("how", ["bug", "disk"])
-def test_tallies_are_rolled_back_with_what_they_count(feeders: Callable[..., Feeder], how: str) -> None:
-    """With one command that met a bug, or with the whole turn when this machine is in trouble."""
+def test_tallies_are_rolled_back_with_the_tables(feeders: Callable[..., Feeder], how: str) -> None:
+    """A bug rolls back one command, and a disk error the whole batch."""
     feeder = feeders(domains=(*DOMAINS, COUNTING))
     feeder.ok(kv.Put("a", b"1"))
     entry = feeder.entry(
@@ -275,15 +264,14 @@ def test_tallies_are_rolled_back_with_what_they_count(feeders: Callable[..., Fee
     assert feeder.machine.tallies == before
 
 
-def test_a_tally_that_drifted_is_found(feeder: Feeder) -> None:
-    """The check adds up what the tables hold; in the same words for keys and for bytes."""
+def test_check_detects_a_wrong_tally(feeder: Feeder) -> None:
     feeder.ok(kv.Put("a", b"1"))
     feeder.machine.check()
     for name in ("kv.keys", STATE_BYTES):
         with closing(sqlite3.connect(feeder.folder / storage.FILE_NAME)) as db, db:
             db.execute("UPDATE tallies SET value = value + 1 WHERE name = ?", (name,))
         feeder.reopen()
-        with pytest.raises(AssertionError, match=r"are counted, \d+ are kept"):
+        with pytest.raises(AssertionError, match=r"are counted, \d+ are stored"):
             feeder.machine.check()
         with closing(sqlite3.connect(feeder.folder / storage.FILE_NAME)) as db, db:
             db.execute("UPDATE tallies SET value = value - 1 WHERE name = ?", (name,))

@@ -1,4 +1,4 @@
-"""Readers: what is saved, nothing else, and never too much of it."""
+"""Readers see only saved state, cannot write, and have a budget for each query."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from tests.unit.state.feeder import Feeder
 
 
 class Endless(Query, frozen=True, tag="odd.endless"):
-    """Search without end."""
+    """A query that never ends."""
 
 
 class Writing(Query, frozen=True, tag="odd.writing"):
-    """Write, which no query may."""
+    """A query that tries to write."""
 
 
 class Count(msgspec.Struct, frozen=True):
@@ -49,8 +49,7 @@ ODD = Domain(
 )
 
 
-def test_a_reader_sees_what_is_saved_and_follows(feeder: Feeder) -> None:
-    """One reader, before and after."""
+def test_reader_sees_later_commits(feeder: Feeder) -> None:
     reader = feeder.machine.reader()
     with pytest.raises(NotFound):
         reader.query(kv.Get("a"))
@@ -59,8 +58,7 @@ def test_a_reader_sees_what_is_saved_and_follows(feeder: Feeder) -> None:
     reader.close()
 
 
-def test_readers_live_on_other_threads(feeder: Feeder) -> None:
-    """They read while the machine writes, and never meet half a call."""
+def test_concurrent_readers_never_see_a_partial_batch(feeder: Feeder) -> None:
     stop = threading.Event()
     torn: list[tuple[int, ...]] = []
 
@@ -83,10 +81,9 @@ def test_readers_live_on_other_threads(feeder: Feeder) -> None:
     assert not torn
 
 
-def test_a_query_that_searches_too_much_is_ended(
+def test_query_over_budget_is_aborted(
     feeders: Callable[..., Feeder], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It says so, and the reader still works."""
     monkeypatch.setattr(reader_module, "MOST_TICKS", 20)
     feeder = feeders(domains=(*DOMAINS, ODD))
     feeder.do(kv.Put("a", b"1"))
@@ -98,10 +95,7 @@ def test_a_query_that_searches_too_much_is_ended(
     reader.close()
 
 
-def test_many_small_queries_are_never_taken_for_a_large_one(
-    feeder: Feeder, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The budget is each query's own."""
+def test_budget_is_reset_for_each_query(feeder: Feeder, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader_module, "STEPS_PER_TICK", 20)
     monkeypatch.setattr(reader_module, "MOST_TICKS", 20)
     feeder.do(kv.Put("a", b"1"))
@@ -110,8 +104,7 @@ def test_many_small_queries_are_never_taken_for_a_large_one(
     reader.close()
 
 
-def test_a_reader_cannot_write(feeders: Callable[..., Feeder]) -> None:
-    """Whatever a query tries, the state stays."""
+def test_reader_cannot_write(feeders: Callable[..., Feeder]) -> None:
     feeder = feeders(domains=(*DOMAINS, ODD))
     feeder.do(kv.Put("a", b"1"))
     with pytest.raises(NotReady, match="readonly"):

@@ -1,4 +1,4 @@
-"""One state takes the place of another: whole wherever it is interrupted, and readers go over."""
+"""Replacing the state with another: atomicity under crashes, and readers that switch to the new file."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.unit.state.test_chat_search import found as search
 from tests.unit.state.test_snapshot import extracted, stands
 
 WAIT_S = 20
-"""So long at most for what another thread does."""
+"""The timeout for waiting on another thread."""
 
 
 @pytest.fixture
@@ -41,15 +41,15 @@ def ahead(feeders: Callable[..., Feeder]) -> Feeder:
 
 @pytest.fixture
 def behind(feeders: Callable[..., Feeder]) -> Feeder:
-    """Another one of the same cluster at index 1."""
+    """A machine of the same cluster as `ahead`, at index 1."""
     feeder = feeders(cluster_id="c1")
-    feeder.now_ms += 1  # Other request ids than those of the other machine.
+    feeder.now_ms += 1  # avoid reusing the other machine's request ids
     feeder.do(kv.Put("a", b"old"), kv.Put("gone", b""))
     return feeder
 
 
 def incoming(source: Feeder, target: Feeder) -> Path:
-    """The state of one machine, extracted in the folder of another."""
+    """Copy the state of `source`, and extract it into the directory of `target`."""
     copy = source.folder.parent / "for-another"
     return extracted(copy, source.machine.copy_to(copy), target.folder)
 
@@ -58,8 +58,7 @@ def names(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir() if not path.name.endswith(("-wal", "-shm"))}
 
 
-def test_everything_is_as_in_the_other_machine(ahead: Feeder, behind: Feeder) -> None:
-    """Position, tables and tallies; both go on alike, and it is found again after a restart."""
+def test_replaced_state_equals_the_source(ahead: Feeder, behind: Feeder) -> None:
     behind.machine.replace(incoming(ahead, behind))
     payload = ahead.entry((ahead.new_id(), kv.Put("new", b"1")))
     for _ in range(2):
@@ -73,8 +72,7 @@ def test_everything_is_as_in_the_other_machine(ahead: Feeder, behind: Feeder) ->
     behind.machine.checkpoint()
 
 
-def test_it_can_be_done_again_and_again(ahead: Feeder, behind: Feeder) -> None:
-    """Each under the next number, also after a restart."""
+def test_each_replacement_gets_the_next_generation(ahead: Feeder, behind: Feeder) -> None:
     for number in range(1, 5):
         ahead.do(kv.Put("a", bytes([number])))
         behind.machine.replace(incoming(ahead, behind))
@@ -84,8 +82,7 @@ def test_it_can_be_done_again_and_again(ahead: Feeder, behind: Feeder) -> None:
             behind.reopen()
 
 
-def test_requests_are_remembered_as_where_the_state_came_from(ahead: Feeder, behind: Feeder) -> None:
-    """Repetitions are answered as there; what only the old state knew is new."""
+def test_replacement_brings_the_sources_deduplication_table(ahead: Feeder, behind: Feeder) -> None:
     request, lost = (ahead.new_id(), kv.Put("once", b"1")), (behind.new_id(), kv.Put("lost", b"1"))
     first = ahead.send(request)
     behind.send(lost)
@@ -97,8 +94,7 @@ def test_requests_are_remembered_as_where_the_state_came_from(ahead: Feeder, beh
     behind.machine.check()
 
 
-def test_quotas_come_along(ahead: Feeder, behind: Feeder) -> None:
-    """What is counted is what is kept there."""
+def test_replacement_brings_the_sources_tallies(ahead: Feeder, behind: Feeder) -> None:
     assert behind.machine.tallies["kv.keys"] == 2
     behind.machine.replace(incoming(ahead, behind))
     assert behind.machine.tallies["kv.keys"] == 4
@@ -106,8 +102,7 @@ def test_quotas_come_along(ahead: Feeder, behind: Feeder) -> None:
     assert behind.machine.tallies["kv.keys"] == 3
 
 
-def test_what_was_said_is_found(feeders: Callable[..., Feeder]) -> None:
-    """What was indexed, what was not yet, and what is said afterwards; indexing goes on."""
+def test_chat_search_works_after_replacement(feeders: Callable[..., Feeder]) -> None:
     source, target = feeders(), feeders()
     target.now_ms += 1
     source.do(chat.Create("r"), chat.Post("r", "me", "an indexed fox"))
@@ -121,7 +116,7 @@ def test_what_was_said_is_found(feeders: Callable[..., Feeder]) -> None:
         target.do(*target.due())
 
 
-# What is refused.
+# Rejected replacements.
 
 
 def changed(path: Path, sql: str) -> Path:
@@ -148,7 +143,6 @@ REFUSED = {
 
 @pytest.mark.parametrize("what", REFUSED)
 def test_an_unfit_state_is_refused_and_nothing_changes(ahead: Feeder, behind: Feeder, what: str) -> None:
-    """The machine goes on from where it is."""
     sql, sentence = REFUSED[what]
     before = stands(behind.machine)
     with pytest.raises(StartupError, match=sentence):
@@ -159,18 +153,17 @@ def test_an_unfit_state_is_refused_and_nothing_changes(ahead: Feeder, behind: Fe
     assert names(behind.folder) == {storage.FILE_NAME}
 
 
-def test_a_missing_state_is_refused(behind: Feeder) -> None:
-    """And none is created."""
+def test_missing_state_is_rejected_and_not_created(behind: Feeder) -> None:
     with pytest.raises(StartupError, match="extract it again"):
         behind.machine.replace(behind.folder / db_files.INCOMING_NAME)
     assert names(behind.folder) == {storage.FILE_NAME}
 
 
-# Interrupted.
+# Crashes.
 
 
 class Crashes:
-    """Copies a folder before each thing that Python does to the disk, as a crash there would leave it."""
+    """Copies a directory before each file operation, to capture what a crash there would leave."""
 
     def __init__(self) -> None:
         self.folder: Path | None = None
@@ -186,13 +179,10 @@ class Crashes:
 
 
 CRASHES = Crashes()
-"""One, because an audit hook stays for ever."""
+"""A single instance, because an audit hook cannot be removed."""
 
 
-def test_wherever_it_is_interrupted_the_folder_holds_one_state_or_the_other(
-    ahead: Feeder, behind: Feeder
-) -> None:
-    """Whole, and the same machine goes on; then it can be done again, and leftovers are removed."""
+def test_crash_during_replacement_leaves_the_old_or_the_new_state(ahead: Feeder, behind: Feeder) -> None:
     old, new = stands(behind.machine), stands(ahead.machine)
     path = incoming(ahead, behind)
     CRASHES.folder = behind.folder
@@ -211,8 +201,7 @@ def test_wherever_it_is_interrupted_the_folder_holds_one_state_or_the_other(
     assert 3 < switched < len(outcomes) - 3
 
 
-def test_leftovers_are_removed_and_other_files_are_not(behind: Feeder) -> None:
-    """An extract or a copy that was interrupted, and older states with what belongs to them."""
+def test_opening_removes_leftovers_but_not_other_files(behind: Feeder) -> None:
     behind.machine.close()
     for name in ("incoming.sqlite3", "copy.sqlite3", "copy.sqlite3-journal", "notes.txt", "state-x.sqlite3"):
         (behind.folder / name).write_bytes(b"x")
@@ -225,10 +214,10 @@ def test_leftovers_are_removed_and_other_files_are_not(behind: Feeder) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"not a database " * 500])
-def test_a_state_from_a_snapshot_that_is_not_whole_is_extracted_again(
+def test_damaged_restored_state_raises_state_incomplete(
     ahead: Feeder, behind: Feeder, content: bytes
 ) -> None:
-    """Never taken for a new one: the log before the snapshot is gone."""
+    """It must not be mistaken for a new, empty state, because the log before the snapshot is gone."""
     path = incoming(ahead, behind)
     behind.machine.replace(path)
     behind.machine.close()
@@ -247,15 +236,14 @@ def test_a_state_from_a_snapshot_that_is_not_whole_is_extracted_again(
 
 
 class Slow(Query, frozen=True, tag="odd.slow"):
-    """Count the keys, and wait in the middle."""
+    """Count the keys, pausing after the first."""
 
 
 class Count(msgspec.Struct, frozen=True):
     keys: int
 
 
-def test_a_reader_goes_over_at_its_next_query(ahead: Feeder, behind: Feeder) -> None:
-    """Queries, what is due, and events; one that was never used as well."""
+def test_reader_switches_at_its_next_query(ahead: Feeder, behind: Feeder) -> None:
     used, unused = behind.machine.reader(), behind.machine.reader()
     assert used.query(kv.Get("a")).value == b"old"
     behind.machine.replace(incoming(ahead, behind))
@@ -273,10 +261,8 @@ def test_a_reader_goes_over_at_its_next_query(ahead: Feeder, behind: Feeder) -> 
     unused.close()
 
 
-def test_a_query_in_the_old_file_ends_there_and_harms_nothing(
-    feeders: Callable[..., Feeder], ahead: Feeder
-) -> None:
-    """The old file is gone from the folder before it ends; the new one keeps its log when it does."""
+def test_query_in_progress_finishes_in_the_old_file(feeders: Callable[..., Feeder], ahead: Feeder) -> None:
+    """Closing the old, unlinked file afterwards must not delete the new file's WAL."""
     began, go_on = threading.Event(), threading.Event()
 
     def slow(db: sqlite3.Connection, _: Slow) -> Count:
@@ -311,10 +297,10 @@ def test_a_query_in_the_old_file_ends_there_and_harms_nothing(
 
 
 @pytest.mark.parametrize("seen", ["what a file without its log looks like", sqlite3.OperationalError("gone")])
-def test_a_scan_goes_over_as_well(
+def test_damage_scan_retries_in_the_new_file(
     ahead: Feeder, behind: Feeder, monkeypatch: pytest.MonkeyPatch, seen: str | Exception
 ) -> None:
-    """What it sees of the old file while that goes is neither damage nor trouble of this member."""
+    """Errors from the old file while it is being removed are not reported as corruption."""
     looked = []
 
     def look(path: Path, table: str) -> str | None:
@@ -331,8 +317,8 @@ def test_a_scan_goes_over_as_well(
     assert looked == [("state.sqlite3", "kv"), ("state-1.sqlite3", "kv")]
 
 
-def test_a_reader_that_cannot_go_over_says_so_and_tries_again(ahead: Feeder, behind: Feeder) -> None:
-    """It never answers from the old state."""
+def test_reader_that_cannot_reopen_fails_and_retries(ahead: Feeder, behind: Feeder) -> None:
+    """It never falls back to the old state."""
     reader = behind.machine.reader()
     reader.query(kv.Get("a"))
     behind.machine.replace(incoming(ahead, behind))
@@ -348,22 +334,22 @@ def test_a_reader_that_cannot_go_over_says_so_and_tries_again(ahead: Feeder, beh
 
 @contextmanager
 def repeated(*works: Callable[[], object]) -> Iterator[list[Exception]]:
-    """Each on a thread of its own, over and over while the block runs; gives what they raise."""
+    """Run each function in a loop on its own thread during the block; yield the list of their errors."""
     stop = threading.Event()
-    troubles: list[Exception] = []
+    errors: list[Exception] = []
 
     def repeat(work: Callable[[], object]) -> None:
         while not stop.is_set():
             try:
                 work()
-            except Exception as error:  # noqa: BLE001 - the test looks at all of them
-                troubles.append(error)
+            except Exception as error:  # noqa: BLE001 - the test inspects every error
+                errors.append(error)
 
     threads = [threading.Thread(target=repeat, args=(work,), daemon=True) for work in works]
     for thread in threads:
         thread.start()
     try:
-        yield troubles
+        yield errors
     finally:
         stop.set()
         for thread in threads:
@@ -371,8 +357,7 @@ def repeated(*works: Callable[[], object]) -> Iterator[list[Exception]]:
     assert not any(thread.is_alive() for thread in threads)
 
 
-def test_copies_checkpoints_and_syncs_on_threads_survive_replacements(ahead: Feeder, behind: Feeder) -> None:
-    """Whatever file they find, the states stay whole and the old names stay away."""
+def test_concurrent_copies_checkpoints_and_syncs_survive_replacements(ahead: Feeder, behind: Feeder) -> None:
     copies: list[Copied] = []
     reader = behind.machine.reader()
     copy = behind.folder.parent / "copy"
@@ -381,7 +366,7 @@ def test_copies_checkpoints_and_syncs_on_threads_survive_replacements(ahead: Fee
         behind.machine.sync,
         lambda: copies.append(behind.machine.copy_to(copy)),
         lambda: reader.query(kv.Get("a")),
-    ) as troubles:
+    ) as errors:
         for number in range(15):
             payload = ahead.entry((ahead.new_id(), kv.Put("a", bytes([number]) * 5_000)))
             ahead.apply(payload)
@@ -390,7 +375,7 @@ def test_copies_checkpoints_and_syncs_on_threads_survive_replacements(ahead: Fee
             results = (*ahead.apply(payload), *behind.apply(payload))
             assert [is_ok(result) for [result] in results] == [True] * 2
     reader.close()
-    assert {str(error) for error in troubles} == set()
+    assert {str(error) for error in errors} == set()
     assert copies
     assert stands(behind.machine) == stands(ahead.machine)
     behind.reopen()

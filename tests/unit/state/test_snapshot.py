@@ -1,4 +1,4 @@
-"""Copies of a state in use: of one moment, equal to a replay, and no hindrance to those who apply."""
+"""Copying a live state, syncing it, restoring it from a snapshot, and adopting it in another cluster."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def stands(machine: Machine) -> tuple[int, int, int, bytes]:
 
 
 def tables(path: Path) -> dict[str, list[tuple[object, ...]]]:
-    """Every row of every table of a closed file."""
+    """Return all rows of all tables in a closed state file, by table name."""
     db = sqlite3.connect(f"{path.as_uri()}?mode=ro&immutable=1", uri=True)
     names = [name for (name,) in db.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
     try:
@@ -50,10 +50,7 @@ def extracted(path: Path, found: Copied, folder: Path) -> Path:
     return restore_file(pieces(path), folder, index=found.applied_index, state_hash=found.state_hash)
 
 
-def test_a_copy_made_while_others_apply_equals_a_replay(
-    feeders: Callable[..., Feeder], tmp_path: Path
-) -> None:
-    """Each of several is the state as of the index that it says, in every table; nothing is beside it."""
+def test_copy_made_during_apply_equals_a_replay(feeders: Callable[..., Feeder], tmp_path: Path) -> None:
     feeder = feeders()
     made: list[tuple[Path, Copied]] = []
     stop = threading.Event()
@@ -80,8 +77,7 @@ def test_a_copy_made_while_others_apply_equals_a_replay(
     assert not list(tmp_path.glob("copy*-*"))
 
 
-def test_a_copy_takes_the_place_of_what_was_there(feeder: Feeder, tmp_path: Path) -> None:
-    """A leftover is no obstacle."""
+def test_copy_overwrites_an_existing_file(feeder: Feeder, tmp_path: Path) -> None:
     (tmp_path / "copy").write_bytes(b"something else" * 9_000)
     feeder.do(kv.Put("a", b"1"))
     found = feeder.machine.copy_to(tmp_path / "copy")
@@ -90,8 +86,7 @@ def test_a_copy_takes_the_place_of_what_was_there(feeder: Feeder, tmp_path: Path
     assert found[:4] == stands(feeder.machine)
 
 
-def test_a_disk_without_space_is_a_sentence_and_leaves_nothing(feeder: Feeder, tmp_path: Path) -> None:
-    """With space again it works, and the machine never noticed."""
+def test_copy_on_a_full_disk_fails_and_leaves_no_file(feeder: Feeder, tmp_path: Path) -> None:
     feeder.do(*(kv.Put(f"k{number}", bytes(50_000)) for number in range(10)))
     with (
         hardly_any_room(200_000),
@@ -104,10 +99,10 @@ def test_a_disk_without_space_is_a_sentence_and_leaves_nothing(feeder: Feeder, t
     assert feeder.machine.copy_to(tmp_path / "copy").applied_index == 1
 
 
-def test_while_a_copy_is_made_a_checkpoint_holds_nobody_up(
+def test_checkpoint_during_a_copy_does_not_block_the_writer(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The rest of a long log cannot be moved then, and waiting for it would make the writer wait."""
+    """The end of the WAL cannot be moved during a copy, so the checkpoint must not wait for it."""
     monkeypatch.setattr(storage, "WAL_KEEP_BYTES", 50_000)
     feeder.do(kv.Put("a", bytes(50_000)))
     reading = storage.connect_reader(db_files.current_file(feeder.folder))
@@ -122,11 +117,11 @@ def test_while_a_copy_is_made_a_checkpoint_holds_nobody_up(
     feeder.machine.checkpoint()
 
 
-# What is durable.
+# Durability.
 
 
-def test_what_is_synced_is_found_in_the_files_as_they_are(feeder: Feeder, tmp_path: Path) -> None:
-    """Database and log make up the state, whether a reader held a checkpoint up or none was made."""
+def test_synced_state_is_recoverable_from_database_and_wal(feeder: Feeder, tmp_path: Path) -> None:
+    """This holds without a checkpoint, and after one that a reader held up."""
     reading = storage.connect_reader(feeder.folder / storage.FILE_NAME)
     for number in range(6):
         feeder.do(kv.Put("a", bytes([number]) * 9_000))
@@ -148,8 +143,8 @@ def test_what_is_synced_is_found_in_the_files_as_they_are(feeder: Feeder, tmp_pa
     reading.close()
 
 
-def test_syncing_keeps_sqlites_locks(feeder: Feeder) -> None:
-    """Closing any descriptor of the database would drop them, and another program take the log away."""
+def test_sync_keeps_sqlites_file_locks(feeder: Feeder) -> None:
+    """Closing any descriptor of the database would drop them, and another process could delete the WAL."""
     feeder.do(kv.Put("a", b"1"))
     feeder.machine.sync()
     inode = (feeder.folder / storage.FILE_NAME).stat().st_ino
@@ -157,8 +152,8 @@ def test_syncing_keeps_sqlites_locks(feeder: Feeder) -> None:
     assert any(line.split()[5].endswith(f":{inode}") for line in locks.splitlines())
 
 
-def test_after_a_failed_sync_nothing_is_ever_called_durable(feeder: Feeder) -> None:
-    """What the disk lost looks written from then on."""
+def test_sync_keeps_failing_after_one_failure(feeder: Feeder) -> None:
+    """After a failed fsync, lost pages look as if they were written."""
     feeder.do(kv.Put("a", b"1"))
     wal = db_files.beside(feeder.folder / storage.FILE_NAME, "-wal")
     wal.rename(wal.with_name("away"))
@@ -172,10 +167,10 @@ def test_after_a_failed_sync_nothing_is_ever_called_durable(feeder: Feeder) -> N
 
 
 @pytest.mark.parametrize("code", [sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC])
-def test_a_checkpoint_whose_sync_failed_is_the_last(
+def test_failed_checkpoint_fsync_blocks_later_syncs_and_checkpoints(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
-    """Later syncs would succeed without what this one lost, and a checkpoint move what is not there."""
+    """Later syncs would succeed without the lost pages, and a checkpoint would move missing data."""
     feeder.do(kv.Put("a", b"1"))
     database = feeder.folder / storage.FILE_NAME
     with monkeypatch.context() as patch:
@@ -191,10 +186,10 @@ def test_a_checkpoint_whose_sync_failed_is_the_last(
     assert database.read_bytes() == before
 
 
-def test_a_turn_whose_sync_failed_is_the_last_to_be_believed(
+def test_failed_fsync_during_apply_blocks_later_syncs(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """SQLite syncs when it begins its log anew, which a commit may do."""
+    """SQLite syncs when it restarts the WAL, which a commit may trigger."""
     with monkeypatch.context() as patch:
         patch.setattr("raftos.state.tally.Tallies.save", lambda _: _fails(sqlite3.SQLITE_IOERR_FSYNC))
         with pytest.raises(CannotApply):
@@ -204,10 +199,10 @@ def test_a_turn_whose_sync_failed_is_the_last_to_be_believed(
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE, errno.ENOMEM])
-def test_a_want_of_open_files_is_no_failed_sync(
+def test_failure_to_open_the_wal_is_not_a_failed_sync(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    """Nothing was to be written yet, so nothing is lost; another time it may go."""
+    """Nothing was written yet, so nothing is lost and a retry may succeed."""
     feeder.do(kv.Put("a", b"1"))
     with monkeypatch.context() as patch:
         patch.setattr(storage, "sync_log", partial(_raises, OSError(number, os.strerror(number))))
@@ -227,11 +222,10 @@ def _raises(error: Exception, *_: object) -> None:
     raise error
 
 
-# Put together from a snapshot.
+# Restoring from a snapshot.
 
 
-def test_a_restored_file_is_the_copy(feeder: Feeder, tmp_path: Path) -> None:
-    """In the folder of the state, where a replacement takes it; a folder is made if there is none."""
+def test_restored_file_equals_the_copy(feeder: Feeder, tmp_path: Path) -> None:
     feeder.do(kv.Put("a", bytes(200_000)))
     found = feeder.machine.copy_to(tmp_path / "copy")
     path = extracted(tmp_path / "copy", found, tmp_path / "new" / "state")
@@ -240,8 +234,8 @@ def test_a_restored_file_is_the_copy(feeder: Feeder, tmp_path: Path) -> None:
     assert copied(path) == found
 
 
-def test_a_state_that_is_not_what_its_header_says_is_refused(feeder: Feeder, tmp_path: Path) -> None:
-    """Another index, another hash, no state at all, or no space: a sentence, and nothing is left."""
+def test_failed_restore_raises_and_leaves_no_file(feeder: Feeder, tmp_path: Path) -> None:
+    """Covers a wrong index, a wrong hash, a file that is no state, and a full disk."""
     feeder.do(kv.Put("a", bytes(200_000)))
     found = feeder.machine.copy_to(tmp_path / "copy")
     folder = tmp_path / "state"
@@ -257,8 +251,8 @@ def test_a_state_that_is_not_what_its_header_says_is_refused(feeder: Feeder, tmp
     assert list(folder.iterdir()) == []
 
 
-def test_what_the_pieces_raise_goes_on(tmp_path: Path) -> None:
-    """A corrupt snapshot is not called a full disk; what was extracted of it is removed."""
+def test_error_from_the_snapshot_reader_propagates(tmp_path: Path) -> None:
+    """A corrupt snapshot must not be reported as a full disk, and the partial file is removed."""
 
     def broken() -> Iterator[bytes]:
         yield b"SQLite"
@@ -269,15 +263,15 @@ def test_what_the_pieces_raise_goes_on(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-# In another cluster.
+# Adoption by another cluster.
 
 
 def register(name: str) -> members.Register:
     return members.Register(id=name, name=name, endpoint="", peer_address="", version="1", level=LEVEL)
 
 
-def test_members_that_adopt_alone_hold_equal_states(feeders: Callable[..., Feeder], tmp_path: Path) -> None:
-    """Of the new cluster, without the old one's machines, and with everything else."""
+def test_independent_adoptions_give_equal_states(feeders: Callable[..., Feeder], tmp_path: Path) -> None:
+    """The adopted state has the new cluster id and no members, and keeps all other data."""
     old = feeders(cluster_id="old")
     old.do(register("m1"), register("m2"), kv.Put("a", b"1"), chat.Create("r"), chat.Post("r", "me", "hello"))
     found = old.machine.copy_to(tmp_path / "copy")
@@ -300,8 +294,8 @@ def test_members_that_adopt_alone_hold_equal_states(feeders: Callable[..., Feede
     assert different == {"machine", "members", "tallies"}
 
 
-def test_a_watch_of_the_old_cluster_has_to_begin_anew(feeders: Callable[..., Feeder], tmp_path: Path) -> None:
-    """Its revision was given out after the snapshot, and here it would be that of something else."""
+def test_etcd_watch_from_the_old_cluster_is_compacted(feeders: Callable[..., Feeder], tmp_path: Path) -> None:
+    """Its revision was issued after the snapshot, and would mean another change in the new cluster."""
     old, new = feeders(cluster_id="old"), feeders(cluster_id="new")
     enabled(old.machine)
     write = etcd.Txn((etcd.Branch(success=(etcd.Put(b"a", b"1"),)),))
@@ -309,7 +303,7 @@ def test_a_watch_of_the_old_cluster_has_to_begin_anew(feeders: Callable[..., Fee
     path = extracted(tmp_path / "copy", old.machine.copy_to(tmp_path / "copy"), new.folder)
     adopt(path, "new")
     new.machine.replace(path)
-    new.now_ms += 1  # Its requests are other ones than those of the old cluster.
+    new.now_ms += 1  # avoid reusing the old cluster's request ids
     new.ok(kv.Put("first", b"entry"))
     assert new.ask(etcd.Changes(since=50)).compacted
     revision = new.ask(etcd.Range(b"a")).revision
@@ -317,8 +311,7 @@ def test_a_watch_of_the_old_cluster_has_to_begin_anew(feeders: Callable[..., Fee
     assert [change.pair.version for change in new.ask(etcd.Changes(revision + 1)).changes] == [2]
 
 
-def test_what_cannot_be_adopted_is_a_sentence(tmp_path: Path) -> None:
-    """A missing file is not created."""
+def test_adopting_a_missing_file_fails_and_creates_nothing(tmp_path: Path) -> None:
     with pytest.raises(StartupError, match="cannot assign the state"):
         adopt(tmp_path / "missing", "new")
     assert list(tmp_path.iterdir()) == []

@@ -1,4 +1,4 @@
-"""Opening what is there: the same cluster and a known format, or one sentence and nothing touched."""
+"""Opening an existing state: foreign, newer and damaged files are rejected and left untouched."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ def fingerprint(folder: Path) -> dict[str, str]:
     return {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in folder.iterdir()}
 
 
-def test_reopening_finds_everything_again(feeder: Feeder) -> None:
-    """Position, time, revision, hash and rows."""
+def test_reopening_restores_position_and_rows(feeder: Feeder) -> None:
     feeder.do(kv.Put("a", b"1"), kv.Put("b", b"2"))
     machine = feeder.machine
     before = (machine.applied_index, machine.time_ms, machine.revision, machine.state_hash, feeder.rows())
@@ -35,8 +34,7 @@ def test_reopening_finds_everything_again(feeder: Feeder) -> None:
     assert isinstance(feeder.do(kv.Put("a", b"3"))[0], Ok)
 
 
-def test_the_state_of_another_cluster_is_refused(feeders: Callable[..., Feeder]) -> None:
-    """One sentence, and the file is as it was."""
+def test_state_of_another_cluster_is_rejected(feeders: Callable[..., Feeder]) -> None:
     feeder = feeders(cluster_id="ours")
     feeder.do(kv.Put("a", b"1"))
     feeder.machine.close()
@@ -47,8 +45,7 @@ def test_the_state_of_another_cluster_is_refused(feeders: Callable[..., Feeder])
     feeder.reopen()
 
 
-def test_a_newer_format_is_refused(feeder: Feeder) -> None:
-    """An older raftos does not touch what a newer one wrote."""
+def test_newer_format_is_rejected(feeder: Feeder) -> None:
     feeder.machine.close()
     path = feeder.folder / storage.FILE_NAME
     db = sqlite3.connect(path)
@@ -66,8 +63,7 @@ def test_a_newer_format_is_refused(feeder: Feeder) -> None:
     feeder.reopen()
 
 
-def test_a_file_that_is_no_database_is_refused(tmp_path: Path) -> None:
-    """And not overwritten."""
+def test_file_that_is_not_a_database_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / storage.FILE_NAME
     path.write_bytes(b"not a database " * 500)
     with pytest.raises(StartupError, match="not a database"):
@@ -75,21 +71,21 @@ def test_a_file_that_is_no_database_is_refused(tmp_path: Path) -> None:
     assert path.read_bytes() == b"not a database " * 500
 
 
-def test_a_folder_that_cannot_be_used_is_refused(tmp_path: Path) -> None:
-    """A file stands where the folder should be."""
+def test_unusable_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "state").write_text("")
     with pytest.raises(StartupError, match="check the disk and its permissions"):
         Machine(tmp_path / "state")
 
 
-def test_a_damaged_page_stops_the_member_and_is_no_fault(feeder: Feeder) -> None:
-    """Corruption is this machine's trouble; other members go on."""
+def test_damaged_page_raises_cannot_apply_not_a_fault(feeder: Feeder) -> None:
+    """Corruption is local to this member; the others continue."""
     feeder.do(*(kv.Put(f"k{number}", bytes(2_000)) for number in range(50)))
     feeder.machine.checkpoint()
     feeder.machine.close()
     path = feeder.folder / storage.FILE_NAME
     good = path.read_bytes()
-    damaged_bytes = 20 * 4096  # The last pages: the first ones are tables that a machine needs to open.
+    # Damage the last pages, because the first ones hold the tables that are needed to open the state.
+    damaged_bytes = 20 * 4096
     path.write_bytes(good[:-damaged_bytes] + b"\xff" * damaged_bytes)
     machine = Machine(feeder.folder)
     payload = feeder.entry(*((feeder.new_id(), kv.Put(f"k{number}", b"")) for number in range(50)))
@@ -102,8 +98,7 @@ def test_a_damaged_page_stops_the_member_and_is_no_fault(feeder: Feeder) -> None
     feeder.reopen()
 
 
-def test_a_checkpoint_empties_a_long_write_ahead_log(feeder: Feeder) -> None:
-    """After it SQLite writes at the log's beginning again instead of growing it."""
+def test_checkpoint_restarts_a_long_wal(feeder: Feeder) -> None:
     wal = feeder.folder / f"{storage.FILE_NAME}-wal"
     sizes = []
     for _ in range(4):
@@ -113,10 +108,10 @@ def test_a_checkpoint_empties_a_long_write_ahead_log(feeder: Feeder) -> None:
     assert max(sizes) < 1_500_000
 
 
-def test_what_is_applied_while_the_state_is_synced_does_not_count_as_durable(
+def test_entries_applied_during_a_sync_are_not_reported_durable(
     feeder: Feeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The log would be trimmed by it, and after a power cut nobody had what came just after the sync."""
+    """Otherwise the journal would be trimmed past them, and a power cut would lose them."""
     feeder.do(kv.Put("a", b"1"))
     sync_log = storage.sync_log
 
@@ -128,8 +123,7 @@ def test_what_is_applied_while_the_state_is_synced_does_not_count_as_durable(
     assert feeder.machine.sync() == 1
 
 
-def test_damage_on_the_disk_is_found_table_by_table(tmp_path: Path) -> None:
-    """A page is overwritten, as a bad disk does. The tables that are sound are called so."""
+def test_damage_is_reported_per_table(tmp_path: Path) -> None:
     machine = Feeder(tmp_path)
     machine.do(*(kv.Put(f"k{number}", bytes(500)) for number in range(200)))
     assert "kv" in machine.machine.tables()
@@ -143,8 +137,8 @@ def test_damage_on_the_disk_is_found_table_by_table(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("table", ["requests", "tallies"])
-def test_damage_that_is_met_at_the_start_is_one_sentence(tmp_path: Path, table: str) -> None:
-    """And where the state came from a snapshot, it is one that can be mended."""
+def test_damage_found_at_startup_raises_startup_error(tmp_path: Path, table: str) -> None:
+    """If the state came from a snapshot, the error is the repairable StateIncomplete."""
     fed = Feeder(tmp_path)
     fed.do(kv.Put("a", b"1"))
     fed.close()
@@ -159,8 +153,7 @@ def test_damage_that_is_met_at_the_start_is_one_sentence(tmp_path: Path, table: 
 
 
 @pytest.mark.parametrize(("offset", "size"), [(0, 100), (100, 3_000)])
-def test_damage_of_the_list_of_tables_is_found_like_any_other(tmp_path: Path, offset: int, size: int) -> None:
-    """Without it nothing can be read, whether the file's header is gone or what follows it."""
+def test_damaged_header_or_schema_table_is_detected(tmp_path: Path, offset: int, size: int) -> None:
     Machine(tmp_path).close()
     path = tmp_path / storage.FILE_NAME
     with path.open("r+b") as file:
@@ -170,8 +163,8 @@ def test_damage_of_the_list_of_tables_is_found_like_any_other(tmp_path: Path, of
     assert "the table 'sqlite_schema' in state.sqlite3 is damaged" in (storage.damage(path, table) or "")
 
 
-def test_a_state_of_a_level_to_come_is_refused(feeder: Feeder) -> None:
-    """The member was replaced by an older version after the cluster had gone on."""
+def test_state_with_an_unsupported_level_is_rejected(feeder: Feeder) -> None:
+    """This happens when a member is downgraded after the cluster enabled a higher level."""
     feeder.machine.close()
     path = feeder.folder / storage.FILE_NAME
     db = sqlite3.connect(path)

@@ -1,4 +1,4 @@
-"""Tasks: what users see of submissions, what members record, and what is kept."""
+"""Submitting, running, cancelling, retrying and retaining tasks."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ TRUE = Spec(("true",))
 
 @pytest.fixture
 def cluster(feeders: Callable[..., Feeder]) -> Feeder:
-    """A machine that knows tasks."""
+    """A machine with the current feature level enabled."""
     feeder = feeders()
     enabled(feeder.machine)
     return feeder
 
 
 def settled(cluster: Feeder) -> None:
-    """Have everything done that is due."""
+    """Apply due commands until none remain."""
     while due := cluster.due():
         cluster.do(*due)
 
@@ -56,7 +56,7 @@ def assigned(cluster: Feeder, name: str, node: str = "n1", *, start: bool = Fals
 
 
 def run(cluster: Feeder, name: str, attempt: int = 1, node: str = "n1", **ending: Any) -> None:
-    """Let a task run once on a node, to the given end."""
+    """Assign and start a task on a node, and finish the attempt with the fields in `ending`."""
     assigned(cluster, name, node, start=True)
     cluster.ok(Finish((Ending(node, task_of(name), attempt, **ending),)))
 
@@ -67,8 +67,7 @@ def refusal(cluster: Feeder, command: Command) -> str:
     return result.code
 
 
-def test_a_lone_task_is_called_by_its_submission_and_keeps_its_result(cluster: Feeder) -> None:
-    """From submit to the end, `show` says where it is and what came of it."""
+def test_single_task_reports_each_state_and_its_result(cluster: Feeder) -> None:
     answer = cluster.ok(Submit(TRUE))
     name = answer["id"]
     assert answer == {"id": name, "count": 1}
@@ -83,16 +82,15 @@ def test_a_lone_task_is_called_by_its_submission_and_keeps_its_result(cluster: F
     assert [(each.attempt, each.accepted) for each in shown.attempts] == [(1, True)]
 
 
-def test_a_key_is_taken_once(cluster: Feeder) -> None:
-    """Submitted again, the first submission is the answer, also after it ended."""
+def test_idempotency_key_returns_the_first_submission(cluster: Feeder) -> None:
     first = cluster.ok(Submit(TRUE, key="nightly"))
     assert cluster.ok(Submit(Spec(("false",)), key="nightly")) == first
     run(cluster, first["id"], exit_code=0)
     assert cluster.ok(Submit(TRUE, key="nightly")) == first
 
 
-def test_a_group_ends_with_the_first_of_it_that_is_lost_and_starts_again_as_a_whole(cluster: Feeder) -> None:
-    """The other group of the same array goes on."""
+def test_group_fails_with_its_first_lost_task_and_retries_whole(cluster: Feeder) -> None:
+    """The other group of the same array keeps running."""
     name = cluster.ok(Submit(TRUE, count=4, together=2))["id"]
     tasks = tuple(task_of(f"{name}.{number}") for number in (1, 2, 3, 4))
     placed = (Assignment("n1", tasks[::2], start=True), Assignment("n2", tasks[1::2], start=True))
@@ -103,8 +101,7 @@ def test_a_group_ends_with_the_first_of_it_that_is_lost_and_starts_again_as_a_wh
     assert cluster.ok(Retry(name))["count"] == 2
 
 
-def test_an_array_numbers_its_tasks_and_counts_their_states(cluster: Feeder) -> None:
-    """`812.2` is the second task; `812` sums all of them up."""
+def test_array_numbers_its_tasks_and_counts_their_states(cluster: Feeder) -> None:
     name = cluster.ok(Submit(TRUE, items=("a", "b", "c")))["id"]
     run(cluster, f"{name}.1", exit_code=0)
     run(cluster, f"{name}.2", exit_code=3, reason="no")
@@ -116,8 +113,7 @@ def test_an_array_numbers_its_tasks_and_counts_their_states(cluster: Feeder) -> 
         cluster.ask(Show(f"{name}.4"))
 
 
-def test_an_array_that_comes_in_parts_does_not_end_before_the_last(cluster: Feeder) -> None:
-    """A submission that waits for it begins only then."""
+def test_open_array_releases_dependents_only_when_complete(cluster: Feeder) -> None:
     name = cluster.ok(Submit(TRUE, count=1, more=True))["id"]
     after = cluster.ok(Submit(TRUE, after=(name,)))["id"]
     run(cluster, f"{name}.1", exit_code=0)
@@ -131,8 +127,7 @@ def test_an_array_that_comes_in_parts_does_not_end_before_the_last(cluster: Feed
     assert refusal(cluster, Extend(name, count=1)) == "conflict"
 
 
-def test_what_waits_for_a_failed_submission_fails_too(cluster: Feeder) -> None:
-    """Down the whole chain, with a reason; and an id that is not there is refused."""
+def test_failure_propagates_to_all_dependents(cluster: Feeder) -> None:
     first = cluster.ok(Submit(TRUE))["id"]
     second = cluster.ok(Submit(TRUE, count=3, after=(first,)))["id"]
     third = cluster.ok(Submit(TRUE, after=(second,)))["id"]
@@ -146,8 +141,8 @@ def test_what_waits_for_a_failed_submission_fails_too(cluster: Feeder) -> None:
     assert refusal(cluster, Submit(TRUE, after=("99999",))) == "not_found"
 
 
-def test_a_cancelled_task_that_runs_is_stopped_before_it_has_ended(cluster: Feeder) -> None:
-    """Its node says when; what waited is cancelled at once, and an ended one is a conflict."""
+def test_cancelled_running_task_ends_when_its_node_reports(cluster: Feeder) -> None:
+    """A pending task is cancelled immediately, and cancelling a finished one is a conflict."""
     name = cluster.ok(Submit(TRUE, count=2))["id"]
     assigned(cluster, f"{name}.1", start=True)
     assert cluster.ok(Cancel(name)) == {"id": name, "cancelled": 1, "stopping": 1, "more": False}
@@ -157,8 +152,7 @@ def test_a_cancelled_task_that_runs_is_stopped_before_it_has_ended(cluster: Feed
     assert refusal(cluster, Cancel(name)) == "conflict"
 
 
-def test_a_large_array_is_cancelled_step_by_step(cluster: Feeder) -> None:
-    """One command touches a thousand tasks; the rest follows by itself."""
+def test_large_array_is_cancelled_in_steps(cluster: Feeder) -> None:
     name = cluster.ok(Submit(TRUE, count=1_000, more=True))["id"]
     cluster.ok(Extend(name, count=500))
     assert cluster.ok(Cancel(name))["more"]
@@ -166,8 +160,7 @@ def test_a_large_array_is_cancelled_step_by_step(cluster: Feeder) -> None:
     assert cluster.ask(Show(name)).states == {"cancelled": 1_500}
 
 
-def test_retry_runs_what_failed_once_more(cluster: Feeder) -> None:
-    """The attempt that failed stays in its history, and nothing else runs again."""
+def test_retry_reruns_only_failed_tasks(cluster: Feeder) -> None:
     name = cluster.ok(Submit(TRUE, count=2))["id"]
     run(cluster, f"{name}.1", exit_code=0)
     run(cluster, f"{name}.2", exit_code=1)
@@ -179,8 +172,7 @@ def test_retry_runs_what_failed_once_more(cluster: Feeder) -> None:
     assert refusal(cluster, Retry(name)) == "conflict"
 
 
-def test_a_planner_of_an_earlier_term_is_refused(cluster: Feeder) -> None:
-    """Whatever a deposed leader had in mind changes nothing once the next one has claimed its term."""
+def test_commands_of_a_deposed_leader_are_rejected(cluster: Feeder) -> None:
     name = cluster.ok(Submit(TRUE))["id"]
     assigned(cluster, name, start=True)
     cluster.ok(agents.Lead(2))
@@ -196,8 +188,7 @@ def test_a_planner_of_an_earlier_term_is_refused(cluster: Feeder) -> None:
     assert [refusal(cluster, command) for command in late] == ["conflict"] * len(late)
 
 
-def test_ended_tasks_are_kept_for_a_day(cluster: Feeder) -> None:
-    """Then all that belongs to them goes, in bounded steps."""
+def test_finished_tasks_are_retained_for_a_day(cluster: Feeder) -> None:
     name = cluster.ok(Submit(Spec(("true",), retries=1), items=("a", "b")))["id"]
     run(cluster, f"{name}.1", exit_code=1)
     run(cluster, f"{name}.1", 2, exit_code=0, result=b"[1]")
@@ -210,10 +201,10 @@ def test_ended_tasks_are_kept_for_a_day(cluster: Feeder) -> None:
     assert cluster.machine.tallies["state.bytes"] == 0
 
 
-def test_a_result_outlasts_its_task_however_many_are_kept(
+def test_fresh_result_is_retained_even_above_the_task_limit(
     cluster: Feeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever waited for the end is about to ask for it; after some minutes it makes room."""
+    """A client that waited for the task is about to fetch the result."""
     monkeypatch.setattr(queries, "KEEP_TASKS", 100)
     cluster.ok(Submit(TRUE, count=200))
     name = cluster.ok(Submit(TRUE))["id"]
@@ -239,7 +230,6 @@ def test_a_result_outlasts_its_task_however_many_are_kept(
         (Show("7.0"), "is not a task id"),
     ],
 )
-def test_wrong_input_is_refused_with_a_sentence(wrong: Any, sentence: str) -> None:
-    """Before anything enters the log."""
+def test_invalid_input_fails_validation_with_a_message(wrong: Any, sentence: str) -> None:
     with pytest.raises(InvalidInput, match=sentence):
         wrong.validate()

@@ -1,4 +1,4 @@
-"""The life of a task against its table: whatever members say, in whatever order, one attempt counts."""
+"""A model-based test of the task state table: in any order of reports, at most one attempt is accepted."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from tests.unit.state.feeder import Feeder
 NUMBERS = st.integers(0, 1)
 NODES = st.sampled_from(["n1", "n2"])
 BEHIND = st.sampled_from([0, 0, 0, 1])
-"""How far behind the present attempt the one is that somebody speaks of."""
+"""How many attempts a report lags behind the task's current attempt."""
 RETRIES = LOSSES = 1
 
 Known = Literal["pending", "assigned", "running", "stopping", "succeeded", "failed", "cancelled"]
 
 
 class Life(msgspec.Struct):
-    """One task as its table has it."""
+    """The model of one task's state and counters."""
 
     state: Known = "pending"
     attempt: int = 0
@@ -47,7 +47,7 @@ class Life(msgspec.Struct):
         self.losses += 1
 
     def end(self, exit_code: int | None) -> bool:
-        """The column `finish` or `node lost`; whether anything changed."""
+        """Apply a finish or, with None, a lost node; return whether the task changed."""
         match self.state, exit_code:
             case "assigned", 0:
                 return False
@@ -87,17 +87,17 @@ class TasksModel(RuleBasedStateMachine):
     @rule(number=NUMBERS, node=NODES, start=st.booleans())
     def assign(self, number: int, node: str, start: bool) -> None:
         life = self.lives[number]
-        given = tasks.Assignment(node, (self.task(number),), start)
-        assert self.says(tasks.Assign(1, (given,))) == (life.state == "pending")
+        assignment = tasks.Assignment(node, (self.task(number),), start)
+        assert self.says(tasks.Assign(1, (assignment,))) == (life.state == "pending")
         if life.state == "pending":
             life.state, life.node, life.attempt = "running" if start else "assigned", node, life.attempt + 1
 
     @rule(number=NUMBERS, node=NODES, behind=BEHIND)
     def start(self, number: int, node: str, behind: int) -> None:
         life = self.lives[number]
-        wanted = tasks.Starting(node, self.task(number), life.attempt - behind)
+        starting = tasks.Starting(node, self.task(number), life.attempt - behind)
         may = life.is_at(node, behind) and life.state != "stopping"
-        assert self.says(tasks.Start(1, (wanted,))) == may
+        assert self.says(tasks.Start(1, (starting,))) == may
         if may:
             life.state = "running"
 
