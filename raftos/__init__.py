@@ -1,11 +1,11 @@
-"""raftos: one small daemon per machine, and a replicated state you can trust.
+"""raftos: a Raft-replicated cluster with one small daemon per host.
 
     from raftos import Client
 
     with Client() as client:
         client.kv.put("greeting", "hello")
 
-The daemon imports this package too, so the clients are loaded only where they are asked for.
+The daemon imports this package too, so the client classes are imported lazily.
 """
 
 from __future__ import annotations

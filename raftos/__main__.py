@@ -1,6 +1,6 @@
 """`python -m raftos --config FILE` runs one member.
 
-It loads most of raftos, which takes a moment: Ctrl-C ends that too without a traceback, with 130.
+The slow imports happen inside `main`, so that Ctrl-C during them also exits with 130 and no traceback.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import sys
 
 def main() -> int:
     try:
-        if sys.argv[1:3] == ["snapshot", "inspect"]:  # Clients on every system verify snapshots.
+        if sys.argv[1:3] == ["snapshot", "inspect"]:  # Verifying a snapshot works on every operating system.
             from raftos.node import offline
 
             return offline.main(sys.argv[1:])

@@ -1,36 +1,36 @@
-"""Every error a user of raftos can meet, in one tree.
+"""The hierarchy of all errors that users can see, with HTTP statuses and exit codes.
 
     RaftosError
-    |-- InvalidInput            the request is wrong and will stay wrong         400  exit 2
-    |   `-- TooLarge            a stated limit is exceeded                       413  exit 2
-    |-- NotFound                the thing named does not exist                   404  exit 3
+    |-- InvalidInput            the request is invalid; a retry cannot succeed   400  exit 2
+    |   `-- TooLarge            a size limit is exceeded                         413  exit 2
+    |-- NotFound                the named object does not exist                  404  exit 3
     |-- Conflict                version, existence or request id does not match  409  exit 4
-    |   |-- Expired             the request id is older than results are kept    409  exit 4
-    |   |-- Busy                another change of the membership is under way    409  exit 4
-    |   |   `-- Moving          the member's files are still being copied         409  exit 4
-    |   `-- NotEnabled          a member runs a version that cannot read this    409  exit 4
-    |-- Compacted               the events asked for are no longer kept          410  exit 1
-    |-- LimitReached            there are as many of these as there may be       429  exit 1
+    |   |-- Expired             the request id is too old to be deduplicated     409  exit 4
+    |   |-- Busy                another membership change is in progress         409  exit 4
+    |   |   `-- Moving          the member's files are still being copied        409  exit 4
+    |   `-- NotEnabled          a member's version does not support the feature  409  exit 4
+    |-- Compacted               the requested events are no longer retained      410  exit 1
+    |-- LimitReached            a quota or count limit is reached                429  exit 1
     |   `-- RateLimited         too many requests: retry after a pause           429  exit 1
-    |-- NoSpace                 the state is full: reads and deletes go on       507  exit 1
-    |-- Unauthorized            no credential, or a wrong one                    401  exit 6
+    |-- NoSpace                 the state is full: reads and deletes still work  507  exit 1
+    |-- Unauthorized            the credential is missing or invalid             401  exit 6
     |-- Denied                  the credential does not allow this               403  exit 6
-    |-- Unavailable             the cluster cannot answer now                    503  exit 5
+    |-- Unavailable             the cluster cannot serve the request now         503  exit 5
     |   |-- NoQuorum            never proposed: certainly not applied            503  exit 5
     |   |-- NotReady            this member cannot serve (starting, disk full)   503  exit 5
-    |   |-- Unreachable         no member answered (client side)                 503  exit 5
-    |   |-- NodeDown            the only node that has the answer is down        503  exit 5
-    |   |-- SlowWatcher         it left too much unread: resume from its last id 503  exit 5
+    |   |-- Unreachable         no member responded (client side)                503  exit 5
+    |   |-- NodeDown            the only node that has the data is down          503  exit 5
+    |   |-- SlowWatcher         the watcher fell behind: resume from its last id 503  exit 5
     |   `-- OutcomeUnknown      may be applied: retry with the same request id   504  exit 5
     |-- Fault                   a bug in raftos, rolled back and reported        500  exit 1
-    `-- StartupError            the daemon refuses to start, and says why        500  exit 1
+    `-- StartupError            the daemon cannot start                          500  exit 1
 
-Each class states its stable `code` (the `error.code` of the API), its HTTP status, the exit
-code of the command line and whether the same request may simply be sent again. A message is
-one sentence that says what happened and what to do about it.
+Each class defines its stable `code` (the API's `error.code`), its HTTP status, the CLI's exit code and
+whether the request can be retried unchanged. A message is one sentence that says what happened and what to do
+about it.
 
-Failure to agree (`Unavailable`) and refusal by a domain (`Rejected`, see `state/command.py`)
-travel separately; `error_for` turns the second into this tree at the edge.
+A failure to commit (`Unavailable`) and a domain's rejection (`Rejected`, see `state/command.py`) are separate
+internally; `error_for` converts a rejection to this hierarchy at the API boundary.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class ErrorBody(msgspec.Struct, frozen=True, omit_defaults=False):
     retryable: bool = False
     leader: str | None = None
     oldest_revision: int | msgspec.UnsetType = msgspec.UNSET
-    """Of `compacted` alone: the earliest revision that a watcher can still resume from."""
+    """Only for `compacted`: the earliest revision that a watcher can still resume from."""
 
 
 class RaftosError(Exception):
@@ -195,8 +195,9 @@ class StartupError(RaftosError):
 
 
 UNDECODABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""What decoding bytes of others raises: beside its own errors msgspec lets two through, for bad UTF-8 and
-for deep nesting."""
+"""The exceptions from decoding untrusted bytes: msgspec's own, and those for invalid UTF-8 and deep
+nesting.
+"""
 
 
 def _tree(root: type[RaftosError]) -> list[type[RaftosError]]:

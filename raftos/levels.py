@@ -120,7 +120,7 @@ TOKEN_NAMES_SINCE = 5
 
 
 def unknown(level: int) -> str:
-    """Why this version cannot go on in a cluster that has enabled `level`, as a sentence; empty if it can."""
+    """Return the error message if this version does not support feature level `level`; else empty."""
     if level <= LEVEL:
         return ""
     return (
@@ -130,7 +130,7 @@ def unknown(level: int) -> str:
 
 
 def unreadable(found: int) -> str:
-    """Why a file of the format `found` is of no use here, as the rest of a sentence; empty if it is."""
+    """Return why this version cannot read format `found`, to follow a file's name; empty if it can."""
     if found > FORMAT:
         return f"has format {found}, and this version of raftos supports {FORMAT}; run the newer one"
     if found < BASE_FORMAT and found != OLDEST_FORMAT:

@@ -1,6 +1,6 @@
 """The SDK: `AsyncClient`, and `Client` for code without an event loop.
 
-The contexts can be read without loading either (`raftos.client.contexts`).
+Both are imported lazily, so that `raftos.client.contexts` can be used without loading them.
 """
 
 from __future__ import annotations

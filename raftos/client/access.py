@@ -88,7 +88,7 @@ def _as_tuple(texts: Sequence[str]) -> tuple[str, ...]:
 
 
 class AsyncAccess:
-    """`client.access`: who may do what."""
+    """`client.access`: users, tokens and access policies."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -115,17 +115,17 @@ class AsyncAccess:
 
         With `policies`, it has only their grants. Raises Conflict, Denied, LimitReached, NotFound.
         """
-        await self.whoami()  # Then the cluster is known that the token is to name.
-        made = keys.mint(keys.pin_of(self._core.trust.authority))
+        await self.whoami()  # Connect first: the new token embeds the pin of the cluster's CA.
+        minted = keys.mint(keys.pin_of(self._core.trust.authority))
         ttl_ms = None if ttl_s is None else max(1, int(ttl_s * 1000))
         attached = msgspec.UNSET if policies is None else _as_tuple(policies)
         command = CreateToken(
-            made.id, keys.hashed(made), name or role, role, ttl_ms=ttl_ms, uses=uses, policies=attached
+            minted.id, keys.hashed(minted), name or role, role, ttl_ms=ttl_ms, uses=uses, policies=attached
         )
-        kept = await self._core.command(command, _decode_token)
-        return NewToken(kept.id, str(made), kept.role, kept.expires_ms)
+        stored = await self._core.command(command, _decode_token)
+        return NewToken(stored.id, str(minted), stored.role, stored.expires_ms)
 
-    async def revoke_token(self, id: str) -> Token:  # noqa: A002 - as it is called everywhere
+    async def revoke_token(self, id: str) -> Token:  # noqa: A002 - the API's name for it
         """Revoke a token. Raises NotFound, Denied."""
         return await self._core.command(RevokeToken(id), _decode_token)
 
@@ -137,7 +137,7 @@ class AsyncAccess:
         """Create a user, or change a user's role or password. Raises Denied, LimitReached."""
         if password is not None and not password:
             raise InvalidInput("the password must not be empty")
-        from raftos.security import passwords  # Its library is loaded by nobody else.
+        from raftos.security import passwords  # Imported lazily: nothing else needs its hashing library.
 
         hashed = None if password is None else passwords.hashed(password)
         return await self._core.command(PutUser(name, role, hashed), _decode_user)
@@ -216,7 +216,7 @@ class AsyncAccess:
 
 
 class BlockingAccess(Blocking):
-    """`client.access`: who may do what."""
+    """`client.access`: users, tokens and access policies."""
 
     whoami = blocking(AsyncAccess.whoami)
     authority = blocking(AsyncAccess.authority)

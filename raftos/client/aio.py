@@ -1,7 +1,7 @@
 """The asynchronous client: `async with AsyncClient() as client: await client.kv.put("a", "1")`.
 
-Its namespaces have the verbs of the command line. One client serves any number of concurrent calls,
-and is faster the more it serves; it belongs to the event loop of its first call.
+Its namespaces mirror the CLI's commands. One client serves any number of concurrent calls and batches them,
+so throughput rises with concurrency. A client is bound to the event loop of its first call.
 """
 
 from __future__ import annotations
@@ -71,10 +71,10 @@ class AsyncClient(AsyncNouns):
         no longer retained), InvalidInput, LimitReached, Unauthorized, and with `give_up_s` NoQuorum and
         Unreachable.
         """
-        wanted = Wanted(
+        subscription = Wanted(
             topics=topics, prefix=prefix, subject=subject, since=since, stale=stale, give_up_s=give_up_s
         )
-        return AsyncFollowing(self._core, EventSource(self._core, wanted, lambda event: event))
+        return AsyncFollowing(self._core, EventSource(self._core, subscription, lambda event: event))
 
     async def batch(self, requests: Sequence[Command | Query], *, stale: bool = False) -> list[Any]:
         """Send commands and queries concurrently. They are not atomic and may run in any order.
@@ -101,7 +101,7 @@ class AsyncClient(AsyncNouns):
 
         Held locks are no longer renewed, and expire.
         """
-        if "lock" in vars(self):  # It is loaded only where it is used.
+        if "lock" in vars(self):  # Do not load the lazy namespace just to close it.
             await self.lock.aclose()
         await self._core.close()
 
@@ -117,6 +117,6 @@ class AsyncClient(AsyncNouns):
 
 @cache
 def _decoder_of(kind: type[Command | Query]) -> Callable[[msgspec.Raw], Any]:
-    """What decodes the answer to a command or query; the vocabulary it stands in says what that is."""
+    """Return the response decoder for a command or query type, from its module's `ANSWERS` table."""
     answers: Answers = sys.modules[kind.__module__].ANSWERS
     return msgspec.msgpack.Decoder(answers[kind]).decode

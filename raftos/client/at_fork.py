@@ -1,9 +1,9 @@
 """Resets clients in a forked child, such as a worker of a preforking web server.
 
-Threads, event loops and connections stay in the parent. What stands on them forgets them in the child, and
-makes its own with the next call: to the application nothing has happened. Two things do stay behind. A lock
-is held by the parent alone, and is lost in the child; a follower that has begun is refused there, because
-nobody can say which items the other process has taken out of it.
+Threads, event loops and connections stay with the parent. In the child, a client drops them and creates new
+ones on its next call, transparently to the application. There are two exceptions. A held lock belongs to the
+parent and counts as lost in the child. A stream that has started cannot be read in the child, because it is
+unknown which items the other process has consumed.
 """
 
 from __future__ import annotations
@@ -21,32 +21,32 @@ _listeners: WeakKeyDictionary[object, Callable[[Any], None]] = WeakKeyDictionary
 
 
 def tell(each: Each, forked: Callable[[Each], None]) -> None:
-    """Call `forked(each)` in every child that is forked from now on, where no other thread runs yet.
+    """Register `forked(each)` to run in every future child process, before any other thread starts there.
 
-    It does not keep the object alive.
+    Only a weak reference to `each` is retained.
     """
     _listeners[each] = forked
 
 
-def _tell_all() -> None:
+def _notify_listeners() -> None:
     for each, forked in list(_listeners.items()):
         forked(each)
 
 
 if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_tell_all)
+    os.register_at_fork(after_in_child=_notify_listeners)
 
 
 def let_go(epoll: int) -> None:
-    """Close a child's copies of what an event loop of its parent has open; `epoll` is the loop's descriptor.
+    """In a forked child, close the descriptors of the parent's event loop; `epoll` is the loop's descriptor.
 
-    A connection ends only when both processes have closed it: a member would go on telling events to a parent
-    that has left. The numbers then lead nowhere, so that what is left of the loop can touch nothing that is
-    opened later.
+    A connection stays open until both processes close it, so a member would otherwise keep streaming events
+    after the parent disconnects. The descriptors are redirected to /dev/null rather than freed, so that the
+    inherited loop cannot touch files that are opened later.
     """
     lines = Path(f"/proc/self/fdinfo/{epoll}").read_text(encoding="ascii").splitlines()
     watched = [int(line.split()[1]) for line in lines if line.startswith("tfd:")]
-    nowhere = os.open(os.devnull, os.O_RDWR)
+    devnull = os.open(os.devnull, os.O_RDWR)
     for descriptor in (*watched, epoll):
-        os.dup2(nowhere, descriptor, inheritable=False)
-    os.close(nowhere)
+        os.dup2(devnull, descriptor, inheritable=False)
+    os.close(devnull)

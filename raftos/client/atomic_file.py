@@ -1,13 +1,12 @@
 """Atomic replacement of a local file through FILE.part, by one writer at a time.
 
-Whoever writes a part holds a lock on it until it has become FILE or is gone; the lock ends with the process,
-however that ends. So a part that nobody holds was left behind, and is replaced. As it is by name that a part
-is renamed and removed, that is done only while the name leads to the file that is held: between opening and
-locking it another process may have put its own there.
+The writer locks the part file until it is renamed or deleted. The lock is released when the process exits, so
+an unlocked part file is stale and is replaced. Renaming and deleting work by path, so they are done only
+while the path still refers to the locked file: another process may have replaced it between open and lock.
 
-What the disk refuses to a file that is open comes without a name; here it is given one.
+Errors from writing to an open file carry no path; this module adds it.
 
-Only a regular file is replaced: a device, say, would be gone, and what was saved would fill its disk.
+Only regular files are replaced. Replacing a device would destroy it and fill the filesystem that holds it.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _KINDS = {
 
 
 def place_of(file: Path) -> Path:
-    """What is replaced for `file`: what a symbolic link leads to. Raises InvalidInput, and OSError."""
+    """Return the path to replace: `file`, or its target if it is a symlink. Raises InvalidInput, OSError."""
     _require_regular(file, follow=True)
     return Path(os.path.realpath(file)) if file.is_symlink() else file
 
@@ -49,35 +48,35 @@ def part_of(target: Path) -> Path:
 
 @contextmanager
 def begun(target: Path) -> Iterator[BinaryIO]:
-    """The part of `target`, new and empty; gone at the end unless `put_in_place` was called.
+    """Create and lock an empty part file for `target`; delete it on exit unless `put_in_place` was called.
 
-    Nobody else can read it, at any moment. Raises Conflict while another writes it, InvalidInput where its
-    name is that of something else, and OSError.
+    Only its owner can ever read it. Raises Conflict (another process is writing it), InvalidInput (the part's
+    path is not a regular file), OSError.
     """
     part = part_of(target)
-    with io.BufferedWriter(_Part(part, "wb", opener=lambda *_: _locked(part, target))) as opened:
+    with io.BufferedWriter(_Part(part, "wb", opener=lambda *_: _create_locked(part, target))) as opened:
         try:
             yield opened
-        finally:  # Also cancelling: no half file stays.
+        finally:  # Also on cancellation, so that no partial file remains.
             if sys.platform == "win32":
-                with suppress(OSError):  # After `put_in_place` it is gone, or another writer has it open.
+                with suppress(OSError):  # `put_in_place` renamed it, or another writer has it open.
                     opened.raw.close()
                     part.unlink()
-            elif _leads_to(part, opened.fileno()):
+            elif _is_same_file(part, opened.fileno()):
                 part.unlink()
 
 
 def sync(opened: BinaryIO, target: Path) -> None:
-    """Let the part be on disk, all that was written to it. Raises OSError."""
+    """Flush and fsync the part file. Raises OSError."""
     opened.flush()
-    with _named(part_of(target)):
+    with _errors_with_path(part_of(target)):
         os.fsync(opened.fileno())
 
 
 def put_in_place(opened: BinaryIO, target: Path) -> None:
-    """Let what `begun` gave become `target`. Raises Conflict where the part was taken away, and OSError."""
+    """Rename the part file to `target`. Raises Conflict if it was removed or replaced, and OSError."""
     part = part_of(target)
-    if not _leads_to(part, opened.fileno()):
+    if not _is_same_file(part, opened.fileno()):
         raise Conflict(f"{part} was removed or replaced meanwhile; {target} is unchanged, try again")
     if sys.platform == "win32":  # An open file cannot be renamed.
         opened.close()
@@ -85,19 +84,19 @@ def put_in_place(opened: BinaryIO, target: Path) -> None:
 
 
 def sync_folder(target: Path) -> None:
-    """Let it be on disk that `target` was replaced. Raises OSError."""
-    with _named(target.parent):
+    """Fsync the directory of `target` to make the rename durable. Raises OSError."""
+    with _errors_with_path(target.parent):
         durable.sync_folder(target.parent)
 
 
 class _Part(io.FileIO):
     def write(self, data: ReadableBuffer, /) -> int:
-        with _named(self.name):
+        with _errors_with_path(self.name):
             return super().write(data)
 
 
 @contextmanager
-def _named(path: object) -> Iterator[None]:
+def _errors_with_path(path: object) -> Iterator[None]:
     try:
         yield
     except OSError as error:
@@ -105,7 +104,7 @@ def _named(path: object) -> Iterator[None]:
 
 
 def _require_regular(path: Path, *, follow: bool) -> None:
-    """What is there already has to be a file like the one that takes its place."""
+    """Raise InvalidInput if `path` exists and is not a regular file."""
     try:
         mode = path.stat(follow_symlinks=follow).st_mode
     except FileNotFoundError:
@@ -115,17 +114,17 @@ def _require_regular(path: Path, *, follow: bool) -> None:
         raise InvalidInput(f"{path} is {kind}, not a regular file; choose another path, nothing was changed")
 
 
-def _locked(part: Path, target: Path) -> int:
+def _create_locked(part: Path, target: Path) -> int:
     while True:
-        _remove_left(part, target)
-        with suppress(FileExistsError):  # Another was quicker, and holds it.
-            made = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-            if _lock(made) and _leads_to(part, made):
-                return made
-            os.close(made)  # Another took it, before it was locked, for one that was left behind.
+        _remove_stale(part, target)
+        with suppress(FileExistsError):  # Another process created the part file first.
+            descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            if _lock(descriptor) and _is_same_file(part, descriptor):
+                return descriptor
+            os.close(descriptor)  # Before we locked it, another process took it for a stale part file.
 
 
-def _remove_left(part: Path, target: Path) -> None:
+def _remove_stale(part: Path, target: Path) -> None:
     _require_regular(part, follow=False)
     if sys.platform == "win32":  # An open file cannot be deleted, which serves as the lock.
         try:
@@ -134,16 +133,16 @@ def _remove_left(part: Path, target: Path) -> None:
             raise _in_progress(target) from None
         return
     try:
-        left = os.open(part, os.O_WRONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
+        descriptor = os.open(part, os.O_WRONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
     except FileNotFoundError:
         return
     try:
-        if not _lock(left):
+        if not _lock(descriptor):
             raise _in_progress(target)
-        if _leads_to(part, left):
+        if _is_same_file(part, descriptor):
             part.unlink()
     finally:
-        os.close(left)
+        os.close(descriptor)
 
 
 def _in_progress(target: Path) -> Conflict:
@@ -158,12 +157,12 @@ def _lock(descriptor: int) -> bool:
             lock_file(descriptor)
     except BlockingIOError:
         return False
-    except OSError:  # A file system without locks: what is renamed by mistake is still found out.
+    except OSError:  # No lock support here; the inode check before the rename still detects a race.
         return True
     return True
 
 
-def _leads_to(part: Path, descriptor: int) -> bool:
+def _is_same_file(part: Path, descriptor: int) -> bool:
     try:
         return os.path.samestat(part.lstat(), os.fstat(descriptor))
     except FileNotFoundError:

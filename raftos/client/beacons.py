@@ -14,7 +14,7 @@ from raftos.rpc.beacons import ANNOUNCE, LIST, Announce, Beacon, ListTopic
 
 
 class AsyncBeacons:
-    """`client.beacons`: presence, typing and the like, shown for a moment."""
+    """`client.beacons`: short-lived state, such as presence and typing indicators."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -32,7 +32,7 @@ class AsyncBeacons:
 
 
 class BlockingBeacons(Blocking):
-    """`client.beacons`: presence, typing and the like, shown for a moment."""
+    """`client.beacons`: short-lived state, such as presence and typing indicators."""
 
     announce = blocking(AsyncBeacons.announce)
     list = blocking(AsyncBeacons.list)

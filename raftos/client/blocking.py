@@ -1,13 +1,13 @@
-"""The verbs of the asynchronous client for ordinary code, which has no event loop.
+"""Blocking wrappers around the asynchronous client, for code without an event loop.
 
-There is one implementation, on an event loop of its own thread. Beside the asynchronous class of each noun
-stands a table of its verbs made blocking:
+There is one implementation, which runs on an event loop in a background thread. Each asynchronous namespace
+has a blocking counterpart that wraps its methods:
 
     class BlockingKv(Blocking):
         put = blocking(AsyncKv.put)
         list = blocking_pages(AsyncKv.pages)
 
-A test compares the two. Any thread may call; calls of many threads at once share batches.
+A test checks that the two match. The wrappers are thread-safe, and concurrent calls share batches.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ Work = Coroutine[Any, Any, Value]
 
 
 def result_of(future: Future[Value]) -> Value:
-    """Wait for a result. On Windows, Ctrl-C does not interrupt a wait, so it takes effect between two."""
+    """Wait for the future's result. On Windows, poll, because Ctrl-C does not interrupt a wait there."""
     if sys.platform == "win32":
         while not future.done():
             wait([future], INTERRUPT_S)
@@ -56,10 +56,10 @@ def unlock(future: Future[Any]) -> None:
 
 
 class Background:
-    """An event loop on a thread of its own, from the first call until `stop`.
+    """An event loop in a background thread, which runs from the first call until `stop`.
 
-    It stops by itself when nobody refers to this object any more, and when the interpreter exits. At the end
-    it awaits `farewell()`.
+    The loop also stops when this object is garbage-collected or the interpreter exits. It awaits `farewell()`
+    before it closes.
     """
 
     def __init__(self, farewell: Callable[[], Work[None]]) -> None:
@@ -67,7 +67,7 @@ class Background:
         self.stop = weakref.finalize(self, self._worker.stop)
 
     def run(self, work: Work[Value]) -> Value:
-        """The result of the coroutine, awaited on the loop. Raises InvalidInput where that cannot be."""
+        """Run the coroutine on the loop and return its result. Raises InvalidInput like `start`."""
         future = self.start(work)
         try:
             return result_of(future)
@@ -76,7 +76,7 @@ class Background:
             future.cancel()  # Matters only if the wait was interrupted, as by Ctrl-C.
 
     def start(self, work: Work[Value]) -> Future[Value]:
-        """Let the coroutine run on the loop. Raises InvalidInput where that cannot be."""
+        """Schedule the coroutine. Raises InvalidInput if the loop is stopped or this is the loop's thread."""
         try:
             return self._worker.start(work)
         except InvalidInput:
@@ -85,11 +85,11 @@ class Background:
 
 
 class _Worker:
-    """The thread and its loop; the thread refers to neither this nor `Background`."""
+    """Owns the thread and its loop. The thread holds no reference to this object or to `Background`."""
 
     def __init__(self, farewell: Callable[[], Work[None]]) -> None:
         self._farewell = farewell
-        self._gate = threading.Lock()
+        self._lock = threading.Lock()
         self._open = True
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -97,16 +97,17 @@ class _Worker:
 
     def _forked(self) -> None:
         loop, self._loop, self._thread = self._loop, None, None
-        self._gate = threading.Lock()  # Another thread of the parent may have held it.
+        self._lock = threading.Lock()  # Another thread of the parent may have held it.
         if loop is not None:
-            with suppress(OSError):  # Without /proc the copies stay open, which does no harm to this process.
-                # uvloop says it in no other way.
+            # Without /proc the inherited descriptors stay open, which is harmless here.
+            with suppress(OSError):
+                # uvloop has no public accessor for its epoll descriptor.
                 at_fork.let_go(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
 
     def start(self, work: Work[Value]) -> Future[Value]:
         if threading.current_thread() is self._thread:
             raise InvalidInput("this blocking call would deadlock; use AsyncClient on an event loop")
-        with self._gate:
+        with self._lock:
             if not self._open:
                 raise InvalidInput("this client is closed; open a new one")
             return asyncio.run_coroutine_threadsafe(work, self._loop or self._begin())
@@ -120,7 +121,7 @@ class _Worker:
         return loop
 
     def stop(self) -> None:
-        with self._gate:
+        with self._lock:
             was_open, self._open = self._open, False
         if was_open and self._loop is not None and self._thread is not None:
             self._loop.call_soon_threadsafe(self._loop.stop)
@@ -132,19 +133,19 @@ def _serve(loop: asyncio.AbstractEventLoop, farewell: Callable[[], Work[None]]) 
     asyncio.set_event_loop(loop)
     try:
         loop.run_forever()
-        loop.run_until_complete(_wind_up(farewell))
+        loop.run_until_complete(_shut_down(farewell))
     finally:
         loop.close()
 
 
-async def _wind_up(farewell: Callable[[], Work[None]]) -> None:
+async def _shut_down(farewell: Callable[[], Work[None]]) -> None:
     await farewell()
     rest = asyncio.all_tasks() - {asyncio.current_task()}
     await asyncio.gather(*rest, return_exceptions=True)
 
 
 class Blocking:
-    """The verbs of one noun, to be called from any thread."""
+    """Base class of the blocking namespaces, whose methods can be called from any thread."""
 
     def __init__(self, background: Background, verbs: object) -> None:
         self._background = background
@@ -154,7 +155,7 @@ class Blocking:
 def blocking(
     verb: Callable[Concatenate[Any, Params], Work[Value]],
 ) -> Callable[Concatenate[Blocking, Params], Value]:
-    """The same verb, waiting for its answer."""
+    """Wrap an async method as a blocking one."""
 
     @functools.wraps(verb)
     def call(self: Blocking, /, *args: Params.args, **kwargs: Params.kwargs) -> Value:
@@ -178,7 +179,7 @@ def blocking_handle(
 def blocking_pages(
     pages: Callable[Concatenate[Any, Params], AsyncIterator[Sequence[Value]]],
 ) -> Callable[Concatenate[Blocking, Params], Iterator[Value]]:
-    """An iterator over what comes a page at a time."""
+    """Wrap an async iterator of pages as a blocking iterator of their items."""
 
     @functools.wraps(pages)
     def call(self: Blocking, /, *args: Params.args, **kwargs: Params.kwargs) -> Iterator[Value]:

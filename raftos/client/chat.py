@@ -6,12 +6,12 @@ login name.
 **Following** a room reads its history from the last delivered sequence; events only trigger the reads. That
 sequence is enough to resume on any member without losing, reordering or repeating messages.
 
-| a follower             | when                                  | does                                     |
-|------------------------|---------------------------------------|------------------------------------------|
-| begins                 | the events have reached the present   | reads on from `since`, or from the end   |
-| hears of a new message | it has not handed it out              | reads on                                 |
-| hears of an edit       | `changes` are wanted                  | reads that message again                 |
-| was away for too long  | events are no longer kept (Compacted) | follows events from now on, and reads on |
+| trigger                        | condition                     | action                                   |
+|--------------------------------|-------------------------------|------------------------------------------|
+| the follower starts            | the event stream is connected | read from `since`, or from the end       |
+| a message is posted            | it is not delivered yet       | read the new messages                    |
+| a message is edited            | `changes` is set              | read that message again                  |
+| the follower was offline       | its events were compacted     | restart the stream and read new messages |
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class _RoomBookmark(Bookmark, frozen=True):
 
 
 class AsyncChat:
-    """`client.chat`: rooms full of messages."""
+    """`client.chat`: chat rooms and messages."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -176,7 +176,7 @@ class AsyncChat:
         """Iterate over a room's history in pages."""
         after = since or 0
         if last is not None:
-            after = await self._before_the_last(room, last, after, before, stale=stale)
+            after = await self._sequence_before_last(room, last, after, before, stale=stale)
         left = limit
         while left is None or left > 0:
             size = MAX_ROWS if left is None else min(left, MAX_ROWS)
@@ -189,10 +189,10 @@ class AsyncChat:
             after = page.items[-1].sequence
             left = None if left is None else left - len(page.items)
 
-    async def _before_the_last(
+    async def _sequence_before_last(
         self, room: str, last: int, since: int, before: int | None, *, stale: bool
     ) -> int:
-        """The sequence after which the newest so many begin: there are no gaps, so it can be counted."""
+        """Return the sequence just before the newest `last` messages; sequences have no gaps."""
         if last < 1:
             raise InvalidInput(f"last is {last}; it must be at least 1")
         newest = await self.page(room, last=1, stale=stale)
@@ -269,17 +269,17 @@ class RoomSource:
         self._changes = changes
         self._give_up_s = give_up_s
         self._last = since
-        """The sequence of the last message handed out; None while it is not known where to begin."""
+        """The sequence of the last delivered message; None until the starting point is known."""
         self._began = False
         self._behind = False
-        """Whether there is more to read, or may be."""
+        """Whether the room may have messages that are not read yet."""
         self._was_read = False
-        """Whether the room is known to exist, and where to begin in it."""
+        """Whether a history read has succeeded, so the room exists and the starting point is known."""
         self._entering = False
         self._changed: set[int] = set()
-        """Messages handed out that have changed since."""
-        self._said: list[Bookmark | Interruption] = []
-        """What is handed out after everything that came before it."""
+        """Sequences of messages that were edited or redacted and must be read again."""
+        self._markers: list[Bookmark | Interruption] = []
+        """Bookmarks and interruptions, held back until all earlier messages are delivered."""
         self._failing_since_s: float | None = None
         self._events = self._follow()
 
@@ -306,62 +306,62 @@ class RoomSource:
         await self._events.aclose()
 
     async def step(self) -> Sequence[Heard]:
-        """Read what there is to read, or else wait for an event; what came of it."""
-        if heard := await self._read():
-            return heard
+        """Return unread messages if there are any; otherwise wait for an event and return nothing."""
+        if items := await self._read():
+            return items
         try:
-            news = await self._events.step()
+            updates = await self._events.step()
         except Compacted:
             self._events, self._began = self._follow(), False
             return []
-        for item in news:
-            self._hear(item)
+        for item in updates:
+            self._on_event(item)
         return []
 
     def _follow(self) -> EventSource[Event]:
         topics = (_POSTED, *(_CHANGED if self._changes else ()))
-        wanted = Wanted(topics=topics, subject=self._room, give_up_s=self._give_up_s)
-        return EventSource(self._core, wanted, lambda event: event)
+        subscription = Wanted(topics=topics, subject=self._room, give_up_s=self._give_up_s)
+        return EventSource(self._core, subscription, lambda event: event)
 
-    def _hear(self, item: Event | Bookmark | Interruption) -> None:
-        """Remember what there is to read, and what else was said."""
+    def _on_event(self, item: Event | Bookmark | Interruption) -> None:
+        """Record the read that an event calls for, or queue a bookmark or interruption."""
         if not self._began and not isinstance(item, Interruption):
-            # From here on nothing is posted without an event: so what was posted before is read once.
+            # Every later post produces an event, so one read now covers all earlier posts.
             self._began = self._behind = True
         if isinstance(item, Bookmark | Interruption):
-            self._said.append(item)
+            self._markers.append(item)
         elif item.type != _POSTED:
             self._changed.add(item.fields["sequence"])
         elif self._last is None or item.fields["sequence"] > self._last:
             self._behind = True
 
     async def _read(self) -> list[Heard]:
-        """What there is to hand out, read from the history where necessary; nothing is an answer too."""
+        """Return the items that are ready for delivery, if any, reading the history as needed."""
         try:
             changed = await self._read_changed() if self._changed else []
-            page = await self._read_on() if self._behind else None
+            page = await self._read_new() if self._behind else None
         except RaftosError as error:
-            return self._failed(error)
-        # Only now, so that who cancels this wait finds everything as it was.
+            return self._on_read_error(error)
+        # Update the state only after the last await, so that cancellation loses nothing.
         self._changed.clear()
         self._failing_since_s = None
-        heard: list[Heard] = [*changed]
+        items: list[Heard] = [*changed]
         if page is not None:
-            heard += page.items
+            items += page.items
             self._last = page.items[-1].sequence if page.more else page.last
             self._behind, self._was_read, self._entering = page.more, True, False
         if not self._behind:
-            heard += map(self._placed, self._said)
-            self._said.clear()
-        return heard
+            items += map(self._with_room_position, self._markers)
+            self._markers.clear()
+        return items
 
-    def _placed(self, said: Bookmark | Interruption) -> Bookmark | Interruption:
-        """Bookmarks of a room name the last message before them."""
-        if isinstance(said, Interruption):
-            return said
-        return _RoomBookmark(self._last or 0, said.member, said.age_ms, said.position)
+    def _with_room_position(self, marker: Bookmark | Interruption) -> Bookmark | Interruption:
+        """Set a bookmark's position to the last delivered sequence; interruptions pass unchanged."""
+        if isinstance(marker, Interruption):
+            return marker
+        return _RoomBookmark(self._last or 0, marker.member, marker.age_ms, marker.position)
 
-    async def _read_on(self) -> Messages:
+    async def _read_new(self) -> Messages:
         if self._last is None:
             return await self._chat.page(self._room, since=MAX_INTEGER)
         page = await self._chat.page(self._room, since=self._last)
@@ -370,15 +370,15 @@ class RoomSource:
         return page
 
     async def _read_changed(self) -> list[Message]:
-        """The messages that have changed, as they are now; of those, what was handed out before."""
+        """Fetch the current form of changed messages that were already delivered."""
         sequences = sorted(each for each in self._changed if self._last is not None and each <= self._last)
         pages = await asyncio.gather(
             *(self._chat.page(self._room, since=each - 1, before=each + 1) for each in sequences)
         )
         return [message for page in pages for message in page.items]
 
-    def _failed(self, error: RaftosError) -> list[Heard]:
-        """After a read that failed: raise what will not pass, else say so; the next read tries again."""
+    def _on_read_error(self, error: RaftosError) -> list[Heard]:
+        """Raise a read error if it is final; otherwise return an interruption, and the next step retries."""
         now_s = time.monotonic()
         self._failing_since_s = self._failing_since_s or now_s
         if (
@@ -391,7 +391,7 @@ class RoomSource:
 
 
 class BlockingChat(Blocking):
-    """`client.chat`: rooms full of messages."""
+    """`client.chat`: chat rooms and messages."""
 
     create = blocking(AsyncChat.create)
     archive = blocking(AsyncChat.archive)
@@ -408,9 +408,9 @@ class BlockingChat(Blocking):
 
 
 def user(name: str | None = None) -> str:
-    """Who this is: `name`, or else `RAFTOS_USER`, or the login name. Raises InvalidInput where there is none.
+    """Return `name`, else `RAFTOS_USER`, else the login name. Raises InvalidInput if there is none.
 
-    An empty name is none to fall back from: a script whose variable is unset must not speak as its login.
+    An empty `name` has no fallback: a script with an unset variable must not post under its login name.
     """
     if name is not None:
         return name

@@ -1,25 +1,24 @@
-"""Which cluster a user talks to, and with what credential.
+"""Saved contexts, and resolving which cluster and credential a client uses.
 
-A **context** is a name for one cluster: its endpoints, a token that opens it, and with TLS the certificate
-it is known by. All of them live in one file, `$RAFTOS_HOME/contexts.json`, readable by the user alone (mode
-0600) and replaced atomically, so that a reader never meets half a file. Changes are made under a lock beside
-it: two `raftos dev start` at once both keep their context.
+A **context** names one cluster: its endpoints, a token and, with TLS, its CA certificate. All contexts are
+stored in `$RAFTOS_HOME/contexts.json` (mode 0600), which is replaced atomically. Writers take a lock file, so
+two concurrent runs of `raftos dev start` both keep their context.
 
-Endpoints and token are looked for one by one, and the first place that has any counts:
+Endpoints and token are resolved separately; the first source that has a value wins:
 
 | endpoints                              | token                                                   |
 |----------------------------------------|---------------------------------------------------------|
-| those given                            | the one given                                           |
-| of the context named                   | of the context named                                    |
-| `RAFTOS_ENDPOINTS` (commas between)    | `RAFTOS_TOKEN`, then the content of `RAFTOS_TOKEN_FILE` |
-| `RAFTOS_SEEDS`, as members have it     | the one that follows from `RAFTOS_SECRET_FILE`          |
-| of the current context                 | of the current context                                  |
+| the argument                           | the argument                                            |
+| the named context                      | the named context                                       |
+| `RAFTOS_ENDPOINTS` (comma-separated)   | `RAFTOS_TOKEN`, then the content of `RAFTOS_TOKEN_FILE` |
+| `RAFTOS_SEEDS`, as set for a member    | derived from `RAFTOS_SECRET_FILE`                       |
+| the current context                    | the current context                                     |
 
-A client made from a context keeps it up to date (`learn`): with the endpoints of the members, as they come
-and go, and while the cluster's secret changes, with the certificates that the cluster is known by.
+A client created from a context keeps it up to date (`learn`): the endpoints when the membership changes, and
+the CA certificates when the cluster secret is rotated.
 
-The current context is the one that `RAFTOS_CONTEXT` names, or else the one that `raftos context use` chose.
-An empty variable counts as one that is not set.
+The current context is the one named by `RAFTOS_CONTEXT`, or else the one selected with `raftos context use`.
+An empty variable counts as unset.
 """
 
 from __future__ import annotations
@@ -48,11 +47,11 @@ NO_CLUSTER = "no cluster is configured; start one with `raftos dev start`, or na
 
 
 class Context(msgspec.Struct, frozen=True):
-    """One cluster: the base URLs of its members, a token for it, and its name.
+    """Saved connection details of one cluster: its members' base URLs, a token, and its name.
 
-    `authority` is the certificate its members are known by, as PEM; empty without TLS. While the cluster's
-    secret changes these are two, the one in use first. `members` are the endpoints that the cluster named
-    last: of those, and only those, one goes when its member does.
+    `authority` is the CA certificate as PEM; empty without TLS. During a secret rotation it holds two
+    certificates, the active one first. `members` are the endpoints that the cluster last reported; only these
+    are dropped when their member is removed.
     """
 
     endpoints: tuple[str, ...]
@@ -62,25 +61,25 @@ class Context(msgspec.Struct, frozen=True):
     members: tuple[str, ...] = ()
 
     def following(self, answering: str, members: Sequence[str]) -> Context:
-        """The same, with the members that there are now; the one that answered comes first."""
+        """Return a copy with the endpoints of the current `members`, with `answering` first."""
         kept = (each for each in self.endpoints if each in members or each not in self.members)
         endpoints = dict.fromkeys((answering, *kept, *members))
         return msgspec.structs.replace(self, endpoints=tuple(endpoints), members=tuple(members))
 
 
 class Contexts(msgspec.Struct, frozen=True):
-    """The whole file."""
+    """The contents of `contexts.json`."""
 
     current: str | None = None
     contexts: dict[str, Context] = {}
 
 
 class Target(msgspec.Struct, frozen=True):
-    """Where a client connects, in order of preference, and with what credential.
+    """The endpoints that a client connects to, in order of preference, and its credential.
 
-    `cluster` is the name of the cluster where the endpoints are those of a context, else empty. Without
-    `authority` its members are known by the pin in the token. `context` is the name of the context that
-    the token is from, if it is from one, and `members` are as there.
+    `cluster` is the cluster's name if the endpoints come from a context, else empty. Without `authority`,
+    members are verified against the pin in the token. `context` names the context that the token comes from,
+    if any, and `members` is copied from that context.
     """
 
     endpoints: tuple[str, ...]
@@ -96,7 +95,7 @@ def contexts_file() -> Path:
 
 
 def load() -> Contexts:
-    """All contexts; none where the file does not exist. Raises InvalidInput for a damaged file."""
+    """Read all contexts; a missing file has none. Raises InvalidInput for a damaged file."""
     file = contexts_file()
     try:
         return msgspec.json.decode(read_text(file, MAX_CONTEXTS_BYTES), type=Contexts)
@@ -121,7 +120,7 @@ def _is_protected(file: Path) -> bool:
 
 
 def current(known: Contexts) -> str | None:
-    """The name of the context that counts where none is named; RAFTOS_CONTEXT may name an unknown one."""
+    """Return the name of the current context. RAFTOS_CONTEXT may name one that does not exist."""
     return os.environ.get("RAFTOS_CONTEXT") or known.current
 
 
@@ -131,7 +130,7 @@ def put(name: str, context: Context, *, use: bool = True) -> None:
     Raises InvalidInput.
     """
     _check_token(context.token)
-    checked = msgspec.structs.replace(context, endpoints=_normal(context.endpoints))
+    checked = msgspec.structs.replace(context, endpoints=_normalize(context.endpoints))
     _change(
         lambda known: Contexts(
             name if use else known.current or name,
@@ -141,7 +140,7 @@ def put(name: str, context: Context, *, use: bool = True) -> None:
 
 
 def remove(name: str) -> None:
-    """Forget a context; without it, or if it was the current one, none is current. Missing is fine."""
+    """Delete a context if it exists. If it was the current one, no context is current afterwards."""
 
     def without(known: Contexts) -> Contexts:
         rest = {other: context for other, context in known.contexts.items() if other != name}
@@ -151,9 +150,10 @@ def remove(name: str) -> None:
 
 
 def learn(target: Target, change: Callable[[Context], Context]) -> None:
-    """Write what its cluster said of itself into the context that a target is from, if that is still there.
+    """Apply `change` to the context that `target` came from, if it still exists with the same token.
 
-    Raises InvalidInput, also while somebody else writes: it will be said again.
+    Raises InvalidInput, also if another process holds the lock: the update is not worth waiting for, because
+    the cluster reports it again.
     """
 
     def learnt(known: Contexts) -> Contexts:
@@ -169,12 +169,12 @@ def learn(target: Target, change: Callable[[Context], Context]) -> None:
 def resolve(
     endpoints: Sequence[str] | None = None, context: str | None = None, token: str | None = None
 ) -> Target:
-    """Endpoints and token, from arguments, environment and file. Raises InvalidInput."""
+    """Resolve endpoints and token from the arguments, environment and contexts. Raises InvalidInput."""
     if endpoints and token:
         _check_token(token)
-        return Target(_normal(endpoints), token)
-    if context is None and token is None and (held := _of_secret(endpoints)) is not None:
-        return held
+        return Target(_normalize(endpoints), token)
+    if context is None and token is None and (derived := _target_from_secret(endpoints)) is not None:
+        return derived
     known = load()
     named = _find(known, context)
     name = context or current(known)
@@ -188,17 +188,17 @@ def resolve(
         origin, authority = name, chosen.authority
         token = keys.pinned(token, authority)
     if addresses:
-        return Target(_normal(addresses), token, authority=authority, context=origin)
+        return Target(_normalize(addresses), token, authority=authority, context=origin)
     if chosen is None:
         raise InvalidInput(NO_CLUSTER)
-    return Target(_normal(chosen.endpoints), token, chosen.cluster, authority, origin, chosen.members)
+    return Target(_normalize(chosen.endpoints), token, chosen.cluster, authority, origin, chosen.members)
 
 
-def _of_secret(endpoints: Sequence[str] | None) -> Target | None:
-    """The way that the environment of a member has; None if it names no secret, or a token besides."""
+def _target_from_secret(endpoints: Sequence[str] | None) -> Target | None:
+    """Derive a target from `RAFTOS_SECRET_FILE`; None if it is unset, a token is set, or no endpoint is."""
     if not os.environ.get(secret_auth.SECRET_FILE) or environment_token():
         return None
-    addresses = _normal(endpoints or _listed_endpoints())
+    addresses = _normalize(endpoints or _listed_endpoints())
     if not addresses:
         return None
     token, authority = secret_auth.credential(tls=addresses[0].startswith("https:"))
@@ -222,7 +222,7 @@ def _listed_endpoints() -> list[str]:
 
 
 def environment_token() -> str:
-    """The token that the environment has, or that a file named there has; empty if there is none."""
+    """Return the token from `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`; empty if neither is set."""
     if token := os.environ.get("RAFTOS_TOKEN", "").strip():
         return token
     file = os.environ.get("RAFTOS_TOKEN_FILE")
@@ -239,12 +239,12 @@ def environment_token() -> str:
     return token
 
 
-def _normal(endpoints: Sequence[str]) -> tuple[str, ...]:
-    """Base URLs without a closing slash, each once, in the order given."""
-    return tuple(dict.fromkeys(_normal_endpoint(endpoint) for endpoint in endpoints))
+def _normalize(endpoints: Sequence[str]) -> tuple[str, ...]:
+    """Normalize endpoints to base URLs without a trailing slash, dropping duplicates and keeping order."""
+    return tuple(dict.fromkeys(_normalize_endpoint(endpoint) for endpoint in endpoints))
 
 
-def _normal_endpoint(endpoint: str) -> str:
+def _normalize_endpoint(endpoint: str) -> str:
     url = endpoint if "://" in endpoint else f"http://{endpoint}"
     try:
         parts = urlsplit(url)
@@ -257,7 +257,7 @@ def _normal_endpoint(endpoint: str) -> str:
 
 
 def _check_token(token: str) -> None:
-    # It becomes part of a header: a line break in it would become a header of its own.
+    # The token goes into an HTTP header, where a line break would inject another header.
     if token and not _TOKEN.fullmatch(token):
         raise InvalidInput(
             "a token has letters, digits and underscores only; use the complete output of `raftos token show`"
@@ -283,5 +283,5 @@ def _locked(*, waits: bool) -> Iterator[None]:
         try:
             yield
         finally:
-            # Closing is not enough: a process that was forked meanwhile has the file open as well.
+            # Closing is not enough: a child forked in the meantime shares the open file and its lock.
             unlock_file(lock.fileno())

@@ -1,9 +1,8 @@
-"""What all namespaces stand on: a command or a query goes in, its typed answer comes out.
+"""The transport shared by all namespaces: sends commands, queries and RPCs, and decodes their responses.
 
-Commands and linearizable queries share one line of batches; stale queries have their own, so that
-they are answered while the cluster cannot agree. Both lines share the connections, and what was
-learnt about the members. What is neither, the verbs of services (status, leadership), goes one by one,
-under the same rules: another member after a failure, until the deadline.
+Commands and linearizable queries share one batcher. Stale queries have their own, so that they still succeed
+without a quorum. Both batchers share the connection pool and its knowledge of the members. RPCs, such as
+status and leadership transfer, are not batched but fail over in the same way, until the deadline.
 """
 
 from __future__ import annotations
@@ -33,8 +32,8 @@ from raftos.state.command import Command, Query
 Value = TypeVar("Value")
 
 
-_stayed_behind: list[object] = []
-"""The parent's connections, in a forked child: closing them there would disturb the parent's loop."""
+_inherited: list[object] = []
+"""In a forked child, keeps the parent's connections referenced: closing them would disturb its loop."""
 
 
 class Closable(Protocol):
@@ -42,7 +41,7 @@ class Closable(Protocol):
 
 
 class Core:
-    """The cluster as seen by one client. It belongs to the event loop of its first use."""
+    """One client's connection to the cluster. It is bound to the event loop of its first use."""
 
     def __init__(self, target: Target, *, timeout_s: float, attempt_timeout_s: float) -> None:
         if timeout_s < SHORTEST_TIMEOUT_S or attempt_timeout_s <= 0:
@@ -57,49 +56,49 @@ class Core:
         self._closed = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pool: Pool
-        self._line: Batcher
-        self._stale_line: Batcher
+        self._default_batcher: Batcher
+        self._stale_batcher: Batcher
         self._followers: WeakSet[Closable] = WeakSet()
-        self._notes: set[asyncio.Task[None]] = set()
-        """What is being written into the context."""
+        self._context_updates: set[asyncio.Task[None]] = set()
+        """Background tasks that are updating the saved context."""
         if target.context:
-            self.trust.on_change = self._note_authority
+            self.trust.on_change = self._save_authority
         at_fork.tell(self, Core._forked)
 
     def _forked(self) -> None:
-        """Forget, in a forked child, the loop of the parent and all that belongs to it."""
+        """In a forked child, drop the parent's event loop and everything bound to it."""
         if self._loop is not None:
-            _stayed_behind.append((self._loop, self._pool, self._line, self._stale_line))
-        self._loop, self._followers, self._notes = None, WeakSet(), set()
+            _inherited.append((self._loop, self._pool, self._default_batcher, self._stale_batcher))
+        self._loop, self._followers, self._context_updates = None, WeakSet(), set()
 
     async def command(self, command: Command, decode: Callable[[msgspec.Raw], Value]) -> Value:
         """Apply a command and return its value. Raises RaftosError."""
         self._enter()
         check(command)
-        call = self._line.command(command)
-        return _decoded(await call.answer, decode, call)
+        call = self._default_batcher.command(command)
+        return _decode_response(await call.answer, decode, call)
 
     async def query(
         self, query: Query, decode: Callable[[msgspec.Raw], Value], *, stale: bool = False
     ) -> Value:
-        """Answer a query. Raises RaftosError."""
+        """Run a query and return its result. Raises RaftosError."""
         self._enter()
         check(query)
-        call = (self._stale_line if stale else self._line).query(query, stale=stale)
-        return _decoded(await call.answer, decode, call)
+        call = (self._stale_batcher if stale else self._default_batcher).query(query, stale=stale)
+        return _decode_response(await call.answer, decode, call)
 
     async def request(
         self, request: Request, decode: Callable[[bytes], Value], *, attempt_timeout_s: float | None = None
     ) -> Value:
-        """One request of its own, with the same failover. Raises RaftosError."""
+        """Send one unbatched HTTP request with failover, and decode the response. Raises RaftosError."""
         self._enter()
         attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=request.method != "GET")
-        answer = await self._with_failover(
+        response = await self._with_failover(
             lambda endpoint, timeout_s: self._pool.send(endpoint, request, timeout_s),
             attempts,
             attempt_timeout_s,
         )
-        return _decoded(answer.body, decode, attempts)
+        return _decode_response(response.body, decode, attempts)
 
     async def new_request_id(self) -> bytes:
         """A request id from cluster time, for a write that is not a command. Raises RaftosError."""
@@ -120,7 +119,7 @@ class Core:
             try:
                 remaining_s = attempts.deadline - time.monotonic()
                 timeout_s = min(remaining_s, attempt_timeout_s or self.attempt_timeout_s)
-                answer = await attempt(endpoint, timeout_s)
+                response = await attempt(endpoint, timeout_s)
             except RaftosError as error:
                 self._pool.learn(endpoint, error)
                 if not error.retryable:
@@ -128,16 +127,16 @@ class Core:
                 attempts.failed(error)
             else:
                 self._pool.learn(endpoint, None)
-                return answer
+                return response
             failures += 1
             await self._pool.pause(failures)
         raise attempts.verdict(f"within {self.timeout_s:g} s")
 
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given:
-        """Ask a member for a verb of a service. Raises RaftosError."""
+        """Call an RPC on any member, with failover. Raises RaftosError."""
         answer, patience_s = verb.answer, verb.patience_s
         if verb.method == "GET":
-            request = Request("GET", verb.route + _parameters(wanted))
+            request = Request("GET", verb.route + _query_string(wanted))
             return await self.request(
                 request, lambda body: msgspec.json.decode(body, type=answer), attempt_timeout_s=patience_s
             )
@@ -151,7 +150,7 @@ class Core:
         return cluster + " ".join(self._target.endpoints)
 
     def open_pool(self) -> Pool:
-        """The members, for what is neither command, query nor request. Raises InvalidInput."""
+        """Return the connection pool, for streams and other direct use. Raises InvalidInput."""
         self._enter()
         return self._pool
 
@@ -160,37 +159,37 @@ class Core:
         return Pool([endpoint], self._target.token, self.trust)
 
     def closes(self, follower: Closable) -> None:
-        """From now on, closing this closes the follower first."""
+        """Register a stream to be closed when this client closes."""
         self._followers.add(follower)
 
     async def close(self) -> None:
-        """Close every connection. Open calls end with OutcomeUnknown or NoQuorum, followers just end."""
+        """Close every connection. Calls in flight fail with OutcomeUnknown or NoQuorum; streams end."""
         opened, self._closed = self._loop is not None and not self._closed, True
         if opened:
             await asyncio.gather(*(follower.aclose() for follower in self._followers))
-            await self._line.close()
-            await self._stale_line.close()
+            await self._default_batcher.close()
+            await self._stale_batcher.close()
             await self._pool.close()
-            await asyncio.gather(*self._notes)
+            await asyncio.gather(*self._context_updates)
 
-    def _note_authority(self) -> None:
+    def _save_authority(self) -> None:
         authority = self.trust.authority
-        self._note(lambda context: msgspec.structs.replace(context, authority=authority))
+        self._update_context(lambda context: msgspec.structs.replace(context, authority=authority))
 
-    def _note_members(self, answering: str, members: list[str]) -> None:
-        """Know all members from now on, those after this client too."""
+    def _on_members(self, answering: str, members: list[str]) -> None:
+        """Add the reported members to the pool, and save them in the context for later clients."""
         self._pool.know_also(members)
         if tuple(members) != self._target.members or answering != self._target.endpoints[0]:
-            self._note(lambda context: context.following(answering, members))
+            self._update_context(lambda context: context.following(answering, members))
 
-    def _note(self, change: Callable[[Context], Context]) -> None:
-        """Write what was learnt about the cluster into the context that this client was made from."""
-        note = asyncio.create_task(self._write_down(change))
-        self._notes.add(note)
-        note.add_done_callback(self._notes.discard)
+    def _update_context(self, change: Callable[[Context], Context]) -> None:
+        """Apply `change` to this client's saved context in the background."""
+        task = asyncio.create_task(self._save_context(change))
+        self._context_updates.add(task)
+        task.add_done_callback(self._context_updates.discard)
 
-    async def _write_down(self, change: Callable[[Context], Context]) -> None:
-        with suppress(InvalidInput):  # This client knows it all the same, and nobody asked for the rest.
+    async def _save_context(self, change: Callable[[Context], Context]) -> None:
+        with suppress(InvalidInput):  # Best effort: this client already has the update in memory.
             await asyncio.to_thread(learn, self._target, change)
 
     def _enter(self) -> None:
@@ -203,28 +202,28 @@ class Core:
         if self._loop is not None:
             raise InvalidInput("this client belongs to another event loop; open one for each loop")
         self._loop = asyncio.get_running_loop()
-        # Endpoints that were chosen for this client alone stay as they are.
-        told = self._note_members if self._target.context and self._target.cluster else None
-        self._pool = Pool(self._target.endpoints, self._target.token, self.trust, told)
-        self._line = self._batcher()
-        self._stale_line = self._batcher()
+        # Endpoints that were given explicitly are not updated from the membership.
+        on_members = self._on_members if self._target.context and self._target.cluster else None
+        self._pool = Pool(self._target.endpoints, self._target.token, self.trust, on_members)
+        self._default_batcher = self._batcher()
+        self._stale_batcher = self._batcher()
         if self._target.context and self.trust.authority != self._target.authority:
-            self._note_authority()  # Another client of this process has learnt it.
+            self._save_authority()  # Another client in this process has received a newer CA certificate.
 
     def _batcher(self) -> Batcher:
         return Batcher(self._pool, timeout_s=self.timeout_s, attempt_timeout_s=self.attempt_timeout_s)
 
 
 def check(request: Command | Query) -> None:
-    """Raises InvalidInput or TooLarge, and TypeError where a field is of another type."""
+    """Validate a request. Raises InvalidInput, TooLarge, or TypeError for a field of the wrong type."""
     try:
         request.validate()
     except (TypeError, AttributeError) as error:
-        raise _misfit(request, error) from error
+        raise _type_error(request, error) from error
 
 
-def _misfit(request: Command | Query, error: Exception) -> Exception:
-    """The sentence for the field that is wrong; a bug of ours stays what it is."""
+def _type_error(request: Command | Query, error: Exception) -> Exception:
+    """Return a TypeError that names the mistyped field, or `error` itself if every field is valid."""
     for field in msgspec.structs.fields(request):
         value = getattr(request, field.name)
         try:
@@ -235,17 +234,17 @@ def _misfit(request: Command | Query, error: Exception) -> Exception:
     return error
 
 
-def _parameters(wanted: msgspec.Struct) -> str:
-    """The fields of a request as parameters of a URL; those that are None are left out."""
-    fields = msgspec.to_builtins(wanted)
-    found = [(name, value) for name, value in fields.items() if value is not None]
-    return "?" + urlencode(found, errors="surrogatepass") if found else ""
+def _query_string(request: msgspec.Struct) -> str:
+    """Encode a request's fields as a URL query string, omitting those that are None."""
+    fields = msgspec.to_builtins(request)
+    pairs = [(name, value) for name, value in fields.items() if value is not None]
+    return "?" + urlencode(pairs, errors="surrogatepass") if pairs else ""
 
 
 Encoded = TypeVar("Encoded", bytes, msgspec.Raw)
 
 
-def _decoded(encoded: Encoded, decode: Callable[[Encoded], Value], attempts: Attempts) -> Value:
+def _decode_response(encoded: Encoded, decode: Callable[[Encoded], Value], attempts: Attempts) -> Value:
     try:
         return decode(encoded)
     except msgspec.MsgspecError as error:

@@ -1,22 +1,21 @@
-"""Watching: events as they happen, complete and in order, whatever becomes of the member that tells them.
+"""Watches: a stream of events that stays complete and ordered across member failures.
 
-A follower reads the stream of one member (`GET /v1/events`). When that breaks off, falls silent or is ended,
-it goes on at another one, from the last revision it has whole:
+A follower reads `GET /v1/events` from one member. If that stream breaks, times out or ends, the follower
+resumes on another member from its last complete revision:
 
 | from         | when                                              | to                                   |
 |--------------|---------------------------------------------------|--------------------------------------|
-| looking      | a member says the first complete thing            | connected                            |
-| looking      | a member cannot be reached, or cannot serve now   | looking, at the next one             |
-| connected    | the stream broke, ended, or was silent for 5 s    | looking                              |
-| any          | an error that no other member would answer better | that error is raised                 |
+| connecting   | a member sends a complete revision or a bookmark  | connected                            |
+| connecting   | a member is unreachable or unavailable            | connecting, to the next member       |
+| connected    | the stream broke, ended, or was idle for 5 s      | connecting                           |
+| any          | an error that every member would return           | that error is raised                 |
 | any          | `aclose`, or the client was closed                | closed: the iteration ends           |
 
-**Never half a revision.** The events of one revision share an id that stands on the last of them. They are
-handed out when it came, and are forgotten when the stream broke before: the next member says them again.
+**Revisions are atomic.** Only the last event of a revision carries an id. The events are buffered until it
+arrives, and discarded if the stream breaks first; the next member sends them again.
 
-**Nothing twice, nothing left out.** The position only moves forward over whole revisions, and a member is
-always asked for what follows it. Up to which revision the stream is complete is said by bookmarks too,
-while nothing happens.
+**No gaps or duplicates.** The position advances only over complete revisions, and each request asks for the
+events after it. Bookmarks advance the position while there are no events.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ from raftos.client.http.streaming import Stream
 from raftos.errors import ErrorBody, InvalidInput, LimitReached, RaftosError
 
 SILENCE_S = 5.0
-"""A member says something every 2 s; one that does not for so long is given up."""
+"""The idle timeout of a stream. A healthy member sends something at least every 2 s."""
 LONGEST_PAUSE_S = 0.5
 
 
@@ -55,7 +54,7 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class Revised(Protocol):
-    """Something that belongs to a revision."""
+    """An item that has a revision."""
 
     @property
     def revision(self) -> int: ...
@@ -65,19 +64,19 @@ Value = TypeVar("Value", bound=Revised)
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """Which events, from where, and how long to look for a member that tells them."""
+    """The parameters of a watch: its filters, its starting revision, and how long to retry."""
 
     topics: Sequence[str] = ()
     prefix: str = ""
     subject: str | None = None
     since: int | None = None
     values: bool = False
-    """Whether the events of written keys say what is written."""
+    """Whether `kv.written` events include the value."""
     stale: bool = False
     give_up_s: float | None = None
 
     def path(self, position: int | None) -> str:
-        """What to ask a member for, from a position, if there is one already. Raises InvalidInput."""
+        """Return the request path, resuming after `position` if it is set. Raises InvalidInput."""
         parameters: dict[str, str] = {}
         if self.topics:
             parameters["topic"] = ",".join(self.topics)
@@ -108,37 +107,37 @@ _decode_end = msgspec.json.Decoder(_End).decode
 
 
 class EventDecoder:
-    """What one member tells in one stream: bytes in, whole revisions and bookmarks out."""
+    """Decodes the bytes of one event stream into complete revisions and bookmarks."""
 
     def __init__(self, url: str) -> None:
         self._url = url
         self._parser = MessageParser()
         self._unfinished: list[Event] = []
         self.end: RaftosError | None = None
-        """Why the member ended the stream, once it has."""
+        """The error with which the member ended the stream, if it has."""
 
     def feed(self, piece: bytes) -> list[Event | Bookmark]:
-        """What this piece completes. Raises Broken where it makes no sense."""
-        told: list[Event | Bookmark] = []
+        """Return the events and bookmarks that `piece` completes. Raises Broken for malformed data."""
+        items: list[Event | Bookmark] = []
         try:
             for message in self._parser.feed(piece):
-                self._read(message, told)
+                self._read(message, items)
         except (ValueError, KeyError, TypeError) as error:  # msgspec's errors are ValueErrors.
             raise Broken(f"{self._url} sent events that this client cannot decode: {error}") from error
-        return told
+        return items
 
-    def _read(self, message: Message, told: list[Event | Bookmark]) -> None:
+    def _read(self, message: Message, items: list[Event | Bookmark]) -> None:
         match message.event:
             case "bookmark":
-                told.append(_decode_bookmark(message.data))
+                items.append(_decode_bookmark(message.data))
             case "end":
                 self.end = error_from(_decode_end(message.data).error)
             case _:
                 self._unfinished.append(_event(message.data))
                 if message.id is not None:
-                    told += self._finished(int(message.id))
+                    items += self._finish_revision(int(message.id))
 
-    def _finished(self, revision: int) -> list[Event]:
+    def _finish_revision(self, revision: int) -> list[Event]:
         events, self._unfinished = self._unfinished, []
         if any(event.revision != revision for event in events):
             raise ValueError(f"revisions do not match the event id {revision}")
@@ -151,21 +150,21 @@ def _event(data: bytes) -> Event:
 
 
 class EventSource(Generic[Value]):
-    """The events that are `wanted`, each as `make` makes it, from whichever member tells them."""
+    """A source of the events selected by `wanted`, converted with `make`, with failover between members."""
 
     def __init__(self, core: Core, wanted: Wanted, make: Callable[[Event], Value]) -> None:
         self._core = core
-        self._wanted = wanted
+        self._subscription = wanted
         self._make = make
         self._position: int | None = None
-        """Complete up to here, handed out or not: where another member goes on."""
+        """The last revision received in full, even if not yet delivered; a reconnect resumes after it."""
         self._endpoint: Endpoint | None = None
         self._stream: Stream | None = None
-        self._telling: EventDecoder
+        self._decoder: EventDecoder
         self._bookmark: Bookmark | None = None
-        self._heard_at = 0.0
+        self._received_at = 0.0
         self._search: Attempts | None = None
-        """The attempts to find a member that tells, until one does."""
+        """The failed attempts and the deadline of the current reconnect; None while connected."""
         self._failures = 0
 
     @property
@@ -180,7 +179,7 @@ class EventSource(Generic[Value]):
     def age_ms(self) -> int | None:
         if self._bookmark is None:
             return None
-        return self._bookmark.age_ms + int((time.monotonic() - self._heard_at) * 1000)
+        return self._bookmark.age_ms + int((time.monotonic() - self._received_at) * 1000)
 
     def place(self, value: Value) -> int:
         return value.revision
@@ -194,79 +193,79 @@ class EventSource(Generic[Value]):
             self._leave()
 
     def __del__(self) -> None:
-        # Forgotten in the middle, as by a `break`: possibly on another thread than the stream's.
+        # The stream was abandoned, as by a `break`. This may run on a thread other than the loop's.
         if self._stream is not None:
             self._stream.forget()
 
     async def step(self) -> Sequence[News[Value]]:
-        """Connect, or read once; what came of it."""
+        """Connect, or read from the stream once. Returns the resulting items, possibly none."""
         try:
             if self._stream is None:
                 await self._connect()
                 return []
             return self._accept(await self._read(self._stream))
         except RaftosError as error:
-            return await self._go_on(error)
+            return await self._fail_over(error)
 
     async def _connect(self) -> None:
         pool = self._core.open_pool()
-        self._begin_search(self._wanted.give_up_s)
-        path = self._wanted.path(self._position)
+        self._begin_search(self._subscription.give_up_s)
+        path = self._subscription.path(self._position)
         self._endpoint = pool.rotate()
         timeout_s = min(self._core.attempt_timeout_s, self._remaining_s())
         self._stream = await pool.stream(self._endpoint, path, timeout_s)
-        self._telling = EventDecoder(self._endpoint.address.url)
+        self._decoder = EventDecoder(self._endpoint.address.url)
 
     async def _read(self, stream: Stream) -> list[Event | Bookmark]:
-        if self._telling.end is not None:
-            raise self._telling.end
+        if self._decoder.end is not None:
+            raise self._decoder.end
         piece = await stream.read(min(SILENCE_S, self._remaining_s()))
         if not piece:
             raise Broken("the member closed the stream unexpectedly")
-        self._heard_at = time.monotonic()
-        return self._telling.feed(piece)
+        self._received_at = time.monotonic()
+        return self._decoder.feed(piece)
 
-    def _accept(self, told: Sequence[Event | Bookmark]) -> list[News[Value]]:
-        """Move the position over what is new, and make of it what the reader wants."""
+    def _accept(self, items: Sequence[Event | Bookmark]) -> list[News[Value]]:
+        """Advance the position and return the new items, dropping events that were already received."""
         before = position = -1 if self._position is None else self._position
-        news: list[News[Value]] = []
-        for item in told:
+        updates: list[News[Value]] = []
+        for item in items:
             if isinstance(item, Bookmark):
-                # A stale member may be behind the one before it.
+                # With `stale`, this member may lag behind the previous one.
                 position = max(position, item.position)
                 self._bookmark = item
-                news.append(msgspec.structs.replace(item, position=position))
+                updates.append(msgspec.structs.replace(item, position=position))
             elif item.revision > before:
                 position = item.revision
-                news.append(self._make(item))
-        if told:
+                updates.append(self._make(item))
+        if items:
             self._position, self._search, self._failures = position, None, 0
-        return news
+        return updates
 
-    async def _go_on(self, error: RaftosError) -> list[News[Value]]:
-        """After a failure: raise it if it is final, else be ready to try the next member."""
+    async def _fail_over(self, error: RaftosError) -> list[News[Value]]:
+        """Raise `error` if it is final; otherwise back off and prepare to try the next member."""
         interruption = Interruption(self.member, error)
         self._leave()
-        if self._endpoint is None or not self._may_pass(error):
+        if self._endpoint is None or not self._is_retryable(error):
             raise error
-        pool, search = self._core.open_pool(), self._begin_search(self._wanted.give_up_s)
+        pool, search = self._core.open_pool(), self._begin_search(self._subscription.give_up_s)
         pool.learn(self._endpoint, error)
         search.failed(error)
         self._failures += 1
         if self._failures == 1:
             return [interruption]
         await pool.pause(self._failures, LONGEST_PAUSE_S)
-        # After the pause: an attempt of no length would be the trouble that is told.
+        # Check after the backoff: an attempt with no time left would mask the real error.
         if not search.worth_an_attempt():
             raise search.verdict("in time")
         return []
 
-    def _may_pass(self, error: RaftosError) -> bool:
-        """Whether another attempt, at another member, may go better."""
+    def _is_retryable(self, error: RaftosError) -> bool:
+        """Whether a retry on another member might succeed."""
         if isinstance(error, LimitReached):
             return self._failures + 1 < len(self._core.open_pool())
-        # To a stale member that is behind, our position is in the future.
-        is_ahead = isinstance(error, InvalidInput) and self._wanted.stale and self._position is not None
+        # With `stale`, a lagging member rejects our position as a future revision.
+        is_ahead = isinstance(error, InvalidInput) and self._subscription.stale and self._position is not None
         return error.retryable or is_ahead
 
     def _leave(self) -> None:

@@ -1,12 +1,11 @@
-"""Following: what happens in the cluster, read as it happens.
+"""Iterators over live updates: events, key changes and chat messages.
 
-Events, changes of keys and the messages of a room are followed in the same way. A **source** says how to go
-on, one step at a time: a step connects, reads, or goes over to another member. `AsyncFollowing` makes an
-iterator of its steps, and `Following` one for ordinary code.
+A **source** produces the updates one step at a time; a step connects, reads or fails over to another member.
+`AsyncFollowing` turns the steps into an async iterator, and `Following` into a blocking one.
 
-What a follower hands out is complete, in order and there once, whatever becomes of the member it listens to.
-Its `position` is what to give as `since` to go on there later: it moves over an item only when all that
-belongs together with it was handed out, as the events of one transaction do.
+A follower delivers every item once and in order, across member failures. Its `position` can be passed as
+`since` to resume later. The position advances only when a whole group of items is delivered, such as the
+events of one transaction.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ _revision_of = attrgetter("revision")
 
 
 class _AcceptsRevision(msgspec.StructMeta):
-    """The first release called the argument `position` of a bookmark `revision`."""
+    """Accepts `revision=` as an alias of a bookmark's `position` argument, for backward compatibility."""
 
     def __call__(self, *args: Any, **fields: Any) -> Any:
         if "revision" in fields:
@@ -45,7 +44,7 @@ class _AcceptsRevision(msgspec.StructMeta):
 class Bookmark(msgspec.Struct, frozen=True, metaclass=_AcceptsRevision):
     """All items up to `position` were delivered. `member` was last known to be current `age_ms` earlier."""
 
-    position: int = msgspec.field(name="revision")  # As members say it of events.
+    position: int = msgspec.field(name="revision")  # The field's name in the event stream.
     member: str
     age_ms: int
 
@@ -66,11 +65,11 @@ News: TypeAlias = Value | Bookmark | Interruption
 
 
 class Source(Protocol[Value]):
-    """Where news come from. Cancelling a step loses nothing."""
+    """A producer of updates for a follower. Cancelling a step loses nothing."""
 
     @property
     def connected(self) -> bool:
-        """Whether a member tells, from a position that is known."""
+        """Whether the source is connected to a member and knows its position."""
 
     @property
     def member(self) -> str | None: ...
@@ -79,19 +78,19 @@ class Source(Protocol[Value]):
     def age_ms(self) -> int | None: ...
 
     def begin(self, limit_s: float) -> None:
-        """Be connected within so many seconds, or let a step raise."""
+        """Set a deadline for connecting: `step` raises if that takes more than `limit_s` seconds."""
 
     async def step(self) -> Sequence[News[Value]]:
-        """Do what comes next; returns what came of it, often nothing. Raises what will not pass."""
+        """Connect or read once, and return the resulting items, often none. Raises only final errors."""
 
     async def aclose(self) -> None: ...
 
     def place(self, value: Value) -> int:
-        """The position after this item; items that belong together share it."""
+        """Return the position after this item. Items of one group, such as a revision, share it."""
 
 
 class Arrivals(Generic[Value]):
-    """What has arrived and was not handed out yet."""
+    """A buffer of items that were received but not yet delivered, which tracks the delivered position."""
 
     def __init__(self, place: Callable[[Value], int] = _revision_of) -> None:
         self._place = place
@@ -100,7 +99,7 @@ class Arrivals(Generic[Value]):
 
     @property
     def position(self) -> int | None:
-        """Complete up to here: bookmarks that come next were reached already."""
+        """The position delivered so far, including any bookmarks at the head of the buffer."""
         position = self._position
         for item in self._waiting:
             if not isinstance(item, Bookmark):
@@ -114,13 +113,13 @@ class Arrivals(Generic[Value]):
         self._waiting += news
 
     def take(self) -> Value | None:
-        """The next item, with what else is on the way to it; None where there is none."""
+        """Remove and return the next item, consuming bookmarks and interruptions; None if there is none."""
         while self._waiting:
             item = self._waiting.popleft()
             if isinstance(item, Bookmark):
                 self._move(item.position)
             elif not isinstance(item, Interruption):
-                if not self._is_one_with_the_next(item):
+                if not self._shares_position_with_next(item):
                     self._move(self._place(item))
                 return item
         return None
@@ -135,36 +134,36 @@ class Arrivals(Generic[Value]):
                 self._move(self._place(item))
         return taken
 
-    def _is_one_with_the_next(self, item: Value) -> bool:
+    def _shares_position_with_next(self, item: Value) -> bool:
         following = self._waiting[0] if self._waiting else None
         if following is None or isinstance(following, Bookmark | Interruption):
             return False
         return self._place(following) == self._place(item)
 
     def _move(self, position: int) -> None:
-        # A message that was edited comes again, and is no step back.
+        # An edited message is delivered again, which must not move the position back.
         self._position = position if self._position is None else max(self._position, position)
 
 
 class Followed(Generic[Value]):
-    """How a follower is doing."""
+    """The position and connection status shared by the async and blocking followers."""
 
     def __init__(self, source: Source[Value]) -> None:
         self.source = source
         self._arrivals: Arrivals[Value] = Arrivals(source.place)
         self._has_begun = False
-        self._stayed_behind = False
+        self._inherited = False
 
     def _begin(self) -> None:
-        """Stay with this process from now on. Raises InvalidInput in a child that was forked since."""
-        if self._stayed_behind:
+        """Bind the follower to this process on first use. Raises InvalidInput in a child forked later."""
+        if self._inherited:
             raise InvalidInput("this follower belongs to the parent process; open one after the fork")
         if not self._has_begun:
             self._has_begun = True
             at_fork.tell(self, Followed._forked)
 
     def _forked(self) -> None:
-        self._stayed_behind = True
+        self._inherited = True
 
     @property
     def position(self) -> int | None:
@@ -237,7 +236,7 @@ class AsyncFollowing(Followed[Value]):
             self.source.begin(self._core.timeout_s)
             while not self.source.connected and (news := await self._next()):
                 self._arrivals.add(news)
-        except BaseException:  # Also cancelling: a block that is not entered closes nothing.
+        except BaseException:  # Also on cancellation: `__aexit__` does not run if entering fails.
             await self.aclose()
             raise
         return self
@@ -246,7 +245,7 @@ class AsyncFollowing(Followed[Value]):
         await self.aclose()
 
     async def _next(self) -> Sequence[News[Value]]:
-        """What arrives next, at least one item; empty only when closed. Raises what will not pass."""
+        """Wait for at least one item; return none only when closed. Raises final errors."""
         self._begin()
         if self._wait is not None:
             raise InvalidInput("another task is reading this follower; open a follower for each task")
@@ -264,25 +263,25 @@ class AsyncFollowing(Followed[Value]):
 
 
 class Following(Followed[Value]):
-    """A follower for ordinary code: an iterator without an end, unless it is closed, and a context manager.
+    """A blocking stream: an iterator that runs until closed, and a context manager.
 
-    As `AsyncFollowing`. Any thread may take the next item, each item goes to one of them, and any may
-    `close`. Ctrl-C interrupts a wait without losing anything.
+    It behaves like `AsyncFollowing`. Any thread may read or `close` it, and each item goes to one reader.
+    Ctrl-C interrupts a wait without losing anything.
     """
 
     def __init__(self, background: Background, following: AsyncFollowing[Value]) -> None:
         super().__init__(following.source)
         self._background = background
         self._following = following
-        self._turn = threading.Lock()
-        self._coming: Future[list[News[Value]]] | None = None
+        self._read_lock = threading.Lock()
+        self._pending_read: Future[list[News[Value]]] | None = None
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Value:
         self._begin()
-        with self._turn:
+        with self._read_lock:
             while (item := self._arrivals.take()) is None:
                 if not self._wait():
                     raise StopIteration
@@ -294,12 +293,12 @@ class Following(Followed[Value]):
         Empty only after the stream is closed. Raises the same errors as iteration.
         """
         self._begin()
-        with self._turn:
+        with self._read_lock:
             return self._arrivals.take_all() or (self._arrivals.take_all() if self._wait() else [])
 
     def close(self) -> None:
-        """Leave the member. A thread that waits for an item is told that there are no more."""
-        with suppress(InvalidInput):  # The client was closed, and this with it.
+        """Close the stream and end the iteration of any waiting thread."""
+        with suppress(InvalidInput):  # Closing the client already closed this stream.
             self._background.run(self._following.aclose())
 
     def __enter__(self) -> Self:
@@ -311,17 +310,17 @@ class Following(Followed[Value]):
         self.close()
 
     def _wait(self) -> bool:
-        """Let something arrive; whether something did. Interrupted, it is taken up again by the next call."""
-        if self._coming is None:
-            self._coming = self._background.start(self._following.news())
-        coming = self._coming
+        """Wait for more items; return False once closed. The next call resumes an interrupted wait."""
+        if self._pending_read is None:
+            self._pending_read = self._background.start(self._following.news())
+        pending = self._pending_read
         try:
             with suppress(CancelledError):
-                coming.exception()  # Waits until it is done.
-            self._coming = None
-            news = result_of(coming)
+                pending.exception()  # Waits until it is done.
+            self._pending_read = None
+            news = result_of(pending)
         finally:
-            unlock(coming)
+            unlock(pending)
         self._arrivals.add(news)
         return bool(news)
 
@@ -329,7 +328,7 @@ class Following(Followed[Value]):
 def following(
     verb: Callable[Concatenate[Any, Params], AsyncFollowing[Value]],
 ) -> Callable[Concatenate[Blocking, Params], Following[Value]]:
-    """The same verb, for ordinary code."""
+    """Wrap a method that returns an `AsyncFollowing` as one that returns a blocking `Following`."""
 
     @functools.wraps(verb)
     def call(self: Blocking, /, *args: Params.args, **kwargs: Params.kwargs) -> Following[Value]:

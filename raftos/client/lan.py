@@ -1,8 +1,8 @@
-"""Members of a cluster on the local network, found by multicast DNS (RFC 6762): `raftos join` without a host.
+"""Discovery of members on the local network by multicast DNS (RFC 6762), for `raftos join` without a host.
 
-A member announces its endpoint and the cluster's pin, if the extra `lan` is installed there. Anybody may
-announce anything. So this says where to ask, and no more: whoever answers is held against the pin in the
-token before that is sent.
+A member announces its endpoint and the cluster's pin if the `lan` extra is installed. Announcements are
+unauthenticated, so they only say where to connect: the server's certificate is checked against the token's
+pin before the token is sent.
 """
 
 from __future__ import annotations
@@ -24,36 +24,38 @@ ANSWER_MS = 2_000
 
 
 def is_installed() -> bool:
-    """Whether this machine has the extra `lan`."""
+    """Whether the `lan` extra is installed."""
     return importlib.util.find_spec("zeroconf") is not None
 
 
 @asynccontextmanager
 async def announced(member_id: str, endpoint: str, pin: str) -> AsyncIterator[None]:
-    """Tell the local network where a member is, until the block ends. Raises OSError."""
+    """Announce a member's endpoint on the local network while the block runs. Raises OSError."""
     from zeroconf import IPVersion
     from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
     parts = urlsplit(endpoint)
-    found = await asyncio.get_running_loop().getaddrinfo(parts.hostname, parts.port, type=socket.SOCK_STREAM)
-    told = AsyncServiceInfo(
+    addresses = await asyncio.get_running_loop().getaddrinfo(
+        parts.hostname, parts.port, type=socket.SOCK_STREAM
+    )
+    info = AsyncServiceInfo(
         SERVICE,
         f"{member_id}.{SERVICE}",
         port=parts.port,
         properties={PIN: pin, ENDPOINT: endpoint},
         server=f"{member_id}.local.",
-        parsed_addresses=[str(each[4][0]) for each in found],
+        parsed_addresses=[str(each[4][0]) for each in addresses],
     )
     network = AsyncZeroconf(ip_version=IPVersion.V4Only)
     try:
-        await (await network.async_register_service(told))
+        await (await network.async_register_service(info))
         yield
     finally:
         await network.async_close()
 
 
 async def find(pin: str, within_s: float = LOOK_S) -> str:
-    """The endpoint of the first member that says it belongs to a cluster. Raises InvalidInput, NotFound."""
+    """Return the first endpoint that is announced with the cluster's `pin`. Raises InvalidInput, NotFound."""
     if not is_installed():
         raise InvalidInput(
             'specify a member, as in `raftos join HOST --token T`; discovery needs `pip install "zeroconf<1"`'
@@ -61,19 +63,19 @@ async def find(pin: str, within_s: float = LOOK_S) -> str:
     from zeroconf import IPVersion
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncZeroconf
 
-    heard: asyncio.Queue[str] = asyncio.Queue()
+    names: asyncio.Queue[str] = asyncio.Queue()
 
-    def hear(**said: Any) -> None:
-        heard.put_nowait(said["name"])
+    def hear(**service: Any) -> None:
+        names.put_nowait(service["name"])
 
     network = AsyncZeroconf(ip_version=IPVersion.V4Only)
     browser = AsyncServiceBrowser(network.zeroconf, SERVICE, handlers=[hear])
     try:
         async with asyncio.timeout(within_s):
             while True:
-                said = await network.async_get_service_info(SERVICE, await heard.get(), ANSWER_MS)
-                told = said.decoded_properties if said else {}
-                if told.get(PIN) == pin and (endpoint := told.get(ENDPOINT)):
+                service = await network.async_get_service_info(SERVICE, await names.get(), ANSWER_MS)
+                info = service.decoded_properties if service else {}
+                if info.get(PIN) == pin and (endpoint := info.get(ENDPOINT)):
                     return endpoint
     except TimeoutError:
         raise NotFound(

@@ -8,7 +8,7 @@ from raftos.rpc.cluster import LEADER, TRANSFER, Leader, ShowLeader, Transfer, T
 
 
 class AsyncLeader:
-    """`client.leader`: the member that leads, and handing leadership over."""
+    """`client.leader`: the current leader and leadership transfer."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -27,7 +27,7 @@ class AsyncLeader:
 
 
 class BlockingLeader(Blocking):
-    """`client.leader`: the member that leads, and handing leadership over."""
+    """`client.leader`: the current leader and leadership transfer."""
 
     show = blocking(AsyncLeader.show)
     transfer = blocking(AsyncLeader.transfer)

@@ -36,7 +36,7 @@ _decode_name = msgspec.msgpack.Decoder(AgentName).decode
 
 
 class AsyncMachines:
-    """`client.machines`: the machines that run tasks, and what runs there."""
+    """`client.machines`: the nodes that run tasks, and their processes."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -84,14 +84,14 @@ class AsyncMachines:
         Closing the iterator stops the command. A relative `cwd` is resolved at the client. Raises NotFound,
         LimitReached, Unavailable.
         """
-        wanted = Execute(
+        request = Execute(
             node=node,
             argv=tuple(argv),
             env=dict(env or {}),
             cwd=absolute_cwd(cwd),
             session=secrets.token_hex(16),
         )
-        session = (await self._core.ask(EXECUTE, wanted)).session
+        session = (await self._core.ask(EXECUTE, request)).session
         writing = asyncio.create_task(self._write(node, session, input))
         after, ended = 0, False
         try:
@@ -102,7 +102,7 @@ class AsyncMachines:
                 after, ended = page.next, page.ended
                 yield page
                 if not ended and writing.done():
-                    writing.result()  # Input that could not be read or written is an error, not an end.
+                    writing.result()  # Raise if the input failed, instead of treating that as end of file.
         finally:
             writing.cancel()
             await asyncio.wait([writing])
@@ -113,9 +113,9 @@ class AsyncMachines:
         at = 0
         if source is not None:
             async for data in source:
-                place = at + len(data)
-                while at < place:
-                    rest = data[len(data) - (place - at) :]
+                end = at + len(data)
+                while at < end:
+                    rest = data[len(data) - (end - at) :]
                     at = (
                         await self._core.ask(WRITE, Write(node=node, session=session, at=at, data=rest))
                     ).next
@@ -169,7 +169,7 @@ def _after(items: Sequence[Agent]) -> List:
 
 
 class BlockingMachines(Blocking):
-    """`client.machines`: the machines that run tasks, and what runs there."""
+    """`client.machines`: the nodes that run tasks, and their processes."""
 
     list = blocking(AsyncMachines.list)
     show = blocking(AsyncMachines.show)

@@ -40,7 +40,7 @@ _decode_members = msgspec.msgpack.Decoder(Members).decode
 
 
 class AsyncMembers:
-    """`client.members`: the members of the cluster, and changing who belongs to it."""
+    """`client.members`: list and change the cluster's membership."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -55,7 +55,7 @@ class AsyncMembers:
 
     async def add(
         self,
-        id: str,  # noqa: A002 - as it is called everywhere
+        id: str,  # noqa: A002 - the API's name for it
         name: str,
         *,
         peer_address: str,
@@ -79,7 +79,7 @@ class AsyncMembers:
         Waits until its files are replicated to other members. `force` removes it immediately, even if no
         fault tolerance remains. Raises NotFound, Conflict (no reachable quorum would remain), NoQuorum.
         """
-        # The one that is asked may be the one that goes, and answer no more.
+        # The member that serves the request may be the one removed, so learn the others first.
         others = [each.endpoint for each in (await self.show()).items if each.endpoint]
         self._core.open_pool().know_also(others)
         while True:
@@ -103,7 +103,7 @@ class AsyncMembers:
 
 
 class BlockingMembers(Blocking):
-    """`client.members`: the members of the cluster, and changing who belongs to it."""
+    """`client.members`: list and change the cluster's membership."""
 
     list = blocking(AsyncMembers.list)
     show = blocking(AsyncMembers.show)

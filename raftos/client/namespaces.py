@@ -1,7 +1,7 @@
 """The lazily loaded namespaces of a client: `client.kv`, `client.chat` and the others.
 
-A noun is one file, with its verbs for asyncio and below them the table of the same verbs for ordinary code. A
-new one is that file, and a property in each of the two classes here.
+Each namespace is one module with an asynchronous class and its blocking wrapper. To add a namespace, write
+that module and add a property to both classes here.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class AsyncNouns:
-    """Those of `AsyncClient`."""
+    """The namespaces of `AsyncClient`."""
 
     _core: Core
 
@@ -190,7 +190,7 @@ class AsyncNouns:
 
 
 class BlockingNouns(Blocking):
-    """Those of `Client`."""
+    """The namespaces of `Client`."""
 
     _verbs: AsyncNouns
 

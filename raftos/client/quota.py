@@ -15,7 +15,7 @@ _decode_quotas = msgspec.msgpack.Decoder(Quotas).decode
 
 
 class AsyncQuota:
-    """`client.quota`: limits of what the cluster keeps."""
+    """`client.quota`: limits on what the cluster stores."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -33,7 +33,7 @@ class AsyncQuota:
 
 
 class BlockingQuota(Blocking):
-    """`client.quota`: limits of what the cluster keeps."""
+    """`client.quota`: limits on what the cluster stores."""
 
     set = blocking(AsyncQuota.set)
     list = blocking(AsyncQuota.list)

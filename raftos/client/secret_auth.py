@@ -1,7 +1,7 @@
 """Derives admin credentials from the cluster secret, for commands run on a member.
 
-The variables are those of `raftos start --seeds`. The member of this machine is asked first, then the seeds.
-Certificate and token follow from the secret, so nobody logs in and nothing is stored.
+The environment variables are those of `raftos start --seeds`. The local member is tried first, then the
+seeds. The CA certificate and token are derived from the secret, so no login or saved context is needed.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ SECRET_FILE = "RAFTOS_SECRET_FILE"  # noqa: S105 - the name of a variable
 
 
 def endpoints() -> list[str]:
-    """The members that the environment names as seeds, after the own one. Raises StartupError."""
+    """Return the endpoints of the local member and of `RAFTOS_SEEDS`, in that order. Raises StartupError."""
     if not (listed := os.environ.get("RAFTOS_SEEDS")):
         return []
     listen = with_port(os.environ.get("RAFTOS_LISTEN") or "0.0.0.0", API_PORT)  # noqa: S104 - compared below
@@ -28,7 +28,7 @@ def endpoints() -> list[str]:
 
 
 def credential(*, tls: bool) -> tuple[str, str]:
-    """The administrator's token and the cluster's certificate, of the secret. Raises InvalidInput."""
+    """Derive the administrator's token and the CA certificate from the secret. Raises InvalidInput."""
     file = os.environ[SECRET_FILE]
     try:
         secret = bytes.fromhex(read_text(file, MAX_SECRET_BYTES).split()[0])
@@ -36,7 +36,7 @@ def credential(*, tls: bool) -> tuple[str, str]:
         raise InvalidInput(f"cannot read the cluster's secret in {file} ({SECRET_FILE}): {error}") from error
     if not tls:
         return str(administrator(secret, PLAIN)), ""
-    from raftos.security.certificates import Authority  # It takes a while to load.
+    from raftos.security.certificates import Authority  # Slow to import.
 
     authority = Authority(secret).pem
     return str(administrator(secret, pin_of(authority))), authority

@@ -19,13 +19,13 @@ from raftos.client.http.streaming import Stream
 from raftos.errors import InvalidInput, RaftosError, Unavailable
 
 PREPARE_S = 60.0
-"""How long a member may take to make the file before it sends the first byte."""
+"""Timeout in seconds for a member to build the snapshot and send its first byte."""
 PATIENCE_S = 15.0
 
 Progress = Callable[[int, int], None]
-"""Called with the bytes written so far and those of the whole file."""
+"""A progress callback, called with the bytes written so far and the total size."""
 Check = Callable[[Path], None]
-"""Called with the file that has come, on a thread; raises what is wrong with it."""
+"""A validator, called on a thread with the path of the downloaded file; it raises to reject the file."""
 
 
 class Saved(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class Saved(msgspec.Struct, frozen=True):
 
 
 class AsyncSnapshot:
-    """`client.snapshot`: the whole state as one file."""
+    """`client.snapshot`: save the replicated state as one file."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -80,7 +80,7 @@ class AsyncSnapshot:
                     source.reject(error)
             if check is not None:
                 await asyncio.to_thread(check, part_of(target))
-            put_in_place(opened, target)  # Not on a thread: that might do it after this call was cancelled.
+            put_in_place(opened, target)  # Not on a thread, which could rename the file after cancellation.
         await asyncio.to_thread(sync_folder, target)
         return saved
 
@@ -96,7 +96,7 @@ class SnapshotSource:
         self._damaged: dict[str, str] = {}
 
     async def download(self, file: BinaryIO, progress: Progress | None = None) -> Saved:
-        """Raises DamagedBackup once every member that answers has been rejected."""
+        """Download a snapshot into `file`. Raises DamagedBackup once every reachable member is rejected."""
         pool = self._core.open_pool()
         last: RaftosError | None = None
         failed: set[str] = set()
@@ -115,11 +115,11 @@ class SnapshotSource:
                 failed.add(self._last_url)
         if last is not None and not self._damaged:
             raise last
-        found = "; ".join(f"{url}: {damage}" for url, damage in self._damaged.items())
-        raise DamagedBackup(f"no reachable member sent an intact state ({found}); {self._outcome}")
+        details = "; ".join(f"{url}: {damage}" for url, damage in self._damaged.items())
+        raise DamagedBackup(f"no reachable member sent an intact state ({details}); {self._outcome}")
 
     def reject(self, damage: DamagedBackup) -> None:
-        """The last download is damaged."""
+        """Mark the last download as damaged, so that its member is not used again."""
         self._damaged[self._last_url] = damage.message
 
 
@@ -133,13 +133,13 @@ def _verify(file: Path) -> None:
 async def _save_once(
     pool: Pool, endpoint: Endpoint, file: BinaryIO, *, stale: bool, progress: Progress | None
 ) -> Saved:
-    """One attempt at one member, from the beginning of the file."""
+    """Download the snapshot from one member, overwriting `file` from the start."""
     path = "/v1/snapshot?consistency=" + ("stale" if stale else "linearizable")
     try:
         stream = await pool.stream(endpoint, path, PREPARE_S)
         try:
-            index, size_bytes = _told(stream)
-            await _copy(stream, file, size_bytes, progress or _nobody)
+            index, size_bytes = _index_and_size(stream)
+            await _copy(stream, file, size_bytes, progress or _ignore_progress)
         finally:
             await stream.close()
     except RaftosError as error:
@@ -148,7 +148,7 @@ async def _save_once(
     return Saved(index, size_bytes, endpoint.address.url)
 
 
-def _told(stream: Stream) -> tuple[int, int]:
+def _index_and_size(stream: Stream) -> tuple[int, int]:
     return int(stream.header(b"raftos-snapshot-index") or 0), int(stream.header(b"content-length") or 0)
 
 
@@ -163,11 +163,11 @@ async def _copy(stream: Stream, file: BinaryIO, size_bytes: int, progress: Progr
         progress(written, size_bytes)
 
 
-def _nobody(_written: int, _whole: int) -> None:
-    """Nobody wants to know."""
+def _ignore_progress(_written: int, _whole: int) -> None:
+    """The default progress callback, which does nothing."""
 
 
 class BlockingSnapshot(Blocking):
-    """`client.snapshot`: the whole state as one file."""
+    """`client.snapshot`: save the replicated state as one file."""
 
     save = blocking(AsyncSnapshot.save)

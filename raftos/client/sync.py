@@ -1,8 +1,8 @@
-"""The client for ordinary code: `with Client() as client: client.kv.put("a", "1")`.
+"""The blocking client: `with Client() as client: client.kv.put("a", "1")`.
 
-It has the verbs of `AsyncClient`, on an event loop of its own thread (`blocking.py`). It is closed by
-`close`, by leaving its `with` block, when nobody refers to it or to one of its nouns any more, or at the exit
-of the interpreter, whichever comes first.
+`Client` runs the methods of `AsyncClient` on an event loop in a background thread (`blocking.py`). It is
+closed by `close`, by leaving its `with` block, when it and all its namespaces are garbage-collected, or at
+interpreter exit, whichever comes first.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Client(BlockingNouns):
     batch = blocking(AsyncClient.batch)
 
     def close(self) -> None:
-        """Close the connections and end the thread. Calls still open end with an error."""
+        """Close the connections and stop the background thread. Calls in flight fail."""
         self._background.stop()
 
     def __repr__(self) -> str:

@@ -1,7 +1,7 @@
 """Reads an HTTP body directly into the caller's buffer, with backpressure.
 
-Large bodies are worth it: gathered in pieces that are joined, a gigabyte costs two seconds of processor time,
-and so a tenth of that. The API reads bodies in this way, the client answers.
+Collecting and joining pieces costs two seconds of CPU time per gigabyte; this takes a tenth of that. The API
+uses it for large requests, and the client for large responses.
 """
 
 from __future__ import annotations
@@ -10,13 +10,14 @@ import asyncio
 
 OVERFLOW_BYTES = 64 * 1024
 PATIENCE_S = 30.0
-"""How long nothing may come before the other side counts as gone. There is no limit in all."""
+"""The idle timeout in seconds: the longest wait for more data. The total time is not limited."""
 
 
 class Inflow(asyncio.BufferedProtocol):
-    """The rest of a message of known length, on a connection that is read for it alone.
+    """Reads the rest of a body of known length, taking over the connection while it does.
 
-    `first` came with the head. `owner` is the connection's usual protocol: it hears of everything but data.
+    `first` is the data that arrived with the headers. `owner` is the connection's usual protocol, which still
+    receives all callbacks except data.
     """
 
     def __init__(
@@ -26,24 +27,24 @@ class Inflow(asyncio.BufferedProtocol):
         self._owner = owner
         self._first = memoryview(first)
         self.left_bytes = size_bytes
-        """Nobody has taken so much yet."""
+        """The bytes of the body that the caller has not read yet."""
         self._target = memoryview(b"")
         self._at = 0
         self._overflow: memoryview | None = None
         self._full: asyncio.Future[None] | None = None
 
     async def fill(self, buffer: memoryview, patience_s: float = PATIENCE_S) -> int:
-        """Read until the buffer is full or the message ends; the number of bytes.
+        """Read until the buffer is full or the body ends, and return the byte count.
 
-        Raises ConnectionResetError if the other side leaves, or sends nothing for `patience_s`.
+        Raises ConnectionResetError if the peer disconnects or sends nothing for `patience_s`.
         """
-        wanted = min(len(buffer), self.left_bytes)
-        got = min(len(self._first), wanted)
+        count = min(len(buffer), self.left_bytes)
+        got = min(len(self._first), count)
         buffer[:got], self._first = self._first[:got], self._first[got:]
-        if got < wanted:
-            await self._read(buffer[:wanted], got, patience_s)
-        self.left_bytes -= wanted
-        return wanted
+        if got < count:
+            await self._read(buffer[:count], got, patience_s)
+        self.left_bytes -= count
+        return count
 
     async def fill_within(self, buffer: memoryview, limit_s: float) -> int:
         """As `fill`, but after `limit_s` return what has arrived, which may be nothing."""
@@ -84,12 +85,12 @@ class Inflow(asyncio.BufferedProtocol):
             self._full.result()
         finally:
             if self._full.done():
-                self._full.exception()  # Whoever was cancelled meanwhile does not ask for it.
+                self._full.exception()  # Mark it as retrieved, in case the reader was cancelled.
             self._full = None
             if not transport.is_closing():  # Also if the reader was cancelled.
                 transport.pause_reading()
 
-    # What asyncio calls.
+    # asyncio callbacks
 
     def get_buffer(self, _sizehint: int) -> memoryview:
         if self._at < len(self._target):

@@ -1,4 +1,4 @@
-"""Files that are there after a power cut, or are as they were before."""
+"""Crash-safe file operations: after a power failure, a file has either its old or its new content."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from pathlib import Path
 import msgspec
 
 DRAFT = ".new"
-"""What a file is called in addition while it is written."""
+"""The suffix of the temporary file that is written before the rename."""
 
 
 def write_file(file: Path, content: bytes) -> None:
-    """Give a file this content, durably and for this user alone; it is replaced in one step.
+    """Replace a file's content atomically and durably, with mode 0600.
 
-    Raises OSError, on a full disk say: then it has what it had, and nothing is left of the try. Struck down,
-    it has the one or the other.
+    Raises OSError, such as on a full disk; the file is then unchanged and the temporary file is removed.
+    After a crash the file has the old or the new content.
     """
     draft = file.with_name(file.name + DRAFT)
     draft.unlink(missing_ok=True)
@@ -33,14 +33,14 @@ def write_file(file: Path, content: bytes) -> None:
 
 
 def write_json(file: Path, value: object) -> None:
-    """As `write_file`, with JSON that people can read."""
+    """Write `value` as indented JSON, atomically and durably like `write_file`."""
     write_file(file, msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n")
 
 
 def make_folder(folder: Path) -> None:
-    """Make a folder and those it is in, for this user alone, each with a durable name. Raises OSError.
+    """Create a directory (mode 0700) and its parents, and make their entries durable. Raises OSError.
 
-    One that is there already is synced too: who made it may have been stopped before.
+    An existing directory is synced too, because its creator may have crashed before syncing it.
     """
     missing = [each for each in (folder, *folder.parents) if not each.exists()]
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -49,7 +49,7 @@ def make_folder(folder: Path) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Make created, renamed and removed names durable. Raises OSError."""
+    """Fsync a directory, to make its created, renamed and removed entries durable. Raises OSError."""
     if sys.platform == "win32":  # A directory cannot be opened there.
         return
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

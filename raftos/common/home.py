@@ -1,4 +1,4 @@
-"""Where everything a user keeps lives: `RAFTOS_HOME`, or the place that the XDG base directories name."""
+"""The user's raftos directory: `RAFTOS_HOME`, or `raftos` in the XDG state directory."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def home() -> Path:
-    """The folder; it need not exist."""
+    """Return the user's raftos directory, which may not exist yet."""
     if chosen := os.environ.get("RAFTOS_HOME"):
         return Path(chosen)
     return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "raftos"

@@ -1,6 +1,6 @@
-"""One frozen configuration for each member, read once and validated with sentences.
+"""The immutable configuration of a node, which is read and validated once at startup.
 
-A member reads a JSON file (`python -m raftos --config FILE`). Times are milliseconds, sizes bytes.
+A member reads a JSON file (`python -m raftos --config FILE`). Times are in milliseconds and sizes in bytes.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ MAX_SNAPSHOT_KEEP = 100
 MAX_CONFIG_BYTES = 4 << 20
 MAX_PORT = 65_535
 API_PORT, PEER_PORT = 4001, 4002
-EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - these are compared, and listened on if asked for
-"""Hosts that stand for every interface."""
+EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - used for comparison; bound only if configured
+"""Wildcard hosts, which mean every interface."""
 _PORT = re.compile("[0-9]{1,5}")
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*", re.IGNORECASE | re.ASCII)
-_LEAST = {
+_MINIMUM = {
     "request_timeout_ms": 1,
     "down_after_ms": 1_000,
     "lagging_entries": 0,
@@ -39,7 +39,7 @@ _UNITS_S = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 
 class Voter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One member to begin with, or to find the cluster by. The id is minted; addresses are attributes."""
+    """An initial member, or one to contact when joining. The id is permanent; the addresses may change."""
 
     id: str
     name: str
@@ -51,56 +51,57 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The settings of one member."""
 
     cluster: str
-    """The cluster's name, for people."""
+    """The cluster's display name."""
     cluster_id: str
-    """The cluster's minted id: a data directory of another cluster is refused."""
+    """The cluster's generated id. A data directory from another cluster is rejected."""
     member_id: str
     name: str
     data_dir: str
     secret_file: str
-    """A file (mode 0600) with the shared secret, 32 bytes as hex; two such lines while it changes."""
+    """A file (mode 0600) with the cluster secret, 32 bytes as hex; two such lines during a rotation."""
     voters: tuple[Voter, ...]
-    """Those the cluster began with; of a member that joined later, those it finds the cluster by."""
+    """The cluster's initial voters; for a member that joined later, the members to contact first."""
     peer_address: str
-    """host:port to listen on for peers; `:port` for every interface. Beyond loopback it takes `tls`."""
+    """host:port to listen on for peers; `:port` for every interface. Non-loopback addresses need `tls`."""
     api_address: str
-    """host:port to listen on for the API, in the same way."""
+    """host:port to listen on for the API, with the same rules as `peer_address`."""
     tls: bool = False
-    """Both ports speak TLS, with certificates that follow from the secret. Alike on all members."""
+    """Use TLS on both ports, with certificates derived from the secret. Must match on all members."""
     advertised_peer_address: str | None = None
-    """host:port that peers are told to dial, by default `peer_address`; empty: they are told nothing.
-    A name is looked up at each dial."""
+    """host:port that peers should connect to; by default `peer_address`, and empty to advertise none. A host
+    name is resolved for each connection.
+    """
     advertised_endpoint: str | None = None
-    """The URL of the API that others are told, by default made of `api_address`."""
+    """The API URL that is advertised to others; by default derived from `api_address`."""
     names: tuple[str, ...] = ()
-    """Further host names and addresses that the API is asked under, for its certificate."""
+    """Additional host names and addresses for the API's certificate."""
     heartbeat_ms: int = 100
     election_timeout_ms: int = 500
-    """A follower that hears nothing for one to two of these starts a pre-vote."""
+    """A follower starts a pre-vote after one to two times this long without a message from the leader."""
     request_timeout_ms: int = 10_000
-    """How long the API waits for agreement when the request does not say."""
+    """How long the API waits for a commit if the request specifies no timeout."""
     down_after_ms: int = 5_000
-    """A member the leader has not heard from for this long is marked down."""
+    """The leader marks a member as down after this long without a response from it."""
     joined: bool = False
-    """This member came later: its log, not `voters`, tells it who votes."""
+    """Whether this member joined after bootstrap, so that it takes the voters from its log, not `voters`."""
     snapshot_log_bytes: int = 64 * 1024 * 1024
-    """A snapshot is made when the log has grown by so much since the last one."""
+    """A snapshot is taken when the log has grown by this many bytes since the last one."""
     snapshot_interval_ms: int = 0
-    """A snapshot is made at least so often while there is anything new; 0 for never."""
+    """The longest time between snapshots while the log is growing; 0 disables timed snapshots."""
     snapshot_keep: int = 2
-    """So many snapshots are kept, the newest ones."""
+    """The number of newest snapshots to retain."""
     lagging_entries: int = 10_000
-    """A member that stays this many entries behind the commit index ..."""
+    """The LAGGING alarm's threshold: how many entries a member may be behind the commit index."""
     lagging_after_ms: int = 10_000
-    """... for this long raises the alarm LAGGING."""
+    """How long a member must exceed `lagging_entries` before the LAGGING alarm is raised."""
     clock_skew_ms: int = 1_000
-    """A member whose wall clock differs from the leader's by more raises the alarm CLOCK_SKEW."""
+    """The CLOCK_SKEW alarm is raised if a member's wall clock differs from the leader's by more than this."""
     scan_interval_ms: int = 3_600_000
-    """How long the state is left alone between two scans for damage; 0 for none."""
+    """The time between integrity scans of the state; 0 disables them."""
     tasks: bool = True
-    """This machine runs tasks."""
+    """Whether this member runs tasks."""
     task_user: str | None = None
-    """The user of the system that tasks run as: by default the daemon's own, and `nobody` if that is root."""
+    """The system user that tasks run as: by default the daemon's user, or `nobody` if that is root."""
     task_uid_base: int = 0
     """Each principal's tasks run with a uid of their own, from this one up; 0: all run as `task_user`."""
     task_home_dir: str | None = None
@@ -118,28 +119,28 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     task_address: str | None = None
     """The host at which other nodes reach this node's tasks; detected by default."""
     resources: dict[str, int] = {}
-    """Countable things this machine has for tasks, besides or instead of those it finds."""
+    """Countable resources that this node offers to tasks; they add to or override the detected ones."""
     labels: dict[str, str] = {}
-    """Labels by which tasks choose machines."""
+    """Node labels that tasks can select on."""
     dns_listen: str | None = None
     """host:port for service discovery over DNS, on UDP and TCP; off by default."""
     etcd_listen: str | None = None
-    """host:port to listen on for software that speaks etcd's protocol; by default nobody listens."""
+    """host:port for the etcd-compatible API; off by default."""
     etcd_open: bool = False
-    """Whoever reaches that listener needs no login; for loopback only."""
+    """Allow etcd clients without a login; only on a loopback address."""
     etcd_keep_history_s: int = 3_600
     """How long old versions of etcd's keys are kept, for watches and for reads at an old revision."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     encryption_key_file: str | None = None
     """A file with the key for encryption at rest."""
     encryption_key_command: str | None = None
-    """A shell command that prints that key."""
+    """A shell command that prints the key for encryption at rest."""
     task_dir: str | None = None
     """Where tasks that run as other users get their directories; by default `/var/tmp`."""
     cold_dir: str | None = None
     """A directory on a large, slow disk, for file contents that are rarely read."""
     cold_after: str = "30d"
-    """How long contents stay unread before they move there."""
+    """How long file contents must stay unread before they move to `cold_dir`."""
 
     @property
     def cold_after_s(self) -> int:
@@ -147,20 +148,20 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def told_etcd_endpoint(self) -> str:
-        """The URL of the listener for etcd's protocol: the host of the API, with that port."""
+        """The advertised URL of the etcd listener: the API's host with the port of `etcd_listen`."""
         scheme, _, rest = self.told_endpoint.partition("://")
         port = (self.etcd_listen or "").rpartition(":")[2]
         return f"{scheme}://{rest.rpartition(':')[0]}:{port}"
 
     @property
     def told_peer_address(self) -> str:
-        """What peers are told to dial; empty for nothing."""
-        told = self.advertised_peer_address
-        return self.peer_address if told is None else told
+        """The address that is advertised to peers; empty if there is none."""
+        advertised = self.advertised_peer_address
+        return self.peer_address if advertised is None else advertised
 
     @property
     def told_endpoint(self) -> str:
-        """The URL of the API as others are told it."""
+        """The advertised URL of the API."""
         own = self.voter(self.member_id)
         scheme = "https" if self.tls else "http"
         return self.advertised_endpoint or (own.endpoint if own else f"{scheme}://{self.api_address}")
@@ -179,29 +180,29 @@ class Restore(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Start(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A member that finds its cluster by itself, or begins it with others: `raftos start --seeds`.
+    """Settings for `raftos start --seeds`: a member that discovers its cluster or bootstraps it with others.
 
-    Hosts are `host:port` of the API; the port for peers is the next one. TLS is always on.
+    Hosts are the API's `host:port`; the peer port is one higher. TLS is always on.
     """
 
     folder: str
-    """Everything it keeps is in there."""
+    """The directory for all of this member's files."""
     name: str
     advertise: str
-    """The host that others find it by. A name: addresses may change with each start."""
+    """The host that others connect to. Use a name, because addresses may change on restart."""
     listen: str
     """host:port to listen on; `:port` for every interface."""
     seeds: tuple[str, ...]
-    """The first members of a new cluster, alike on all of them. The first one begins it."""
+    """The initial members of a new cluster, identical on all of them. The first one bootstraps it."""
     service: str = ""
-    """One name for all members, where there is one."""
+    """An optional DNS name that resolves to all members."""
     secret_file: str
     incarnation: str = ""
-    """It changes when the machine is a new one, and not when its processes start again."""
+    """An identifier that changes when the host is replaced, but not when its processes restart."""
     cluster: str = "main"
-    """The name of a cluster that begins here."""
+    """The name to give the cluster if this member bootstraps it."""
     tasks: bool | None = None
-    """Whether it runs tasks; None: as before, and at first it does."""
+    """Whether the member runs tasks. None keeps the previous setting, which is initially true."""
 
     @property
     def endpoint(self) -> str:
@@ -215,19 +216,19 @@ class Start(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag="agent"):
-    """The settings of a machine that runs tasks and is no member; the file also holds its credential."""
+    """The settings and credential of an agent, a node that runs tasks but is not a member."""
 
     cluster: str
-    """The cluster's name, for people."""
+    """The cluster's display name."""
     member_id: str
-    """Its own minted id."""
+    """The agent's generated id."""
     name: str
     data_dir: str
     endpoints: tuple[str, ...]
     """URLs of members; the agent keeps them current."""
     token: str
     authority: str = ""
-    """The certificate of the cluster, as PEM."""
+    """The cluster's CA certificate, as PEM."""
     task_user: str | None = None
     task_uid_base: int = 0
     task_home_dir: str | None = None
@@ -264,7 +265,7 @@ _ALWAYS_SAVED = """
     lagging_after_ms clock_skew_ms scan_interval_ms tasks task_user resources labels etcd_listen etcd_open
     etcd_keep_history_s log_level endpoints token authority
 """
-"""The settings of version 0.1.0."""
+"""The settings that version 0.1.0 knows, which are saved even at their defaults."""
 
 
 def save(path: Path, config: Config | AgentConfig) -> None:
@@ -289,7 +290,7 @@ def load_agent(path: Path) -> AgentConfig | None:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """`"127.0.0.1:4001"` -> `("127.0.0.1", 4001)`. Raises StartupError with a sentence."""
+    """`"127.0.0.1:4001"` -> `("127.0.0.1", 4001)`. Raises StartupError."""
     host, colon, port = address.rpartition(":")
     if not colon or not _PORT.fullmatch(port) or int(port) > MAX_PORT:
         raise StartupError(f"address {address!r} is not host:port; write it like 127.0.0.1:4001")
@@ -297,7 +298,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def with_port(host: str, port: int) -> str:
-    """`db1` -> `db1:4001`, `::1` -> `[::1]:4001`; one that has a port keeps it."""
+    """Add `port` unless the host already has one: `db1` -> `db1:4001`, `::1` -> `[::1]:4001`."""
     name, colon, own_port = host.rpartition(":")
     if colon and own_port.isdigit() and (":" not in name or name.startswith("[")):
         return host
@@ -305,7 +306,7 @@ def with_port(host: str, port: int) -> str:
 
 
 def next_port(address: str) -> str:
-    """The port for peers beside that of the API: `"db1:4001"` -> `"db1:4002"`."""
+    """Return the peer address for an API address: `"db1:4001"` -> `"db1:4002"`."""
     host, _, port = address.rpartition(":")
     return f"{host}:{int(port) + 1}"
 
@@ -326,7 +327,7 @@ def remote_host(address: tuple[str, int]) -> str:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether `host:port` stays on this machine. Raises StartupError where it is no address."""
+    """Whether `host:port` is a loopback address. Raises StartupError if it is malformed."""
     host, _ = split_address(address)
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
@@ -335,7 +336,7 @@ def is_loopback(address: str) -> bool:
 
 
 def _check_addresses(config: Config) -> None:
-    for setting, told in (
+    for setting, advertised in (
         ("api_address", "advertised_endpoint"),
         ("peer_address", "advertised_peer_address"),
     ):
@@ -345,9 +346,10 @@ def _check_addresses(config: Config) -> None:
                 f"{setting} {address!r} is not a loopback address, and its traffic would be unencrypted; "
                 "set `tls` to true, for all members, or use 127.0.0.1"
             )
-        if split_address(address)[0] in EVERYWHERE and getattr(config, told) is None:
+        if split_address(address)[0] in EVERYWHERE and getattr(config, advertised) is None:
             raise StartupError(
-                f"{setting} {address!r} is not an address that others can connect to; set {told} as well"
+                f"{setting} {address!r} is not an address that others can connect to; set {advertised} as "
+                "well"
             )
 
 
@@ -376,7 +378,7 @@ def _check_cold_tier(config: Config) -> None:
 
 
 def validate(config: Config) -> Config:
-    """The same configuration, or StartupError with one sentence for the first thing wrong."""
+    """Return `config` unchanged, or raise StartupError for the first invalid setting."""
     _check_addresses(config)
     _check_etcd(config)
     _check_cold_tier(config)
@@ -386,20 +388,20 @@ def validate(config: Config) -> Config:
     if len(set(ids)) != len(ids):
         raise StartupError("two voters share one id; every member needs an id of its own")
     if config.joined == (config.member_id in ids):
-        raise StartupError(_NOT_IN_ITS_PLACE[config.joined].format(config.member_id))
+        raise StartupError(_VOTER_MISMATCH[config.joined].format(config.member_id))
     if not 10 <= config.heartbeat_ms * 3 < config.election_timeout_ms:
         raise StartupError(
             "heartbeat_ms has to be at least 4, and election_timeout_ms more than three times heartbeat_ms"
         )
-    for setting in (*_LEAST, *_INTERVALS, "snapshot_keep"):
+    for setting in (*_MINIMUM, *_INTERVALS, "snapshot_keep"):
         check_range(setting, getattr(config, setting))
     return config
 
 
 def check_range(setting: str, value: int) -> None:
     """Raise StartupError if a numeric setting is out of range."""
-    if value < (least := _LEAST.get(setting, value)):
-        raise StartupError(f"{setting} has to be at least {least}")
+    if value < (minimum := _MINIMUM.get(setting, value)):
+        raise StartupError(f"{setting} has to be at least {minimum}")
     if setting in _INTERVALS and value != 0 and value < MIN_INTERVAL_MS:
         raise StartupError(
             f"{setting} has to be 0 (never) or at least {MIN_INTERVAL_MS}, which is one second"
@@ -408,7 +410,7 @@ def check_range(setting: str, value: int) -> None:
         raise StartupError(f"snapshot_keep has to be from 1 to {MAX_SNAPSHOT_KEEP}")
 
 
-_NOT_IN_ITS_PLACE = {
+_VOTER_MISMATCH = {
     False: "member {!r} is not among the voters; add it to `voters` or correct `member_id`",
     True: (
         "member {!r} joined later, so it must not be listed in `voters`; remove it there, or remove `joined`"

@@ -79,12 +79,14 @@ from raftos.state.domains.files import (
 )
 
 AT_ONCE = ((INLINE_BYTES, 1_000), (CHUNK_BYTES, 12), (1 << 62, 2))
-"""Files that are under way at a time, by how long they are: together they take some 100 MiB of memory."""
+"""Upload concurrency by file size, as (maximum bytes, files in flight). The total is about 100 MiB of
+memory.
+"""
 READ_AT_ONCE = 12
-"""Files that are read at a time, each with up to two chunks in memory."""
+"""The maximum number of concurrent downloads; each holds up to two chunks in memory."""
 
 Content = bytes | bytearray | memoryview | Path | BinaryIO
-"""Bytes, a path on this machine, or a binary file that is read to its end."""
+"""The content of an upload: bytes, a local path, or a binary file that is read to its end."""
 Place = TypeVar("Place")
 Transferred = TypeVar("Transferred", Uploaded, Downloaded)
 
@@ -136,7 +138,7 @@ _decode_written = msgspec.msgpack.Decoder(Written).decode
 
 
 class AsyncFiles:
-    """`client.files`: files on several machines at once, with their history."""
+    """`client.files`: replicated, versioned files."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -162,11 +164,11 @@ class AsyncFiles:
         """
         if isinstance(content, Path):
             with content.open("rb", buffering=0) as file:
-                found = content.stat()
-                # Of a pipe, as in `raftos fs put <(pg_dump) /dump`, nobody knows how long it is.
-                source = file_source(file, found.st_size if stat.S_ISREG(found.st_mode) else None)
+                metadata = content.stat()
+                # A pipe, as in `raftos fs put <(pg_dump) /dump`, has no known size.
+                source = file_source(file, metadata.st_size if stat.S_ISREG(metadata.st_mode) else None)
                 if preserve:
-                    source.attributes = attributes_of(found)
+                    source.attributes = attributes_of(metadata)
                 return await self._upload(path, source, expect_version, progress)
         return await self._upload(path, _source_of(content), expect_version, progress)
 
@@ -189,14 +191,14 @@ class AsyncFiles:
         An unreadable local file does not stop the other uploads. `progress` is called with the bytes of
         completed files.
         """
-        gates = [(most_bytes, asyncio.Semaphore(count)) for most_bytes, count in AT_ONCE]
+        limits = [(max_bytes, asyncio.Semaphore(count)) for max_bytes, count in AT_ONCE]
 
         async def put(path: str, content: Content) -> Uploaded:
             size_bytes = _size_of(content)
-            async with next(gate for most_bytes, gate in gates if size_bytes <= most_bytes):
+            async with next(semaphore for max_bytes, semaphore in limits if size_bytes <= max_bytes):
                 return await self.put(path, content, preserve=preserve)
 
-        return await _each(items, put, progress)
+        return await _transfer_all(items, put, progress)
 
     async def get(
         self,
@@ -233,14 +235,14 @@ class AsyncFiles:
 
         Missing directories are created. `progress` is called with the bytes of completed files.
         """
-        gate = asyncio.Semaphore(READ_AT_ONCE)
+        semaphore = asyncio.Semaphore(READ_AT_ONCE)
 
         async def get(path: str, to: Path) -> Downloaded:
-            async with gate:
+            async with semaphore:
                 to.parent.mkdir(parents=True, exist_ok=True)
                 return await self.get(path, to, version=version, preserve=preserve)
 
-        return await _each(items, get, progress)
+        return await _transfer_all(items, get, progress)
 
     async def put_tree(
         self, path: str, directory: str | Path, *, progress: Progress | None = None
@@ -280,7 +282,7 @@ class AsyncFiles:
             return AsyncReading(self._core, path)
         return AsyncWriting(self._core, self._sender, path, expect_version)
 
-    # The tree
+    # Folders and paths
 
     async def ls(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[Entry]:
         """List a folder's entries by name. Raises NotFound, Conflict (a file)."""
@@ -309,7 +311,7 @@ class AsyncFiles:
                 inner = f"{path.rstrip('/')}/{entry.name}"
                 yield [Found(inner, entry)]
                 if entry.kind == "folder":
-                    with suppress(NotFound, Conflict):  # It has gone since, or a file is there now.
+                    with suppress(NotFound, Conflict):  # The folder was deleted or replaced by a file.
                         async for deeper in self.tree_pages(inner, stale=stale):
                             yield deeper
 
@@ -361,13 +363,13 @@ class AsyncFiles:
             size_bytes += step.size_bytes
         return Purged(path, size_bytes)
 
-    # Looking at it
+    # Metadata and maintenance
 
     async def stat(self, path: str, *, stale: bool = False) -> FileStatus:
         """Return the metadata and replicas of a file or folder. Raises NotFound."""
-        known = await self.status(path, stale=stale)
-        replicas = [] if known.kind == "folder" else await self._replicas(path)
-        return FileStatus(**msgspec.structs.asdict(known), replicas=replicas)
+        status = await self.status(path, stale=stale)
+        replicas = [] if status.kind == "folder" else await self._replicas(path)
+        return FileStatus(**msgspec.structs.asdict(status), replicas=replicas)
 
     async def _replicas(self, path: str) -> list[str]:
         return (await self._core.ask(REPLICAS, FindReplicas(path))).replicas
@@ -385,19 +387,19 @@ class AsyncFiles:
 
     async def log(self, path: str) -> list[Kept]:
         """List the retained versions of a file, even a deleted one, newest first. Raises NotFound."""
-        found: list[Kept] = []
+        versions: list[Kept] = []
         before: int | None = None
         while page := (await self._core.query(Log(path, before), _decode_versions)).items:
-            found += page
+            versions += page
             before = page[-1].version
             if before == 1:
                 break
-        return found
+        return versions
 
     async def du(self, path: str = "/") -> Usage:
         """Return the number and total size of files under a path. Raises NotFound."""
-        known = await self.status(path)
-        return Usage(path, known.files, known.size_bytes)
+        status = await self.status(path)
+        return Usage(path, status.files, status.size_bytes)
 
     async def retained_bytes(self, path: str = "/") -> int:
         """Return the total size of the deleted files and old versions at or under a path."""
@@ -445,12 +447,12 @@ class AsyncFiles:
             verified, damaged, after = verified + step.replicas, damaged + step.damaged, step.next
             affected |= dict.fromkeys(step.affected[: MAX_LOST - len(affected)])
             skipped = sorted({*skipped, *step.skipped})
-        found = await self.fsck()
+        report = await self.fsck()
         return msgspec.structs.replace(
-            found,
-            clean=found.clean and not damaged and not skipped,
-            down=tuple(sorted({*found.down, *skipped})),
-            damaged=max(found.damaged, damaged),
+            report,
+            clean=report.clean and not damaged and not skipped,
+            down=tuple(sorted({*report.down, *skipped})),
+            damaged=max(report.damaged, damaged),
             verified=verified,
             damaged_replicas=tuple(affected),
         )
@@ -506,7 +508,7 @@ class AsyncFiles:
 
 
 class BlockingFiles(Blocking):
-    """`client.files`: files on several machines at once, with their history."""
+    """`client.files`: replicated, versioned files."""
 
     _verbs: AsyncFiles
 
@@ -545,22 +547,22 @@ class BlockingFiles(Blocking):
     def open(
         self, path: str, mode: Literal["rb", "wb"] = "rb", *, expect_version: int | None = None
     ) -> BufferedReader | Writing:
-        """A binary file as Python's own: `with client.files.open("/a", "wb") as file:`.
+        """Open a standard binary file object: `with client.files.open("/a", "wb") as file:`.
 
-        What is written appears when the block ends, and not at all if it raises; without a block, when the
-        file is closed.
+        Writes are committed when the block exits, and discarded if it raises. Without a block, they are
+        committed on `close`.
         """
         if mode == "rb":
             return BufferedReader(Reading(self._background, self._verbs.open(path)), CHUNK_BYTES)
         return Writing(self._background, self._verbs.open(path, "wb", expect_version=expect_version))
 
 
-async def _each(
+async def _transfer_all(
     items: Iterable[tuple[str, Place]],
     move: Callable[[str, Place], Awaitable[Transferred]],
     progress: Progress | None,
 ) -> list[Transferred | RaftosError]:
-    """Move many files at once: for each the answer, or the error that it met, which says whose it is."""
+    """Transfer files concurrently. Returns a result for each, or an error that names its path."""
     done_bytes = 0
 
     async def one(path: str, place: Place) -> Transferred | RaftosError:

@@ -1,10 +1,10 @@
-"""Batches concurrent uploads of small files into one claim and one commit.
+"""Batches concurrent uploads of small files into bundles, each with one claim and one commit.
 
-A file that finds its line free leaves at once. Each bundle costs two log entries, so later files wait until
-they are as many as those in flight, or ENOUGH. Each has its own answer, or its own error.
+A file is sent immediately if no bundle from its queue is in flight. Each bundle costs two log entries, so
+later files wait until their queue holds as many files as are in flight, or ENOUGH. Each file gets its own
+result or error.
 
-Clients and members have the same line; how commands are agreed on and chunks come to the disks is theirs
-(`BundleTransport`).
+Clients and members both use this class; their `BundleTransport` commits the commands and stores the chunks.
 """
 
 from __future__ import annotations
@@ -34,36 +34,36 @@ from raftos.state.domains.files import (
 FLIGHTS = 4
 ENOUGH = 32
 BUNDLE_BYTES = 3 * 1024 * 1024
-"""As much as travels in one request."""
+"""The maximum bytes of file content in one bundle, which is sent as one request."""
 
 Value = TypeVar("Value")
 
 
 class Chunk(NamedTuple):
-    """A chunk by its hash. The bytes have to stay as they are until it is sent."""
+    """A chunk's hash and data. The buffer must not change until the chunk is sent."""
 
     name: bytes
     data: memoryview
 
 
 class Short(NamedTuple):
-    """A file to be made, of one chunk. It was checked that its path can be one."""
+    """A small file to write, consisting of one chunk. Its path is already validated."""
 
     path: str
     chunk: Chunk
     sha256: str
     expect_version: int | None = None
-    headers: dict[str, str] = {}  # noqa: RUF012 - nobody changes it
+    headers: dict[str, str] = {}  # noqa: RUF012 - never mutated
 
 
 class BundleTransport(Protocol):
-    """`who` is whoever the files are written for, where that is not the same for all."""
+    """The cluster operations that a bundler needs. `who` is the principal, if files have different ones."""
 
     async def submit(self, who: Any, command: Command, answer: type[Value]) -> Value:
-        """Have a command applied once. Raises RaftosError."""
+        """Apply a command exactly once and return its result. Raises RaftosError."""
 
     async def spread(self, chunks: Sequence[Chunk], claimed: ClaimedMany) -> list[int]:
-        """Have chunks synced by a majority of their holders; the bytes of each that had to travel."""
+        """Store each chunk durably on a majority of its replicas; return the bytes sent for each."""
 
 
 class _Waiting(NamedTuple):
@@ -73,65 +73,65 @@ class _Waiting(NamedTuple):
 
 class Bundler:
     def __init__(self, way: BundleTransport) -> None:
-        self._way = way
-        self._lines: dict[tuple[int, Any], deque[_Waiting]] = {}
-        """By group and by whoever writes, in the order in which they came."""
+        self._transport = way
+        self._queues: dict[tuple[int, Any], deque[_Waiting]] = {}
+        """Waiting files by placement group and principal, in arrival order."""
         self._flights: dict[asyncio.Task[None], Counter[tuple[int, Any]]] = {}
-        """With the number of files that each took from its line."""
-        self._departing = False
+        """The bundles in flight, each with the number of files that it took from its queue."""
+        self._dispatch_scheduled = False
 
     async def put(self, short: Short, group: int, who: Any = None) -> tuple[int, int]:
-        """Write a file; its version, and the bytes that had to travel. Raises RaftosError."""
+        """Write a file, and return its version and the bytes sent. Raises RaftosError."""
         loop = asyncio.get_running_loop()
         waiting = _Waiting(short, loop.create_future())
-        self._lines.setdefault((group, who), deque()).append(waiting)
-        if not self._departing:
-            # Not at once: what is written in the same turn of the event loop leaves together.
-            self._departing = True
-            loop.call_soon(self._depart)
+        self._queues.setdefault((group, who), deque()).append(waiting)
+        if not self._dispatch_scheduled:
+            # Defer, so that files written in the same loop iteration share a bundle.
+            self._dispatch_scheduled = True
+            loop.call_soon(self._dispatch)
         return await waiting.done
 
     async def close(self) -> None:
-        """Give up what is under way, when nobody waits any more."""
-        self._lines.clear()
+        """Drop the queued files and cancel the bundles in flight. Call it only when no caller is waiting."""
+        self._queues.clear()
         for flight in self._flights:
             flight.cancel()
         await asyncio.gather(*self._flights, return_exceptions=True)
 
-    def _depart(self) -> None:
-        self._departing = False
-        while self._lines and len(self._flights) < FLIGHTS:
-            flying = sum(self._flights.values(), Counter[tuple[int, Any]]())
-            due = (key for key, line in self._lines.items() if len(line) >= min(flying[key], ENOUGH))
+    def _dispatch(self) -> None:
+        self._dispatch_scheduled = False
+        while self._queues and len(self._flights) < FLIGHTS:
+            in_flight = sum(self._flights.values(), Counter[tuple[int, Any]]())
+            due = (key for key, queue in self._queues.items() if len(queue) >= min(in_flight[key], ENOUGH))
             if (key := next(due, None)) is None:
                 return
-            line = self._lines.pop(key)
-            taken = _together(line)
-            if line:
-                self._lines[key] = line  # After the others.
+            queue = self._queues.pop(key)
+            taken = _take_bundle(queue)
+            if queue:
+                self._queues[key] = queue  # Requeue the remainder last, for fairness.
             if taken:
-                flight = asyncio.create_task(self._fly(*key, taken))
+                flight = asyncio.create_task(self._send_bundle(*key, taken))
                 self._flights[flight] = Counter({key: len(taken)})
-                flight.add_done_callback(self._landed)
+                flight.add_done_callback(self._on_flight_done)
 
-    def _landed(self, flight: asyncio.Task[None]) -> None:
+    def _on_flight_done(self, flight: asyncio.Task[None]) -> None:
         del self._flights[flight]
-        self._depart()
+        self._dispatch()
 
-    async def _fly(self, group: int, who: Any, taken: list[_Waiting]) -> None:
+    async def _send_bundle(self, group: int, who: Any, taken: list[_Waiting]) -> None:
         upload = os.urandom(16)
         try:
             outcomes = await self._write(upload, group, who, [each.short for each in taken])
-        except BaseException as error:  # It is raised where each file waits.
+        except BaseException as error:  # Pass the error to the caller of each file.
             failure = error if isinstance(error, RaftosError) else RaftosError(f"the write failed: {error!r}")
             for each in taken:
                 if not each.done.done():
                     each.done.set_exception(type(failure)(failure.message, leader=failure.leader))
             if not isinstance(error, RaftosError):
                 raise
-            # What cannot be said now the cluster finds out by itself within an hour.
+            # Best effort: the cluster expires an abandoned upload within an hour anyway.
             with suppress(RaftosError):
-                await self._way.submit(who, Abandon(upload), Abandoned)
+                await self._transport.submit(who, Abandon(upload), Abandoned)
             return
         for each, outcome in zip(taken, outcomes, strict=True):
             if each.done.done():
@@ -144,30 +144,30 @@ class Bundler:
     async def _write(
         self, upload: bytes, group: int, who: Any, files: Sequence[Short]
     ) -> list[tuple[int, int] | RaftosError]:
-        """The version of each file, and what it sent; or its error. Raises what befalls all of them."""
+        """Write one bundle; return each file's (version, bytes sent) or error. Raises if all fail."""
         chunks = [each.chunk for each in files]
         names, sizes = tuple(each.name for each in chunks), tuple(len(each.data) for each in chunks)
-        claimed = await self._way.submit(who, ClaimMany(upload, group, names, sizes), ClaimedMany)
-        sent = await self._way.spread(chunks, claimed)
+        claimed = await self._transport.submit(who, ClaimMany(upload, group, names, sizes), ClaimedMany)
+        sent = await self._transport.spread(chunks, claimed)
         items = tuple(
             Bundled(each.path, place, len(each.chunk.data), each.sha256, each.expect_version, each.headers)
             for place, each in enumerate(files)
         )
-        written = await self._way.submit(who, CommitMany(upload, items), WrittenMany)
+        written = await self._transport.submit(who, CommitMany(upload, items), WrittenMany)
         return [
-            error_for(made.code, made.message) if made.code else (made.version, sent_bytes)
-            for made, sent_bytes in zip(written.items, sent, strict=True)
+            error_for(result.code, result.message) if result.code else (result.version, sent_bytes)
+            for result, sent_bytes in zip(written.items, sent, strict=True)
         ]
 
 
-def _together(line: deque[_Waiting]) -> list[_Waiting]:
-    """Take those from the head of a line that fit in one bundle."""
+def _take_bundle(queue: deque[_Waiting]) -> list[_Waiting]:
+    """Remove and return the files at the head of the queue that fit in one bundle."""
     taken: list[_Waiting] = []
     paths: set[str] = set()
     folders: dict[str, int] = {}
     size_bytes = parts = 0
-    while line and len(taken) < MAX_BUNDLED:
-        short = line[0].short
+    while queue and len(taken) < MAX_BUNDLED:
+        short = queue[0].short
         folder, depth = folders_above(short.path)
         size_bytes += len(short.chunk.data)
         parts += 0 if folder in folders else depth
@@ -175,8 +175,8 @@ def _together(line: deque[_Waiting]) -> list[_Waiting]:
             break
         folders[folder] = depth
         paths.add(short.path)
-        if line[0].done.done():  # Whoever wanted it has gone.
-            line.popleft()
+        if queue[0].done.done():  # The caller has cancelled.
+            queue.popleft()
         else:
-            taken.append(line.popleft())
+            taken.append(queue.popleft())
     return taken

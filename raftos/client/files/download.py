@@ -1,6 +1,6 @@
-"""Streams a file from a member, and resumes at another after a failure.
+"""Streams a file from a member, and resumes on another after a failure.
 
-The version is settled by the first answer, so whoever replaces the file meanwhile does not change what comes.
+The first response fixes the version, so a concurrent write does not affect the download.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LOST_RETRIES = 2
 """A chunk that moves between members during a search can look lost once."""
 
 Write = Callable[[memoryview], object]
-"""Takes the next bytes, on a thread."""
+"""A callback that writes the next downloaded bytes; it runs on a thread."""
 Progress = Callable[[int, int], None]
 
 
@@ -40,7 +40,7 @@ class Downloaded(msgspec.Struct, frozen=True):
 
 
 class Download:
-    """The bytes of one file from `start` on, written in order as they come."""
+    """One download of a file, which passes its bytes to `write` in order and resumes after failures."""
 
     def __init__(
         self, core: Core, path: str, version: int | None, write: Write, progress: Progress | None = None
@@ -57,7 +57,7 @@ class Download:
         self._etag = ""
 
     async def run(self) -> Downloaded:
-        """Read all of it. Raises NotFound, Conflict (a folder), and the kinds of Unavailable."""
+        """Download the whole file. Raises NotFound, Conflict (a folder), and subclasses of Unavailable."""
         pool, timeout_s = self._core.open_pool(), self._core.timeout_s
         attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
         while attempts.worth_an_attempt():
@@ -74,21 +74,21 @@ class Download:
                 pool.learn(endpoint, None)
                 return self._checked()
             if self._done_bytes > before:
-                # There is no limit to the whole, only to how long nothing comes.
+                # The timeout limits the time without progress, not the whole download.
                 attempts.deadline, failures = time.monotonic() + timeout_s, 0
             failures += 1
             await pool.pause(failures)
         raise attempts.verdict(f"within {timeout_s:g} s")
 
     def _url(self) -> str:
-        wanted = f"?version={self._version}" if self._version else ""
-        return f"/v1/files/content{quote(self._path)}{wanted}"
+        query = f"?version={self._version}" if self._version else ""
+        return f"/v1/files/content{quote(self._path)}{query}"
 
     def _range(self) -> str:
         return f"Range: bytes={self._done_bytes}-\r\nIf-Match: {self._etag}\r\n" if self._done_bytes else ""
 
     def _begin(self, reply: Reply) -> Downloaded:
-        """The file as the first answer describes it."""
+        """Return the file's version, size and hash, as given by the first response."""
         if self._whole is None:
             headers = reply.headers
             try:
@@ -103,9 +103,9 @@ class Download:
     async def _receive(self, whole: Downloaded, reply: Reply) -> None:
         """Write one buffer while the next is filled."""
         writing: asyncio.Task[None] | None = None
-        long_bytes = min(CHUNK_BYTES, whole.size_bytes)
+        buffer_bytes = min(CHUNK_BYTES, whole.size_bytes)
         buffers = [
-            memoryview(bytearray(long_bytes)) for _ in range(2 if whole.size_bytes > long_bytes else 1)
+            memoryview(bytearray(buffer_bytes)) for _ in range(2 if whole.size_bytes > buffer_bytes else 1)
         ]
         try:
             at = 0
@@ -117,15 +117,15 @@ class Download:
                 if not count:
                     raise Broken("the connection closed before the end of the file")
                 self._done_bytes += count
-                writing = asyncio.create_task(self._take(buffer[:count]))
+                writing = asyncio.create_task(self._hash_and_write(buffer[:count]))
                 at += 1
                 self._progress(self._done_bytes, whole.size_bytes)
         finally:
             if writing:
                 await writing
 
-    async def _take(self, data: memoryview) -> None:
-        """Hash some bytes while they are written: both take as long as receiving them, or longer."""
+    async def _hash_and_write(self, data: memoryview) -> None:
+        """Hash and write `data`, in parallel if it is large: each is at least as slow as receiving it."""
         if len(data) <= INLINE_BYTES:
             self._sha256.update(data)
             await asyncio.to_thread(self._write, data)
@@ -138,7 +138,7 @@ class Download:
 
     def _checked(self) -> Downloaded:
         assert self._whole is not None
-        # A file that came in parts has none; each of its chunks was verified by the member.
+        # A multipart upload has no SHA-256, but the member has verified each chunk.
         if self._whole.sha256 not in {"", self._sha256.hexdigest()}:
             raise Broken(f"{self._path} failed its SHA-256 check; retry the download")
         return self._whole
@@ -149,18 +149,18 @@ def _is_final(error: RaftosError, failures: int) -> bool:
 
 
 async def read_range(core: Core, opened: Opened, start: int, size_bytes: int) -> bytes:
-    """Some bytes of a version that is known; fewer at its end. Raises RaftosError."""
+    """Read a byte range of an opened version; it is shorter at the end of the file. Raises RaftosError."""
     pool, timeout_s = core.open_pool(), core.timeout_s
     attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
     url = f"/v1/files/content{quote(opened.path)}?version={opened.version}"
     received = b""
     while attempts.worth_an_attempt():
-        wanted = (
+        headers = (
             f"Range: bytes={start + len(received)}-{start + size_bytes - 1}\r\nIf-Match: {opened.etag}\r\n"
         )
         endpoint = pool.pick()
         try:
-            async with pool.exchange(endpoint, "GET", url, headers=wanted) as reply:
+            async with pool.exchange(endpoint, "GET", url, headers=headers) as reply:
                 content = memoryview(bytearray(reply.size_bytes))
                 count = await reply.fill_partly(content)
                 received += content[:count]

@@ -51,7 +51,7 @@ class AsyncReading:
         return None
 
     async def opened(self) -> Opened:
-        """The version that is read. Raises NotFound, Conflict (a folder)."""
+        """Return the version being read, looking it up on first use. Raises NotFound, Conflict (a folder)."""
         if self._opened is None:
             self._opened = await self._core.query(Open(self._path, self._version), _decode_opened)
         return self._opened
@@ -61,19 +61,19 @@ class AsyncReading:
 
         Raises Unavailable, and NotFound or Conflict once another file is at its path.
         """
-        known = await self.opened()
-        left = max(0, known.size_bytes - self._at)
-        wanted = left if size_bytes < 0 else min(size_bytes, left)
-        if not wanted:
+        opened = await self.opened()
+        left = max(0, opened.size_bytes - self._at)
+        count = left if size_bytes < 0 else min(size_bytes, left)
+        if not count:
             return b""
-        content = await read_range(self._core, known, self._at, wanted)
+        content = await read_range(self._core, opened, self._at, count)
         self._at += len(content)
         return content
 
     async def seek(self, at: int, whence: int = io.SEEK_SET) -> int:
         """Move the read position and return the new position."""
-        known = await self.opened()
-        base = {io.SEEK_SET: 0, io.SEEK_CUR: self._at, io.SEEK_END: known.size_bytes}[whence]
+        opened = await self.opened()
+        base = {io.SEEK_SET: 0, io.SEEK_CUR: self._at, io.SEEK_END: opened.size_bytes}[whence]
         if base + at < 0:
             raise InvalidInput("cannot seek before the start of a file")
         self._at = base + at
@@ -89,7 +89,7 @@ class AsyncWriting:
         self._chunker: Chunker | None = None
         self._expect_version = expect_version
         self._sha256 = sha256()
-        self._gathered = bytearray()
+        self._buffer = bytearray()
         self._has_gap = False
         self.uploaded: Uploaded | None = None
         """The new version, once the block has ended."""
@@ -105,20 +105,20 @@ class AsyncWriting:
 
     async def write(self, data: bytes | bytearray | memoryview) -> int:
         """Append bytes. Raises RaftosError, possibly for an earlier write."""
-        self._gathered += data
-        while len(self._gathered) >= CHUNK_BYTES:
+        self._buffer += data
+        while len(self._buffer) >= CHUNK_BYTES:
             await self._add_chunk()
         return len(data)
 
     async def _add_chunk(self) -> None:
         if self._has_gap:
             raise Conflict("part of this file could not be written; restart the upload")
-        self._has_gap = True  # Until it is known that this piece was taken.
-        content = memoryview(self._gathered[:CHUNK_BYTES])
+        self._has_gap = True  # Stays set if adding this chunk fails or is cancelled.
+        content = memoryview(self._buffer[:CHUNK_BYTES])
         if len(content) == CHUNK_BYTES:
             self._chunker = self._chunker or Chunker(await self._prepare())
             content = self._chunker.cut(content)
-        del self._gathered[: len(content)]
+        del self._buffer[: len(content)]
         self._sha256.update(content)
         await self._upload.add([Chunk(blake3(content).digest(), content)])
         self._has_gap = False
@@ -126,7 +126,7 @@ class AsyncWriting:
     async def commit(self) -> Uploaded:
         """Commit the file. Raises Conflict, LimitReached."""
         try:
-            if self._gathered or self._has_gap:
+            if self._buffer or self._has_gap:
                 await self._add_chunk()
             self.uploaded = await self._upload.commit(self._sha256.hexdigest(), self._expect_version)
         except BaseException:
@@ -136,7 +136,7 @@ class AsyncWriting:
 
 
 class Reading(io.RawIOBase):
-    """The same for ordinary code, as Python's own binary files are."""
+    """A blocking reader for one version of a file, with Python's raw binary file interface."""
 
     def __init__(self, background: Background, reading: AsyncReading) -> None:
         self._background = background
@@ -153,7 +153,7 @@ class Reading(io.RawIOBase):
         return self._background.run(self._reading.seek(offset, whence))
 
     def readall(self) -> bytes:
-        """The rest at once; Python would ask for 8 KiB at a time."""
+        """Read the rest in one request; the default implementation reads 8 KiB at a time."""
         return self._background.run(self._reading.read())
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
@@ -164,12 +164,14 @@ class Reading(io.RawIOBase):
 
 
 class Writing(io.RawIOBase):
-    """A file that appears when its block ends, or else when it is closed; not at all if the block raises."""
+    """A blocking file writer. It commits when its block exits, or else on `close`; never if the block
+    raises.
+    """
 
     def __init__(self, background: Background, writing: AsyncWriting) -> None:
         self._background = background
         self._writing = writing
-        self._is_over = False
+        self._is_finished = False
         self._in_block = False
 
     def writable(self) -> bool:
@@ -183,9 +185,9 @@ class Writing(io.RawIOBase):
         return super().__enter__()
 
     def close(self) -> None:
-        # What wraps it closes it at the end of its own block, whether that has raised or not.
-        if not self._is_over and not self._in_block:
-            self._is_over = True
+        # Inside a block, leave the commit to `__exit__`: a wrapper closes this file even after an error.
+        if not self._is_finished and not self._in_block:
+            self._is_finished = True
             self._background.run(self._writing.commit())
         super().close()
 
@@ -193,28 +195,28 @@ class Writing(io.RawIOBase):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._in_block = False
-        if kind is not None and not self._is_over:
-            self._is_over = True
+        if kind is not None and not self._is_finished:
+            self._is_finished = True
             self._background.run(self._writing.__aexit__(kind, error, trace))
         super().__exit__(kind, error, trace)
 
     def __del__(self) -> None:
-        # One that nobody closed is not what somebody wanted to write.
-        self._is_over = True
+        # Do not commit a file that is garbage-collected without being closed.
+        self._is_finished = True
 
 
 @contextmanager
 def placed(target: Path, attributes: Attributes | None = None) -> Iterator[BinaryIO]:
-    """A new file that takes the place of `target` at the end, if nothing was raised."""
+    """Yield a temporary file that atomically replaces `target` unless the block raises."""
     if target.exists() and not target.is_file():
         if target.is_dir():
             raise InvalidInput(f"{target} is a directory; specify a file in it")
         with target.open("wb") as device:
             yield device
         return
-    target = Path(os.path.realpath(target))  # Whoever reads it by another name is to have the new one, too.
-    # Not the file's own name with more to it, which may be too long. Nor a process's number: containers that
-    # share a folder have the same.
+    target = Path(os.path.realpath(target))  # Replace a symlink's target, not the link.
+    # A random name: the target's name plus a suffix may be too long, and PIDs collide between containers that
+    # share a directory.
     part = target.with_name(f".raftos-{os.urandom(8).hex()}.part")
     try:
         # A file with a stored mode stays private until it has that mode.

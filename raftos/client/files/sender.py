@@ -1,7 +1,7 @@
-"""Sends the chunks that the cluster lacks, and batches small ones.
+"""Uploads the chunks that the cluster is missing, and batches small ones.
 
-All uploads of a client share one sender. While some requests are under way, the chunks of everybody else
-gather, and go with the next one.
+All uploads of a client share one sender. While requests are in flight, further chunks are queued and go into
+the next request.
 """
 
 from __future__ import annotations
@@ -48,10 +48,11 @@ Value = TypeVar("Value")
 
 FLIGHTS = 4
 SMALL_BYTES = 256 * 1024
-"""Shorter chunks go together."""
+"""Chunks up to this size are batched into one request."""
 SAME_GROUP_S = 2.0
-"""How long files with as many copies go to the group that was chosen for the first of them: so they travel
-together."""
+"""How long a chosen placement group is reused for files with the same replication factor, so that they can be
+batched.
+"""
 
 
 class _Waiting(NamedTuple):
@@ -60,24 +61,24 @@ class _Waiting(NamedTuple):
 
 
 class Sender:
-    """The way to the members for all uploads of one client."""
+    """Sends chunks to the members, for all uploads of one client."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._waiting: defaultdict[int, dict[int, _Waiting]] = defaultdict(dict)
-        """By group, in the order in which they came."""
+        """Queued chunks by placement group, in arrival order."""
         self._number = 0
         self._flights: set[asyncio.Task[None]] = set()
         self._puts = asyncio.Semaphore(FLIGHTS)
-        self._known: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
+        self._cache: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
         self.bundler = Bundler(self)
-        """The way of short files."""
+        """Batches the uploads of small files."""
         self.is_restricted = False
         """Whether a policy has denied access to chunks, so that files are sent whole."""
         core.closes(self)
 
     async def aclose(self) -> None:
-        """Give up what is under way."""
+        """Drop the queued chunks and cancel the requests in flight."""
         self._waiting.clear()
         for flight in self._flights:
             flight.cancel()
@@ -86,8 +87,8 @@ class Sender:
     async def group_for(self, path: str) -> int:
         """The placement group for an upload to a path. Raises RaftosError."""
         folder = path.rpartition("/")[0] or "/"
-        copies = await self._remembered(("copies", folder), lambda: self._copies(folder))
-        return await self._remembered(("group", str(copies)), lambda: self._choose(path))
+        copies = await self._cached(("copies", folder), lambda: self._copies(folder))
+        return await self._cached(("group", str(copies)), lambda: self._choose(path))
 
     async def prepare(self, path: str, size_bytes: int | None = None) -> int:
         """Check that a file fits, and return the cluster's feature level. Raises Conflict, LimitReached."""
@@ -99,7 +100,7 @@ class Sender:
         return policy.level
 
     async def check_writable(self, path: str) -> None:
-        """Raises Denied, naming the missing role or grant."""
+        """Raise Denied, naming the missing role or grant, unless the client may write to `path`."""
         await self._choose(path)
 
     async def put_whole(
@@ -114,7 +115,7 @@ class Sender:
         return written
 
     async def set_attributes(self, path: str, version: int, attributes: Attributes) -> None:
-        """`version` is 0 for a folder. Raises NotFound, Conflict."""
+        """Set the mode and mtime of a file version, or of a folder (version 0). Raises NotFound, Conflict."""
         command = SetAttributes(path, version, attributes.mode, attributes.mtime_ns)
         await self._core.command(command, lambda _: None)
 
@@ -124,27 +125,27 @@ class Sender:
     async def _choose(self, path: str) -> int:
         return (await self._core.ask(CHOOSE, ChooseGroup(path))).group
 
-    async def _remembered(self, about: tuple[str, str], ask: Callable[[], Coroutine[Any, Any, int]]) -> int:
-        """An answer of the last moments, or one that is asked for once, whoever needs it meanwhile."""
+    async def _cached(self, key: tuple[str, str], fetch: Callable[[], Coroutine[Any, Any, int]]) -> int:
+        """Return a recently cached value, or fetch it with one request that concurrent callers share."""
         now_s = time.monotonic()
-        until_s, answer = self._known.get(about, (0.0, None))
+        until_s, answer = self._cache.get(key, (0.0, None))
         if answer is None or now_s >= until_s:
-            if len(self._known) > MAX_CHUNKS:
-                self._known.clear()
-            answer = asyncio.ensure_future(ask())
-            self._known[about] = (now_s + SAME_GROUP_S, answer)
+            if len(self._cache) > MAX_CHUNKS:
+                self._cache.clear()
+            answer = asyncio.ensure_future(fetch())
+            self._cache[key] = (now_s + SAME_GROUP_S, answer)
         try:
             return await asyncio.shield(answer)
         except RaftosError:
-            self._known.pop(about, None)
+            self._cache.pop(key, None)
             raise
 
     def forget_groups(self) -> None:
-        """Have groups chosen anew: a policy has changed, or a group cannot be reached."""
-        self._known.clear()
+        """Clear the cached placement groups, after a policy change or when a group is unreachable."""
+        self._cache.clear()
 
     async def send(self, chunks: Sequence[Chunk], groups: Sequence[int]) -> int:
-        """Have chunks synced by a majority of their holders; how many bytes had to travel.
+        """Store each chunk durably on a majority of its replicas, and return the total bytes sent.
 
         Raises RaftosError.
         """
@@ -154,58 +155,58 @@ class Sender:
             self._number += 1
             futures.append(loop.create_future())
             self._waiting[group][self._number] = _Waiting(chunk, futures[-1])
-        self._depart()
+        self._dispatch()
         return sum(await asyncio.gather(*futures))
 
-    # Bundles (`files/bundler.py`)
+    # `BundleTransport` (`files/bundler.py`)
 
     async def submit(self, _who: None, command: Command, answer: type[Value]) -> Value:
         return await self._core.command(command, lambda raw: msgspec.msgpack.decode(raw, type=answer))
 
     async def spread(self, chunks: Sequence[Chunk], claimed: ClaimedMany) -> list[int]:
-        """Send what is new to the cluster without asking who has it; the bytes of each that were sent."""
+        """Store a bundle's chunks; return the bytes sent for each. New chunks skip the replica lookup."""
         new: defaultdict[int, dict[bytes, memoryview]] = defaultdict(dict)
         sent: dict[bytes, int] = {}
 
         async def send_lacking(chunk: Chunk, group: int) -> None:
             sent[chunk.name] = await self.send([chunk], [group])
 
-        works: list[Coroutine[Any, Any, object]] = []
+        coroutines: list[Coroutine[Any, Any, object]] = []
         for chunk, group, stored in zip(chunks, claimed.groups, claimed.stored, strict=True):
             if stored:
-                works.append(send_lacking(chunk, group))
+                coroutines.append(send_lacking(chunk, group))
             else:
                 new[group][chunk.name] = chunk.data
                 sent[chunk.name] = len(chunk.data)
-        works += [self._store(group, list(contents.values())) for group, contents in new.items()]
-        await _all(works)
+        coroutines += [self._store(group, list(contents.values())) for group, contents in new.items()]
+        await _run_all(coroutines)
         return [sent.pop(chunk.name, 0) for chunk in chunks]
 
     async def _store(self, group: int, contents: Sequence[memoryview]) -> None:
-        """Send short chunks, many in a request."""
-        works = [self._core.ask(STORE, Store(group, batch)) for batch in _batches(contents)]
-        await _all(works)
+        """Store small chunks, several per request."""
+        coroutines = [self._core.ask(STORE, Store(group, batch)) for batch in _batches(contents)]
+        await _run_all(coroutines)
 
-    def _depart(self) -> None:
-        """Begin a flight for what waits, unless enough are under way: then more gathers."""
+    def _dispatch(self) -> None:
+        """Start requests for the queued chunks, up to FLIGHTS; the rest stay queued for a later batch."""
         while self._waiting and len(self._flights) < FLIGHTS:
             group = next(iter(self._waiting))
-            line = self._waiting[group]
-            taken = [line.pop(number) for number in list(islice(line, MAX_CHUNKS))]
-            if not line:
+            queue = self._waiting[group]
+            taken = [queue.pop(number) for number in list(islice(queue, MAX_CHUNKS))]
+            if not queue:
                 del self._waiting[group]
-            flight = asyncio.create_task(self._fly(group, taken))
+            flight = asyncio.create_task(self._send_batch(group, taken))
             self._flights.add(flight)
-            flight.add_done_callback(self._landed)
+            flight.add_done_callback(self._on_flight_done)
 
-    def _landed(self, flight: asyncio.Task[None]) -> None:
+    def _on_flight_done(self, flight: asyncio.Task[None]) -> None:
         self._flights.discard(flight)
-        self._depart()
+        self._dispatch()
 
-    async def _fly(self, group: int, taken: list[_Waiting]) -> None:
+    async def _send_batch(self, group: int, taken: list[_Waiting]) -> None:
         try:
             sent = await self._send_missing(group, {each.chunk.name: each.chunk.data for each in taken})
-        except BaseException as error:  # It is raised where each upload waits.
+        except BaseException as error:  # Pass the error to each waiting upload.
             failure = (
                 error if isinstance(error, RaftosError) else RaftosError(f"the upload failed: {error!r}")
             )
@@ -220,18 +221,18 @@ class Sender:
                 each.sent.set_result(sent.pop(each.chunk.name, 0))
 
     async def _send_missing(self, group: int, contents: dict[bytes, memoryview]) -> dict[bytes, int]:
-        """Send the chunks that too few holders have; the bytes of each."""
+        """Send the chunks that have too few replicas, and return the bytes sent for each."""
         answer = await self._core.ask(LACKING, FindLacking(group, list(contents)))
-        lacking = {name: contents[name] for name in answer.hashes}
-        small = [data for data in lacking.values() if len(data) <= SMALL_BYTES]
-        large = {name: data for name, data in lacking.items() if len(data) > SMALL_BYTES}
-        await _all(
+        missing = {name: contents[name] for name in answer.hashes}
+        small = [data for data in missing.values() if len(data) <= SMALL_BYTES]
+        large = {name: data for name, data in missing.items() if len(data) > SMALL_BYTES}
+        await _run_all(
             [self._store(group, small), *(self._put(group, name, data) for name, data in large.items())]
         )
-        return {name: len(data) for name, data in lacking.items()}
+        return {name: len(data) for name, data in missing.items()}
 
     async def _put(self, group: int, name: bytes, data: memoryview) -> None:
-        """Send one chunk, to another member after a failure: stored twice it is stored once."""
+        """Upload one chunk with failover. Retrying is safe, because storing a chunk is idempotent."""
         async with self._puts:
             pool, timeout_s = self._core.open_pool(), self._core.timeout_s
             attempts, failures = Attempts(deadline=time.monotonic() + timeout_s, may_write=False), 0
@@ -254,9 +255,9 @@ class Sender:
             raise attempts.verdict(f"within {timeout_s:g} s")
 
 
-async def _all(works: Sequence[Coroutine[Any, Any, object]]) -> None:
-    """Await all of them; when one fails, the others are given up."""
-    tasks = [asyncio.ensure_future(work) for work in works]
+async def _run_all(coroutines: Sequence[Coroutine[Any, Any, object]]) -> None:
+    """Run the coroutines concurrently; if one fails, cancel the others."""
+    tasks = [asyncio.ensure_future(work) for work in coroutines]
     try:
         await asyncio.gather(*tasks)
     finally:
@@ -266,13 +267,13 @@ async def _all(works: Sequence[Coroutine[Any, Any, object]]) -> None:
 
 
 def _batches(contents: Sequence[memoryview]) -> list[list[bytes]]:
-    """Short chunks in requests of up to 3 MiB."""
+    """Group small chunks into batches of up to 3 MiB."""
     batches: list[list[bytes]] = []
-    room = 0
+    free_bytes = 0
     for data in contents:
-        if len(data) > room:
+        if len(data) > free_bytes:
             batches.append([])
-            room = MAX_TOGETHER_BYTES
+            free_bytes = MAX_TOGETHER_BYTES
         batches[-1].append(bytes(data))
-        room -= len(data)
+        free_bytes -= len(data)
     return batches

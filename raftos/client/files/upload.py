@@ -1,7 +1,7 @@
 """Uploads a file: split it into chunks, claim them, send the missing ones, commit.
 
-Chunks go through in windows of a few: one is read and hashed on a thread while others are under way, so an
-upload of any length needs the same memory. The file appears with the commit, whole or not at all.
+Chunks are processed in small windows. One window is read and hashed on a thread while earlier ones are in
+flight, so memory use does not depend on the file's size. The commit makes the file visible atomically.
 
 If a policy denies access to chunks, they are collected in a temporary file and sent in one request.
 """
@@ -50,16 +50,16 @@ from raftos.state.domains.files import (
 )
 
 WINDOW = 4
-"""Chunks that are read at once; MAX_CHUNKS is a multiple of it."""
+"""The number of chunks that are read together; it must divide MAX_CHUNKS."""
 AHEAD = 2
-"""Windows that are under way while the next one is read."""
+"""The maximum number of windows in flight while the next one is read."""
 INLINE_BYTES = 64 * 1024
-"""Hashing less is done before a thread has begun."""
+"""Data up to this size is hashed on the event loop, which is faster than handing it to a thread."""
 LOOK_MS = 200
-"""How soon a thread that waits for a pipe notices that nobody does any more."""
+"""How often a thread that is waiting for a pipe checks whether the upload was cancelled."""
 
 Progress = Callable[[int, int], None]
-"""Called with the bytes done so far and those of the whole, 0 while that is not known."""
+"""A progress callback, called with the bytes done so far and the total size (0 if unknown)."""
 Cut = Callable[[memoryview], memoryview]
 
 _decode_claimed = msgspec.msgpack.Decoder(Claimed).decode
@@ -77,7 +77,7 @@ class Uploaded(msgspec.Struct, frozen=True):
 
 
 class Upload:
-    """One upload, which is given chunks in order. Its end is `commit` or `abandon`."""
+    """One upload in progress. Add its chunks in order, then call `commit` or `abandon`."""
 
     def __init__(self, core: Core, sender: Sender, path: str, attributes: Attributes | None = None) -> None:
         self._attributes = attributes or Attributes()
@@ -96,9 +96,9 @@ class Upload:
         self.sent_bytes = 0
 
     async def add(self, chunks: Sequence[Chunk]) -> None:
-        """Claim chunks and begin to send them: one at a time, or WINDOW at a time until the last call.
+        """Claim chunks and start sending them. Pass one chunk per call, or WINDOW in all but the last call.
 
-        Raises RaftosError, also for those before.
+        Raises RaftosError, possibly for chunks of an earlier call.
         """
         if self._spool is None:
             try:
@@ -114,8 +114,8 @@ class Upload:
 
     async def _claim_and_send(self, chunks: Sequence[Chunk]) -> None:
         if len(self._hashes) == MAX_CHUNKS:
-            # The next segment's claim says that all of this one is stored.
-            await self._land(0)
+            # Claiming the next segment asserts that this one is fully stored, so wait for that.
+            await self._wait_for_flights(0)
             self._number, self._hashes, self._sizes, self._group = self._number + 1, [], [], -1
         if self._group < 0:
             self._group = await self._sender.group_for(self._path)
@@ -131,21 +131,21 @@ class Upload:
         groups = claimed.groups[len(claimed.groups) - len(chunks) :]
         if chunks:
             self._flights.append(asyncio.create_task(self._sender.send(chunks, groups)))
-        await self._land(AHEAD - 1)
+        await self._wait_for_flights(AHEAD - 1)
 
-    async def _land(self, most: int) -> None:
-        while len(self._flights) > most:
+    async def _wait_for_flights(self, max_in_flight: int) -> None:
+        while len(self._flights) > max_in_flight:
             self.sent_bytes += await self._flights[0]
             del self._flights[0]
 
     async def commit(self, digest: str, expect_version: int | None) -> Uploaded:
-        """Make a file of it. Raises Conflict, LimitReached, and as every write."""
+        """Commit the upload as a new file version. Raises Conflict, LimitReached, and the usual errors."""
         if not self._claimed:
             await self.add([])
         if self._spool is not None:
             with self._spool as spool:
                 return await self._send_spool(spool, digest, expect_version)
-        await self._land(0)
+        await self._wait_for_flights(0)
         headers = self._attributes.headers()
         command = Commit(self._upload, self._path, self.size_bytes, digest, expect_version, headers=headers)
         written = await self._core.command(command, _decode_written)
@@ -160,7 +160,7 @@ class Upload:
         return Uploaded(written.path, written.version, self.size_bytes, digest, self.size_bytes)
 
     async def abandon(self) -> None:
-        """Give it up; what cannot be said now the cluster finds out by itself within an hour."""
+        """Cancel the upload. If the cluster cannot be notified, it expires the upload within an hour."""
         if self._spool is not None:
             self._spool.close()
         for flight in self._flights:
@@ -180,7 +180,7 @@ async def upload(
     expect_version: int | None = None,
     progress: Progress | None = None,
 ) -> Uploaded:
-    """Store what a source has as the next version of a file. Raises RaftosError, OSError."""
+    """Upload a source as the next version of a file. Raises RaftosError, OSError."""
     running = Upload(core, sender, path, source.attributes)
     try:
         if progress:
@@ -190,11 +190,14 @@ async def upload(
             source.chunker = Chunker(await sender.prepare(path, source.size_bytes), source.size_bytes)
         window = source.window() if is_small else await asyncio.to_thread(source.window)
         if len(window) == 1 and len(window[0].data) <= INLINE_BYTES:
-            return await _bundled(sender, path, window[0], source.digest(), expect_version, source.attributes)
-        await _pump(running, source, window, progress)
+            return await _upload_bundled(
+                sender, path, window[0], source.digest(), expect_version, source.attributes
+            )
+        await _send_windows(running, source, window, progress)
         return await running.commit(source.digest(), expect_version)
     except BaseException as error:
-        # Of a conflict the cluster knows for certain, anything else may need the upload's last words.
+        # Release the claim even when cancelled. Any error but a conflict may mean that the cached placement
+        # group is unusable.
         await asyncio.shield(running.abandon())
         if isinstance(error, RaftosError) and not isinstance(error, Conflict):
             sender.forget_groups()
@@ -203,10 +206,10 @@ async def upload(
         source.over.set()
 
 
-async def _bundled(
+async def _upload_bundled(
     sender: Sender, path: str, chunk: Chunk, sha256: str, expect_version: int | None, attributes: Attributes
 ) -> Uploaded:
-    """Store a short file together with others that are written at the same time."""
+    """Upload a small file in a bundle with other concurrent uploads."""
     check_file(path)
     check_expected(expect_version)
     if not sender.is_restricted:
@@ -219,8 +222,10 @@ async def _bundled(
     return Uploaded(path, written.version, written.size_bytes, sha256, written.size_bytes)
 
 
-async def _pump(running: Upload, source: Source, window: Sequence[Chunk], progress: Progress | None) -> None:
-    """Send a window and all that follow, each while the next one is read."""
+async def _send_windows(
+    running: Upload, source: Source, window: Sequence[Chunk], progress: Progress | None
+) -> None:
+    """Send this window and all later ones, reading each next window while the current one is sent."""
     while window:
         reading = asyncio.create_task(asyncio.to_thread(source.window))
         try:
@@ -234,7 +239,7 @@ async def _pump(running: Upload, source: Source, window: Sequence[Chunk], progre
 
 
 class Source:
-    """Contents in chunks, hashed as they are read; `size_bytes` is None where it is not known before."""
+    """File content that is split into chunks and hashed as it is read. `size_bytes` is None if unknown."""
 
     def __init__(
         self, split: Callable[[Cut], Iterator[memoryview]], size_bytes: int | None, over: Event
@@ -246,13 +251,13 @@ class Source:
         self.attributes = Attributes()
         self.guard: ChangeGuard | None = None
         self.over = over
-        """Set once nobody wants more of it."""
+        """Set when the upload has ended, to stop a thread that is waiting for input."""
 
     def _cut(self, data: memoryview) -> memoryview:
         return self.chunker.cut(data)
 
     def window(self) -> list[Chunk]:
-        """The next chunks; none at the end. Blocks. Raises OSError, and RaftosError if the file changed."""
+        """Read the next chunks, blocking; none at EOF. Raises OSError, or RaftosError if the file changed."""
         chunks = []
         for piece in islice(self._pieces, WINDOW):
             self._sha256.update(piece)
@@ -281,7 +286,7 @@ def _split(rest: memoryview, cut: Cut) -> Iterator[memoryview]:
 
 
 def file_source(file: BinaryIO | RawIOBase, size_bytes: int | None = None) -> Source:
-    """The rest of a binary file, also of a pipe."""
+    """Return a source that reads a binary file or pipe from its current position to the end."""
     over = Event()
     source = Source(partial(_read, file, size_bytes, over), size_bytes, over)
     source.guard = guard_for(file)
@@ -289,28 +294,28 @@ def file_source(file: BinaryIO | RawIOBase, size_bytes: int | None = None) -> So
 
 
 _BUFFERS = WINDOW * (AHEAD + 2)
-"""While a window is read, one more than AHEAD may be on its way: these are never written to meanwhile."""
+"""Enough chunk buffers for the window being read and AHEAD + 1 in flight, so none is overwritten early."""
 
 
 def _read(file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event, cut: Cut) -> Iterator[memoryview]:
     """Read one chunk into each buffer. The bytes after its end move to the next buffer."""
-    kept: list[bytearray] = []
-    begun = memoryview(b"")
+    buffers: list[bytearray] = []
+    carry = memoryview(b"")
     if size_bytes and size_bytes < CHUNK_BYTES:
-        # One byte more than a small file has shows that it ends there.
+        # Read one extra byte to confirm that the small file ends at its expected size.
         small = bytearray(size_bytes + 1)
         if (count := _fill(file, memoryview(small), over)) <= size_bytes:
             yield from [memoryview(small)[:count]] if count else []
             return
-        begun = memoryview(small)
+        carry = memoryview(small)
     for at in count_from(0):
-        if len(kept) < _BUFFERS:
-            kept.append(bytearray(CHUNK_BYTES))
-        view = memoryview(kept[at % _BUFFERS])
-        view[: len(begun)] = begun
-        filled = len(begun) + _fill(file, view[len(begun) :], over)
+        if len(buffers) < _BUFFERS:
+            buffers.append(bytearray(CHUNK_BYTES))
+        view = memoryview(buffers[at % _BUFFERS])
+        view[: len(carry)] = carry
+        filled = len(carry) + _fill(file, view[len(carry) :], over)
         chunk = cut(view[:filled])
-        begun = view[len(chunk) : filled]
+        carry = view[len(chunk) : filled]
         if chunk:
             yield chunk
         if filled < CHUNK_BYTES:
@@ -318,14 +323,14 @@ def _read(file: BinaryIO | RawIOBase, size_bytes: int | None, over: Event, cut: 
 
 
 def _fill(file: BinaryIO | RawIOBase, view: memoryview, over: Event) -> int:
-    """Read until the view is full or the file ends: a pipe gives what it has."""
+    """Read until `view` is full or the file ends, and return the count. Pipes give short reads."""
     filled = 0
     while filled < len(view):
         if isinstance(file, FileIO):
-            _wait_for(file, over)
+            _wait_readable(file, over)
         count: int | None = file.readinto(view[filled:])  # type: ignore[union-attr]
-        if count is None:  # Somebody has made it one that does not wait; its end is 0.
-            _wait_for(file, over)
+        if count is None:  # A non-blocking file has no data yet; EOF would be 0.
+            _wait_readable(file, over)
         elif count == 0:
             break
         else:
@@ -333,10 +338,10 @@ def _fill(file: BinaryIO | RawIOBase, view: memoryview, over: Event) -> int:
     return filled
 
 
-def _wait_for(file: BinaryIO | RawIOBase, over: Event) -> None:
-    """Wait until there is something to read, or raise OSError once nobody wants it any more.
+def _wait_readable(file: BinaryIO | RawIOBase, over: Event) -> None:
+    """Wait until the file is readable, or raise OSError once `over` is set.
 
-    A thread that reads cannot be interrupted, and Python does not end before it has.
+    A blocking read cannot be interrupted, and its thread would keep Python from exiting.
     """
     if sys.platform != "win32":  # Windows can poll only sockets.
         waiting = select.poll()

@@ -1,16 +1,16 @@
-"""Concurrent calls become few requests.
+"""Batches concurrent calls into few HTTP requests.
 
-A call that finds the line free leaves at once. While `FLIGHTS` requests are under way, later calls
-gather, and the next request takes all of them, up to `BATCH_ITEMS` calls and `BATCH_BYTES`: the busier
-the client, the larger its batches, with no timer that an idle client would have to wait for.
+A call is sent immediately unless `FLIGHTS` requests are in flight. Otherwise it is queued, and the next
+request takes all queued calls, up to `BATCH_ITEMS` and `BATCH_BYTES`. Batches therefore grow with load, and
+an idle client never waits for a timer.
 
-One **flight** carries one batch through as many attempts as it needs. Each call in it is answered by
-itself; those that may be retried fly again, with the same request ids, to the next member. A call
-whose caller has gone, or whose deadline has passed, is left behind. Mostly the first attempt is the only
-one: over an idle connection it is a callback, and a flight gets a task only when it has to go on.
+A **flight** is one batch with all its attempts. Each call in it gets its own result; retryable calls are
+resent to the next member with the same request ids. Cancelled and timed-out calls are dropped. The first
+attempt usually succeeds, so on an idle connection it runs as a callback, and a task is created only for
+retries.
 
-A request id cannot change once an attempt may have applied it, and other members reject an id that is not
-close to cluster time. So a flight reads cluster time first, unless the client has done so recently.
+A request id cannot change once an attempt may have applied it, and members reject an id that is not close to
+cluster time. So a flight reads cluster time first, unless the client has done so recently.
 """
 
 from __future__ import annotations
@@ -35,9 +35,11 @@ batches, so the client and the members work at the same time. Calls made togethe
 BATCH_ITEMS = 512
 BATCH_BYTES = 1024 * 1024
 CALL_BYTES = 4 * 1024 * 1024 - 1024
-"""One call alone may fill a request up to the members' limit of 4 MiB."""
-LAST_WORD_S = 0.02
-"""An attempt ends with its deadline and then says how; only then does the deadline speak."""
+"""The maximum size of one call: alone, it may fill a request up to the members' limit of 4 MiB."""
+DEADLINE_GRACE_S = 0.02
+"""A grace period after a call's deadline, so that its last attempt can report its own error before the
+generic timeout.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 _COMMAND_HEAD = b"\x82\xaarequest_id\xc4\x10"
@@ -63,12 +65,12 @@ _decode_batch = msgspec.msgpack.Decoder(_Batch).decode
 
 
 class Call(Attempts, eq=False, kw_only=True):
-    """One command or query on its way. `answer` becomes the encoded value, or an error."""
+    """One pending command or query. The `answer` future receives the encoded result or an error."""
 
     item: bytes
     answer: asyncio.Future[msgspec.Raw]
     needs_id: bool = False
-    """Its request id may be far from cluster time, and no attempt can have applied it."""
+    """Whether the request id must be replaced: it may be far from cluster time, and was never applied."""
     has_expired: bool = False
 
     def fail(self, error: RaftosError) -> None:
@@ -76,13 +78,13 @@ class Call(Attempts, eq=False, kw_only=True):
             self.answer.set_exception(error)
 
     def mint_again(self, request_id: bytes) -> None:
-        """Take a new request id, for a command whose old one certainly was never applied."""
+        """Replace the request id. This is safe only if the command was certainly never applied."""
         start = len(_COMMAND_HEAD)
         self.item = self.item[:start] + request_id + self.item[start + REQUEST_ID_BYTES :]
 
 
 class _Flight:
-    """The calls of one batch; `in_flight` while an attempt is under way that may apply them."""
+    """The calls of one batch. `in_flight` is true during an attempt that may apply them."""
 
     __slots__ = ("calls", "connection", "in_flight", "task")
 
@@ -90,12 +92,12 @@ class _Flight:
         self.calls = calls
         self.in_flight = False
         self.connection: Connection | None = None
-        """That of the first attempt, where it was begun without a task."""
+        """The connection of the first attempt, if that was started without a task."""
         self.task: asyncio.Task[None] | None = None
 
 
 class Batcher:
-    """One line of calls to the cluster. Every method belongs to one event loop."""
+    """A queue of calls that are sent in batches. It must be used from a single event loop."""
 
     def __init__(self, pool: Pool, *, timeout_s: float, attempt_timeout_s: float) -> None:
         self._pool = pool
@@ -121,11 +123,11 @@ class Batcher:
         return self._send(item, may_write=False)
 
     async def close(self) -> None:
-        """End every flight; calls still open end as at their deadline."""
+        """Cancel all flights, and fail the pending calls as if their deadline had passed."""
         self._closed = True
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
-        for call, in_flight in self._open_calls():
+        for call, in_flight in self._pending_calls():
             call.fail(call.verdict("before the client was closed", in_flight=in_flight))
         tasks = [flight.task for flight in self._flights if flight.task is not None]
         for task in tasks:
@@ -144,25 +146,25 @@ class Batcher:
         )
         self._waiting.append(call)
         if self._deadline_timer is None:
-            self._watch(call.deadline)
+            self._set_deadline_timer(call.deadline)
         self._launch_soon()
         return call
 
     def _launch_soon(self) -> None:
-        # Not at once: the calls made in the same turn of the event loop leave together.
+        # Defer, so that calls made in the same loop iteration share a batch.
         if self._waiting and not self._launching and len(self._flights) < FLIGHTS:
             self._launching = True
             self._loop.call_soon(self._launch)
 
     def _launch(self) -> None:
         self._launching = False
-        while len(self._flights) < FLIGHTS and (batch := self._gather()):
+        while len(self._flights) < FLIGHTS and (batch := self._take_batch()):
             flight = _Flight(batch)
             self._flights.add(flight)
-            if _need_ids(batch) or not self._depart(flight):
-                flight.task = self._loop.create_task(self._fly(flight))
+            if _need_ids(batch) or not self._start_first_attempt(flight):
+                flight.task = self._loop.create_task(self._run_flight(flight))
 
-    def _gather(self) -> list[Call]:
+    def _take_batch(self) -> list[Call]:
         batch: list[Call] = []
         size_bytes = 0
         while self._waiting and len(batch) < BATCH_ITEMS:
@@ -171,13 +173,13 @@ class Batcher:
                 break
             call = self._waiting.popleft()
             if not call.worth_an_attempt():
-                call.fail(self._late(call))
+                call.fail(self._timeout_error(call))
             elif not call.answer.done():
                 batch.append(call)
         return batch
 
-    def _depart(self, flight: _Flight) -> bool:
-        """Begin the first attempt without a task; False where no connection is idle."""
+    def _start_first_attempt(self, flight: _Flight) -> bool:
+        """Start the first attempt on an idle connection, without a task. Returns False if none is idle."""
         endpoint, batch = self._pool.pick(), flight.calls
 
         def landed(answer: Answer | RaftosError) -> None:
@@ -185,26 +187,26 @@ class Batcher:
             if self._closed:
                 return
             try:
-                served = self._served(endpoint, batch, answer, may_split=len(self._flights) == 1)
+                served = self._handle_response(endpoint, batch, answer, may_split=len(self._flights) == 1)
             except Exception as error:
                 self._fail(flight, error)
                 raise
             if served and not _need_ids(batch):
                 self._end(flight)
             else:
-                flight.task = self._loop.create_task(self._fly(flight, failures=0 if served else 1))
+                flight.task = self._loop.create_task(self._run_flight(flight, failures=0 if served else 1))
 
-        flight.connection = self._pool.begin(endpoint, _request(batch), self._patience_s(batch), landed)
+        flight.connection = self._pool.begin(endpoint, _request(batch), self._timeout_for(batch), landed)
         flight.in_flight = flight.connection is not None
         return flight.in_flight
 
-    async def _fly(self, flight: _Flight, failures: int = 0) -> None:
-        """Attempt after attempt, until every call has its answer."""
+    async def _run_flight(self, flight: _Flight, failures: int = 0) -> None:
+        """Retry the flight's calls until each one has a result or has failed."""
         try:
             while True:
                 if failures:
                     await self._pool.pause(failures)
-                    self._give_up(flight)
+                    self._fail_expired(flight)
                 batch = [call for call in flight.calls if not call.answer.done()]
                 if not batch:
                     break
@@ -225,7 +227,7 @@ class Batcher:
             self._end(flight)
 
     def _fail(self, flight: _Flight, error: Exception) -> None:
-        """After a bug in this client: its callers hear of it now and not at their deadline."""
+        """Fail the flight's calls after an internal error, so that callers need not wait for the deadline."""
         for call in flight.calls:
             call.fail(Fault(f"internal client error: {error!r}"))
 
@@ -238,7 +240,7 @@ class Batcher:
         clock, calls = self._pool.clock, _need_ids(batch)
         if calls and not clock.is_synchronized:
             try:
-                await self._pool.synchronize(endpoint, self._patience_s(batch))
+                await self._pool.synchronize(endpoint, self._timeout_for(batch))
             except RaftosError as error:
                 self._pool.learn(endpoint, error)
                 unsent = NotReady(error.message) if isinstance(error, OutcomeUnknown) else error
@@ -250,19 +252,19 @@ class Batcher:
         return True
 
     async def _attempt(self, endpoint: Endpoint, batch: Sequence[Call]) -> bool:
-        """One attempt for all of a batch. Returns whether the member could serve all of it."""
+        """Send the batch to one member. Returns False if any call got a retryable error."""
         try:
-            answer = await self._pool.send(endpoint, _request(batch), self._patience_s(batch))
+            answer = await self._pool.send(endpoint, _request(batch), self._timeout_for(batch))
         except RaftosError as error:
-            return self._served(endpoint, batch, error)
-        return self._served(endpoint, batch, answer)
+            return self._handle_response(endpoint, batch, error)
+        return self._handle_response(endpoint, batch, answer)
 
-    def _patience_s(self, batch: Sequence[Call]) -> float:
-        """How long an attempt may take."""
+    def _timeout_for(self, batch: Sequence[Call]) -> float:
+        """Return the timeout of one attempt, capped by the batch's latest deadline."""
         remaining_s = max([call.deadline for call in batch]) - time.monotonic()
         return max(0.001, min(self._attempt_timeout_s, remaining_s))
 
-    def _served(
+    def _handle_response(
         self,
         endpoint: Endpoint,
         batch: Sequence[Call],
@@ -270,7 +272,7 @@ class Batcher:
         *,
         may_split: bool = False,
     ) -> bool:
-        """Give the calls what came of an attempt. Returns whether the member could serve all of them."""
+        """Deliver an attempt's results to its calls. Returns False if any got a retryable error."""
         outcomes: Sequence[Outcome]
         try:
             outcomes = _outcomes(answer, len(batch))
@@ -278,26 +280,26 @@ class Batcher:
             outcomes = [error] * len(batch)
         if may_split and len(batch) >= SPLIT_ITEMS and set(map(type, outcomes)) == {msgspec.Raw}:
             half = len(batch) // 2
-            trouble = self._settle(batch[:half], outcomes[:half])
+            retryable_error = self._settle(batch[:half], outcomes[:half])
             self._loop.call_soon(self._settle, batch[half:], outcomes[half:])
         else:
-            trouble = self._settle(batch, outcomes)
-        self._pool.learn(endpoint, trouble)
-        return trouble is None
+            retryable_error = self._settle(batch, outcomes)
+        self._pool.learn(endpoint, retryable_error)
+        return retryable_error is None
 
     def _settle(self, batch: Sequence[Call], outcomes: Sequence[Outcome]) -> RaftosError | None:
-        """Give every call its outcome; returns a retryable error among them, if there is one."""
-        trouble = None
+        """Deliver each call's outcome, and return one of the retryable errors, if any."""
+        retryable_error = None
         for call, outcome in zip(batch, outcomes, strict=True):
             if isinstance(outcome, RaftosError):
-                self._failed(call, outcome)
-                trouble = outcome if outcome.retryable else trouble
+                self._handle_error(call, outcome)
+                retryable_error = outcome if outcome.retryable else retryable_error
             elif not call.answer.done():
                 call.answer.set_result(outcome)
-        return trouble
+        return retryable_error
 
-    def _failed(self, call: Call, error: RaftosError) -> None:
-        """An attempt did not serve the call: the call ends with the error, unless it may fly again."""
+    def _handle_error(self, call: Call, error: RaftosError) -> None:
+        """Fail the call with `error`, or record the error if the call can be retried."""
         if isinstance(error, Expired) and call.maybe_applied:
             call.fail(OutcomeUnknown(f"{error.message}; an earlier attempt may have been applied"))
         elif isinstance(error, Expired) and not call.has_expired:
@@ -309,34 +311,34 @@ class Batcher:
         else:
             call.fail(error)
 
-    def _give_up(self, flight: _Flight) -> None:
+    def _fail_expired(self, flight: _Flight) -> None:
         for call in flight.calls:
             if not call.worth_an_attempt():
-                call.fail(self._late(call))
+                call.fail(self._timeout_error(call))
 
-    def _late(self, call: Call, *, in_flight: bool = False) -> RaftosError:
+    def _timeout_error(self, call: Call, *, in_flight: bool = False) -> RaftosError:
         return call.verdict(f"within {self._timeout_s:g} s", in_flight=in_flight)
 
-    def _watch(self, deadline: float) -> None:
-        # Never sooner than that, so that thousands of deadlines in a row cost a few looks and not thousands.
-        delay_s = max(LAST_WORD_S, deadline + LAST_WORD_S - time.monotonic())
+    def _set_deadline_timer(self, deadline: float) -> None:
+        # The minimum delay lets one timer expire many calls with nearly equal deadlines.
+        delay_s = max(DEADLINE_GRACE_S, deadline + DEADLINE_GRACE_S - time.monotonic())
         self._deadline_timer = self._loop.call_later(delay_s, self._expire)
 
     def _expire(self) -> None:
-        """End the calls whose deadline has passed, and wait for the next deadline."""
+        """Fail the calls whose deadline has passed, and set the timer for the next deadline."""
         self._deadline_timer = None
-        now = time.monotonic() - LAST_WORD_S
+        now = time.monotonic() - DEADLINE_GRACE_S
         later = []
-        for call, in_flight in self._open_calls():
+        for call, in_flight in self._pending_calls():
             if call.deadline > now:
                 later.append(call.deadline)
             else:
-                call.fail(self._late(call, in_flight=in_flight))
+                call.fail(self._timeout_error(call, in_flight=in_flight))
         if later:
-            self._watch(min(later))
+            self._set_deadline_timer(min(later))
 
-    def _open_calls(self) -> Iterator[tuple[Call, bool]]:
-        """Every call without an answer, and whether an attempt of it is under way."""
+    def _pending_calls(self) -> Iterator[tuple[Call, bool]]:
+        """Yield each pending call, and whether an attempt that carries it is in flight."""
         for flight in self._flights:
             yield from ((call, flight.in_flight) for call in flight.calls if not call.answer.done())
         yield from ((call, False) for call in self._waiting if not call.answer.done())
@@ -352,7 +354,7 @@ def _request(batch: Sequence[Call]) -> Request:
 
 
 def _outcomes(answer: Answer | RaftosError, expected: int) -> list[Outcome]:
-    """One outcome for each call. Raises Broken for an answer that makes no sense, and the error for one."""
+    """Decode one outcome per call. Raises `answer` if it is an error, and Broken if it is malformed."""
     if isinstance(answer, RaftosError):
         raise answer
     try:

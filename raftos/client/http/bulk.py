@@ -1,7 +1,7 @@
-"""Large bodies to and from one member, over connections that are kept for them.
+"""Transfers of large HTTP bodies to and from one member, over dedicated connections.
 
-A body is sent from the caller's memory and received into it, without a copy in between. What is answered is
-read as fast as the caller asks for it, so nothing piles up here.
+Bodies are sent from and received into the caller's buffers without copying. A response is read only as fast
+as the caller consumes it, so nothing is buffered here.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ MAX_ERROR_BYTES = 64 * 1024
 
 
 class Reply:
-    """An answer whose body is still to be read. Header names are in lower case."""
+    """A response whose body is not read yet. Header names are in lower case."""
 
     def __init__(self, status: int, headers: dict[str, str], inflow: Inflow, url: str) -> None:
         self.status = status
@@ -33,7 +33,7 @@ class Reply:
         self._url = url
 
     async def fill(self, buffer: memoryview, patience_s: float = PATIENCE_S) -> int:
-        """Read until the buffer is full or the body ends; the number of bytes. Raises Broken."""
+        """Read until the buffer is full or the body ends, and return the byte count. Raises Broken."""
         try:
             return await self._inflow.fill(buffer, patience_s)
         except ConnectionResetError as error:
@@ -47,7 +47,7 @@ class Reply:
             raise Broken(f"lost the connection to {self._url}: {error}") from error
 
     async def answer(self) -> Answer:
-        """The whole answer, for one that is short."""
+        """Read a short response into memory; the body is truncated to MAX_ERROR_BYTES."""
         body = bytearray(min(self.size_bytes, MAX_ERROR_BYTES))
         await self.fill(memoryview(body))
         return Answer(self.status, bytes(body), self.headers.get("content-type", ""), None)
@@ -59,7 +59,7 @@ class Reply:
 
 
 class Line(asyncio.Protocol):
-    """One connection, for one exchange after the other."""
+    """A connection for large bodies, which carries one request at a time."""
 
     def __init__(self) -> None:
         self._transport: asyncio.Transport
@@ -69,7 +69,7 @@ class Line(asyncio.Protocol):
         self._lost = asyncio.Event()
 
     async def exchange(self, head: bytes, body: Block, url: str, patience_s: float) -> Reply:
-        """Send a request; its reply, once the head of that is there. Raises Broken, Silent."""
+        """Send a request and return the reply once its headers arrive. Raises Broken, Silent."""
         self._head, self._answered = b"", asyncio.get_running_loop().create_future()
         self._transport.write(head)
         self._transport.resume_reading()
@@ -82,7 +82,7 @@ class Line(asyncio.Protocol):
             while not self._answered.done() and unsent != (unsent := self._transport.get_write_buffer_size()):
                 await asyncio.wait([self._answered], timeout=patience_s)
         finally:
-            self._answered.cancel()  # Has no effect on one that is done.
+            self._answered.cancel()  # No effect if the response has arrived.
         if self._answered.cancelled():
             raise Silent(f"{url} did not respond within {patience_s:.3g} s")
         try:
@@ -103,10 +103,13 @@ class Line(asyncio.Protocol):
             self._transport.write(body[start : start + PIECE_BYTES])
 
     def _reply(self, data: bytes, url: str) -> Reply:
-        """Raises ValueError where that is no answer of HTTP/1.1 with a known length."""
+        """Parse the response headers. Raises ValueError unless they are HTTP/1.1 with a Content-Length."""
         head, _, first = data.partition(b"\r\n\r\n")
         status, *lines = head.decode("latin-1").split("\r\n")
-        headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
+        headers = {
+            name.lower(): value.strip()
+            for name, _, value in (connection.partition(":") for connection in lines)
+        }
         size_bytes = int(headers.get("content-length", ""))
         return Reply(
             int(status.split(" ")[1]), headers, Inflow(self._transport, self, first, size_bytes), url
@@ -117,7 +120,7 @@ class Line(asyncio.Protocol):
         return not self._transport.is_closing()
 
     def rest(self) -> None:
-        """Wait for the next exchange; a member that closes the connection meanwhile is noticed."""
+        """Make the connection idle, and keep reading in order to notice if the member closes it."""
         self._answered = self._drained = None
         self._transport.set_protocol(self)
         self._transport.resume_reading()
@@ -129,10 +132,10 @@ class Line(asyncio.Protocol):
         self._transport.abort()
         await self._lost.wait()
 
-    # What asyncio calls.
+    # asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is one in all but name.
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transport is duck-typed.
 
     def pause_writing(self) -> None:
         self._drained = asyncio.get_running_loop().create_future()
@@ -145,7 +148,7 @@ class Line(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._head += data
         if self._answered is None or self._answered.done() or len(self._head) > MAX_HEAD_BYTES + len(data):
-            self._transport.abort()  # Nobody asked for it.
+            self._transport.abort()  # Unsolicited data, or oversized headers.
         elif b"\r\n\r\n" in self._head:
             self._transport.pause_reading()
             self._answered.set_result(self._head)
@@ -157,7 +160,7 @@ class Line(asyncio.Protocol):
 
 
 class Bulk:
-    """The idle connections for large bodies, by address."""
+    """A pool of idle connections for large bodies, by address."""
 
     def __init__(self, dialling: Dialling) -> None:
         self._dialling = dialling
@@ -167,28 +170,28 @@ class Bulk:
     async def exchange(
         self, address: Address, head: bytes, body: Block, patience_s: float
     ) -> AsyncIterator[Reply]:
-        """Send a request, and hand out its reply. Raises Unreachable, Broken, Silent."""
-        line = self._take(address) or await self._dialling.connect(address, patience_s, Line)
+        """Send a request and yield its reply. Raises Unreachable, Broken, Silent."""
+        connection = self._take(address) or await self._dialling.connect(address, patience_s, Line)
         reply = None
         try:
-            reply = await line.exchange(head, body, address.url, patience_s)
+            reply = await connection.exchange(head, body, address.url, patience_s)
             yield reply
         finally:
-            if reply is not None and reply.is_done and line.is_open:
-                line.rest()
-                self._idle[address].append(line)
+            if reply is not None and reply.is_done and connection.is_open:
+                connection.rest()
+                self._idle[address].append(connection)
             else:
-                line.abort()
+                connection.abort()
 
     def _take(self, address: Address) -> Line | None:
         idle = self._idle[address]
         while idle:
-            line = idle.pop()
-            if line.is_open:
-                return line
+            connection = idle.pop()
+            if connection.is_open:
+                return connection
         return None
 
     async def close(self) -> None:
-        lines = [line for idle in self._idle.values() for line in idle]
+        connections = [connection for idle in self._idle.values() for connection in idle]
         self._idle.clear()
-        await asyncio.gather(*(line.close() for line in lines))
+        await asyncio.gather(*(connection.close() for connection in connections))

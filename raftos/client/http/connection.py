@@ -1,14 +1,13 @@
 """HTTP/1.1 to one member: keep-alive connections, one request at a time on each.
 
-A client of raftos sends small requests to few members and cares for every microsecond of them, so
-it speaks HTTP itself over httptools (the C parser under uvicorn): a third of the processor time of
-aiohttp's client for each request, and a command line that starts 0.3 s sooner
-(`docs/decisions/http.md`). An ordinary answer that comes in one piece is read without the parser.
+A client sends many small requests to few members, so it implements HTTP directly on httptools (uvicorn's C
+parser). That takes a third of aiohttp's CPU time per request, and the CLI starts 0.3 s sooner
+(`docs/decisions/http.md`). A simple response that arrives in one piece bypasses the parser.
 
-An attempt that gives no answer raises what is known about it, and nothing else:
+An attempt without a response raises an error that says whether the request was sent:
 
-    Unreachable   no connection was made: certainly nothing was sent
-    Silent        the request was sent and no answer came in time    (an OutcomeUnknown)
+    Unreachable   no connection was made, so nothing was sent
+    Silent        the request was sent and timed out                 (an OutcomeUnknown)
     Broken        the request was sent and the connection broke      (an OutcomeUnknown)
 """
 
@@ -32,30 +31,30 @@ from raftos.security import tls
 CONNECT_TIMEOUT_S = 0.5
 """How long one attempt waits for a connection."""
 LONGEST_S = 30.0
-"""How long a connection may take to be made, over all attempts that wait for it."""
+"""The total timeout for establishing one connection, which may span several attempts."""
 IDLE_S = 30.0
-"""A connection idle for longer is not used again: the member may be about to close it."""
+"""A connection that was idle for longer is not reused, because the member may be about to close it."""
 
 
 Made = TypeVar("Made", bound=asyncio.BaseProtocol)
 _Dialled = tuple[asyncio.Transport, asyncio.BaseProtocol]
 Ended = Callable[["Answer | OSError"], None]
-"""Called once with what became of a request: its answer, a TimeoutError or a ConnectionError."""
+"""A callback that is called once with a request's response, a TimeoutError or a ConnectionError."""
 
 
 class Silent(OutcomeUnknown):
-    """The request was sent and no answer came in time."""
+    """The request was sent, but no response arrived before the timeout."""
 
 
 class Broken(OutcomeUnknown):
-    """The request was sent and no usable answer came back."""
+    """The request was sent, but the connection broke or the response was invalid."""
 
 
 class Answer(msgspec.Struct, frozen=True):
     """A response: its status, body, content type, and the member's cluster time in milliseconds.
 
-    `ahead_ms` is how far wall clocks are ahead of that. `members` are the endpoints of all members, with
-    spaces between, if the request asked for them.
+    `ahead_ms` is how far wall-clock time is ahead of cluster time. `members` lists the endpoints of all
+    members, separated by spaces, if the request asked for them.
     """
 
     status: int
@@ -66,8 +65,8 @@ class Answer(msgspec.Struct, frozen=True):
     members: str = ""
 
 
-def whole_answer(data: bytes) -> Answer | None:
-    """The answer, if `data` is one ordinary answer and nothing else; the parser knows all others."""
+def parse_simple_response(data: bytes) -> Answer | None:
+    """Fast path: parse `data` if it is exactly one simple 200 response; None if it needs the full parser."""
     end = data.find(b"\r\n\r\n")
     if end < 0 or not data.startswith(b"HTTP/1.1 200 OK\r\n"):
         return None
@@ -81,17 +80,17 @@ def whole_answer(data: bytes) -> Answer | None:
     content_type = _field(head, b"\r\ncontent-type: ").decode("latin-1")
     ahead = _field(head, b"\r\nraftos-ahead-ms: ")
     members = _field(head, b"\r\nraftos-members: ").decode("latin-1")
-    return Answer(200, data[end + 4 :], content_type, *_times(stamp, ahead), members)
+    return Answer(200, data[end + 4 :], content_type, *_parse_times(stamp, ahead), members)
 
 
-def _times(stamp: bytes, ahead: bytes) -> tuple[int | None, int]:
-    """The two numbers of `Raftos-Time` and `Raftos-Ahead-Ms`, as far as they are some."""
+def _parse_times(stamp: bytes, ahead: bytes) -> tuple[int | None, int]:
+    """Parse the `Raftos-Time` and `Raftos-Ahead-Ms` headers; invalid values give None and 0."""
     time_ms = int(stamp) if stamp.isdigit() else None
     return time_ms, int(ahead) if ahead.removeprefix(b"-").isdigit() else 0
 
 
 def _field(head: bytes, name: bytes) -> bytes:
-    """The value of a field whose name comes with what stands around it; empty if there is none."""
+    """Return a header's value, or empty bytes. `name` includes the leading CRLF and the trailing `: `."""
     start = head.find(name)
     if start < 0:
         return b""
@@ -101,14 +100,14 @@ def _field(head: bytes, name: bytes) -> bytes:
 
 
 class Connection(asyncio.Protocol):
-    """One connection. It is `reusable` while open and between two requests."""
+    """A keep-alive connection to a member. It is `reusable` while open and idle."""
 
     def __init__(self) -> None:
         self.used_at = time.monotonic()
         self._transport: asyncio.Transport | None = None
         self._parser = httptools.HttpResponseParser(self)
         self._parsing = False
-        """Whether the parser has some of an answer."""
+        """Whether the parser holds a partial response."""
         self._ended: Ended | None = None
         self._timer: asyncio.TimerHandle
         self._headers: dict[bytes, bytes] = {}
@@ -116,7 +115,7 @@ class Connection(asyncio.Protocol):
         self._lost = asyncio.get_running_loop().create_future()
 
     def begin(self, request: bytes, timeout_s: float, ended: Ended) -> None:
-        """Send a request, over a connection that is reusable."""
+        """Send a request and pass its outcome to `ended`. The connection must be `reusable`."""
         assert self._transport is not None
         self._ended = ended
         self._timer = asyncio.get_running_loop().call_later(timeout_s, self._break, TimeoutError())
@@ -127,7 +126,7 @@ class Connection(asyncio.Protocol):
         return self._ended is None and self._transport is not None and not self._transport.is_closing()
 
     def abort(self) -> None:
-        """Drop the connection at once; an answer still on its way is nobody's."""
+        """Close the connection immediately, discarding any response in flight."""
         if self._transport is not None:
             self._transport.abort()
 
@@ -137,13 +136,17 @@ class Connection(asyncio.Protocol):
             self._transport.close()
             await self._lost
 
-    # What asyncio calls.
+    # asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is one in all but name.
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transport is duck-typed.
 
     def data_received(self, data: bytes) -> None:
-        if not self._parsing and self._ended is not None and (answer := whole_answer(data)) is not None:
+        if (
+            not self._parsing
+            and self._ended is not None
+            and (answer := parse_simple_response(data)) is not None
+        ):
             self._end(answer)
             return
         self._parsing = True
@@ -168,7 +171,7 @@ class Connection(asyncio.Protocol):
             self.used_at = time.monotonic()
             ended(outcome)
 
-    # What the parser calls.
+    # httptools callbacks
 
     def on_message_begin(self) -> None:
         self._headers = {}
@@ -192,13 +195,13 @@ class Connection(asyncio.Protocol):
             self._parser.get_status_code(),
             b"".join(self._body),
             self._headers.get(b"content-type", b"").decode("latin-1"),
-            *_times(stamp, self._headers.get(b"raftos-ahead-ms", b"")),
+            *_parse_times(stamp, self._headers.get(b"raftos-ahead-ms", b"")),
             self._headers.get(b"raftos-members", b"").decode("latin-1"),
         )
 
 
 class Address(msgspec.Struct, frozen=True):
-    """Where a member listens. `url` is for people, `netloc` for the Host header, `trust` for TLS."""
+    """A member's address. `url` is for messages, `netloc` for the Host header, `trust` for TLS."""
 
     url: str
     netloc: str
@@ -208,16 +211,16 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Connections:
-    """Idle connections by address. Every method belongs to one event loop."""
+    """A pool of idle connections by address. It must be used from a single event loop."""
 
     def __init__(self, dialling: Dialling) -> None:
-        self._dialling = dialling
+        self._dialer = dialling
         self._idle: defaultdict[Address, list[Connection]] = defaultdict(list)
 
     async def exchange(self, address: Address, request: bytes, timeout_s: float) -> Answer:
-        """One attempt, connecting included. Raises Unreachable, Silent, Broken."""
+        """Send one request, connecting if needed; return the response. Raises Unreachable, Silent, Broken."""
         deadline = time.monotonic() + timeout_s
-        connection = self._take(address) or await self._dialling.connect(address, timeout_s, Connection)
+        connection = self._take(address) or await self._dialer.connect(address, timeout_s, Connection)
         answer: asyncio.Future[Answer | OutcomeUnknown] = asyncio.get_running_loop().create_future()
 
         def ended(outcome: Answer | OutcomeUnknown) -> None:
@@ -241,9 +244,9 @@ class Connections:
         timeout_s: float,
         ended: Callable[[Answer | OutcomeUnknown], None],
     ) -> Connection | None:
-        """One attempt over an idle connection, without a task; None, and no attempt, if none is idle.
+        """Send a request on an idle connection, without a task. If none is idle, do nothing and return None.
 
-        `ended` is called once, with the answer or with what `exchange` would raise.
+        `ended` is called once, with the response or the error that `exchange` would raise.
         """
         connection = self._take(address)
         if connection is not None:
@@ -259,7 +262,7 @@ class Connections:
         ended: Callable[[Answer | OutcomeUnknown], None],
     ) -> None:
         def end(outcome: Answer | OSError) -> None:
-            self._give_back(address, connection)
+            self._release(address, connection)
             if isinstance(outcome, Answer):
                 ended(outcome)
             elif isinstance(outcome, TimeoutError):
@@ -271,7 +274,7 @@ class Connections:
         connection.begin(request, timeout_s, end)
 
     def drop(self, address: Address) -> None:
-        """Forget the idle connections to a member that fell silent: they lead to the same silence."""
+        """Close the idle connections to a member that timed out, because they would time out too."""
         for connection in self._idle.pop(address, ()):
             connection.abort()
 
@@ -289,7 +292,7 @@ class Connections:
             connection.abort()
         return None
 
-    def _give_back(self, address: Address, connection: Connection) -> None:
+    def _release(self, address: Address, connection: Connection) -> None:
         if connection.reusable:
             self._idle[address].append(connection)
         else:
@@ -297,22 +300,23 @@ class Connections:
 
 
 class Dialling:
-    """Connections that are being made. Every method belongs to one event loop.
+    """Establishes connections. It must be used from a single event loop.
 
-    An attempt waits `CONNECT_TIMEOUT_S` for one and goes on to another member, so a dead one costs little.
-    The oldest connection is made all the same, and the next attempt at that member waits for it too: where
-    all are slow, a new handshake each time would never be done. It also begins another one, as a member that
-    was gone for a while is not heard by the old one for seconds after it is back.
+    An attempt waits only `CONNECT_TIMEOUT_S` before it fails over, so a dead member costs little. The oldest
+    pending handshake continues in the background, and the next attempt on that member waits for it too;
+    otherwise no handshake would ever finish when all members are slow. That attempt also starts a new
+    handshake, because the old one can take seconds to notice that the member is back.
     """
 
     def __init__(self) -> None:
         self._late: defaultdict[tuple[Address, object], list[asyncio.Task[_Dialled]]] = defaultdict(list)
-        """Those that nobody waits for at the moment, the oldest first."""
+        """Handshakes that outlived their attempt, oldest first."""
 
     async def connect(self, address: Address, timeout_s: float, protocol: Callable[[], Made]) -> Made:
-        """Connect to a member, for at most `timeout_s` and never longer than `CONNECT_TIMEOUT_S`.
+        """Connect to a member, waiting at most `timeout_s` and at most `CONNECT_TIMEOUT_S`.
 
-        Raises Unreachable, Denied where somebody else answers, InvalidInput where nothing tells them apart.
+        Raises Unreachable, Denied (the server is not a member of this cluster), InvalidInput (no pin or CA to
+        verify it with).
         """
         late = self._late[address, protocol]
         while late and _has_failed(late[0]):
@@ -326,28 +330,28 @@ class Dialling:
             if not done:
                 late.append(dialled.pop(0))
                 raise Unreachable(f"{address.url} accepted no connection within {limit_s:.3g} s")
-            made = next((each for each in done if not _has_failed(each)), None) or next(iter(done))
-            dialled.remove(made)
-            return cast("Made", made.result()[1])
+            finished = next((each for each in done if not _has_failed(each)), None) or next(iter(done))
+            dialled.remove(finished)
+            return cast("Made", finished.result()[1])
         finally:
             for each in dialled:
-                _call_off(each)
+                _cancel_dial(each)
 
     async def close(self) -> None:
         late = [dialled for each in self._late.values() for dialled in each]
         self._late.clear()
         if late:
             for dialled in late:
-                _call_off(dialled)
+                _cancel_dial(dialled)
             await asyncio.wait(late)
-            await asyncio.sleep(0)  # Sockets are closed in the next turn.
+            await asyncio.sleep(0)  # Sockets are closed in the next loop iteration.
 
 
 def _has_failed(dialled: asyncio.Task[_Dialled]) -> bool:
     return dialled.done() and (dialled.exception() is not None or dialled.result()[0].is_closing())
 
 
-def _call_off(dialled: asyncio.Task[_Dialled]) -> None:
+def _cancel_dial(dialled: asyncio.Task[_Dialled]) -> None:
     def abort(ended: asyncio.Task[_Dialled]) -> None:
         if not ended.cancelled() and ended.exception() is None:
             ended.result()[0].abort()
@@ -379,7 +383,7 @@ async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol
     if address.trust:
         try:
             await address.trust.follow(address.host, address.port, transport.get_extra_info("peercert"))
-        except BaseException:  # Also cancelling: nobody has the connection yet who could end it.
+        except BaseException:  # Also on cancellation: no other owner could close the connection.
             transport.abort()
             raise
     return transport, connection

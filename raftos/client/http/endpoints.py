@@ -1,15 +1,14 @@
-"""Which member to ask next.
+"""Chooses the member for the next request.
 
-The member that answered most recently is asked again; among members that never answered, the first
-listed. A member that failed is **set aside** for a while: it is asked only when all others are set
-aside too, and then the one whose time ends first. That alone makes a client go round all members
-while the cluster has no leader, and stay with one as long as it answers. Streams, which stay long where
-they are, go to each member in turn instead, and each client begins its turns anywhere.
+The member that responded most recently is preferred; if none has, the first listed. A member that fails is
+**set aside** for a while: it is used only if all members are set aside, earliest expiry first. As a result, a
+client cycles through the members while there is no leader, and otherwise stays with one. Streams are
+long-lived, so they are spread round-robin instead, from a random start.
 
-    failed how                        set aside for
-    answered "not now" (503, 504)     50 ms: another member may know the new leader
-    connection broke                  100 ms: the next attempt finds out whether it is gone
-    cannot be reached, or silent      3 s, asked for /livez in the background and back as soon as it answers
+    failure                           set aside for
+    unavailable (503, 504)            50 ms: another member may know the new leader
+    connection lost                   100 ms: the next attempt shows whether it is down
+    unreachable or timed out          3 s, or until a background probe of /livez succeeds
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ PROBE_EVERY_S = 0.5
 
 
 class Endpoint:
-    """One member as this client knows it. Times are monotonic seconds."""
+    """One member's address and recent health. Times are monotonic seconds."""
 
     __slots__ = ("address", "answered_at", "aside_until", "probe")
 
@@ -44,7 +43,7 @@ class Endpoint:
 
 
 class Endpoints:
-    """The members a client knows. `is_live(endpoint)` asks one for `/livez` and never raises."""
+    """The members known to a client. `is_live(endpoint)` probes `/livez` and must not raise."""
 
     def __init__(
         self,
@@ -63,12 +62,12 @@ class Endpoints:
         return len(self._known)
 
     def know_also(self, urls: Sequence[str]) -> None:
-        """Add members, after those that are known."""
+        """Append the URLs that are not yet in the member list."""
         known = [endpoint.address.url for endpoint in self._known]
         self.know(list(dict.fromkeys((*known, *urls))))
 
     def know(self, urls: Sequence[str]) -> None:
-        """Replace the members by these; what is known of those that stay is kept."""
+        """Replace the member list, preserving the health of members that remain."""
         before = {endpoint.address.url: endpoint for endpoint in self._known}
         self._known = [before.pop(url) if url in before else Endpoint(url, self._trust) for url in urls]
         for gone in before.values():
@@ -83,7 +82,7 @@ class Endpoints:
         return min(self._known, key=lambda endpoint: endpoint.aside_until)
 
     def rotate(self) -> Endpoint:
-        """The next member in turn, of those not set aside: whoever stays long is spread over all of them."""
+        """Return the next member round-robin, skipping those set aside, to spread long-lived streams."""
         self._turn += 1
         at = self._turn % len(self._known)
         now = self._clock()
@@ -93,7 +92,7 @@ class Endpoints:
         return min(self._known, key=lambda endpoint: endpoint.aside_until)
 
     def any_ready(self) -> bool:
-        """Whether some member is not set aside, so that there is no reason to wait."""
+        """Whether any member is not set aside, so that a retry needs no backoff."""
         now = self._clock()
         return any(endpoint.aside_until <= now for endpoint in self._known)
 

@@ -1,8 +1,8 @@
-"""Names of machines, looked up by one question at a time.
+"""Host name resolution, with at most one lookup in flight per name.
 
-Nothing calls a lookup off: where name servers are silent it goes on in its thread for many seconds after the
-attempt to connect was given up. If each attempt asked anew, all threads would soon be taken, the end of the
-process would wait for every question, and a name server that is merely slow would never be heard out.
+A lookup cannot be cancelled: if the name servers do not respond, it occupies its thread long after the
+connection attempt has timed out. If each attempt started a new lookup, the thread pool would fill up, process
+exit would wait for all of them, and a slow name server's response would never be used.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _running: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[str, _Lookup]] = Wea
 
 
 async def until_known(host: str) -> None:
-    """Wait until this name has an address; an address has one at once. Raises OSError."""
+    """Wait until `host` resolves; return immediately for an IP address. Raises OSError."""
     try:
         ip_address(host.partition("%")[0])
     except ValueError:
@@ -36,4 +36,4 @@ async def _look_up(host: str) -> object:
 def _forget(running: dict[str, _Lookup], host: str, ended: _Lookup) -> None:
     del running[host]
     if not ended.cancelled():
-        ended.exception()  # Whoever asked may have given up, and nobody else is to hear of it.
+        ended.exception()  # All callers may have left; avoid asyncio's unretrieved-exception warning.

@@ -1,8 +1,8 @@
-"""The members as one: a request goes to whichever is likeliest to answer.
+"""Connections to all members of a cluster, and the choice of the member most likely to respond.
 
-`Pool.send` makes one attempt at one member and learns from it: which member to prefer next, and what
-time it is in the cluster. Whether to try again is the caller's decision, made with `Attempts`, the
-memory of what earlier attempts may have done.
+`Pool.send` makes one attempt on one member and reads cluster time from the response; `record_outcome` updates
+which member is preferred. The caller decides whether to retry, using `Attempts` to record whether earlier
+attempts may have been applied.
 """
 
 from __future__ import annotations
@@ -42,11 +42,13 @@ FIRST_PAUSE_S = 0.01
 LONGEST_PAUSE_S = 0.1
 PROBE_TIMEOUT_S = 1.0
 CLOCK_VALID_S = 20.0
-"""Cluster time stops during an outage, and members accept a request id that is at most a minute ahead."""
+"""How long a reading of cluster time is trusted. Cluster time stops during an outage, and members reject a
+request id that is more than a minute ahead.
+"""
 SHORTEST_ATTEMPT_S = 0.05
 SHORTEST_TIMEOUT_S = 0.1
 LONGEST_TIMEOUT_MS = 60_000
-"""The longest that a member is asked to wait for agreement; some answers take longer for other reasons."""
+"""The maximum commit timeout that is sent to a member. Some requests take longer for other reasons."""
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -74,7 +76,7 @@ _DECODE_ERROR = {
 
 
 class Request(msgspec.Struct, frozen=True):
-    """What is sent, without where and how long it may take. `path` includes the query string."""
+    """An HTTP request without its destination or timeout. `path` includes the query string."""
 
     method: str
     path: str
@@ -83,10 +85,10 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class ClusterClock:
-    """Cluster time in milliseconds: the last answer's stamp and the monotonic time since.
+    """An estimate of cluster time in ms: the last response's timestamp plus the monotonic time since.
 
-    Before the first answer it is this machine's wall clock, which is ahead by all past outages. Send a new
-    request id only while `is_synchronized`, or directly after `Pool.synchronize`.
+    Before the first response it is the local wall clock, which is ahead by the length of all past outages.
+    Send a new request id only while `is_synchronized`, or directly after `Pool.synchronize`.
     """
 
     def __init__(self) -> None:
@@ -108,18 +110,18 @@ class ClusterClock:
         return int(time.monotonic() * 1000 + self._ahead_ms)
 
     def wall_ms(self) -> int:
-        """The wall clocks of the cluster, which all times in answers are of."""
+        """Return the cluster's wall-clock time in ms, which all timestamps in responses use."""
         return self.now_ms() + self._wall_ahead_ms
 
     def mint(self) -> bytes:
-        """A request id created now."""
+        """Return a new request id stamped with the current cluster time."""
         return self._ids.mint(self.now_ms())
 
 
 class Attempts(msgspec.Struct, eq=False, kw_only=True):
-    """What the attempts of one request have done so far, and how it ends at its deadline.
+    """The failed attempts of one request, which determine the error raised at its deadline.
 
-    `deadline` is of `time.monotonic()`. `may_write` is False for a read, which never changes anything.
+    `deadline` is a `time.monotonic()` value. `may_write` is False for a read.
     """
 
     deadline: float
@@ -128,7 +130,7 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     maybe_applied: bool = False
     last_trouble: str = ""
     last_doubt: str = ""
-    """The last trouble that left open what happened: the only kind to quote where that is not known."""
+    """The last error with an unknown outcome; only such an error is quoted in OutcomeUnknown."""
     is_throttled: bool = False
 
     def failed(self, error: RaftosError) -> None:
@@ -140,35 +142,37 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
             self.last_doubt = error.message
 
     def worth_an_attempt(self) -> bool:
-        """Whether enough time is left: an attempt cut short only turns a certain failure into doubt."""
+        """Whether there is time to retry: an attempt cut short turns a sure failure into an unknown
+        outcome.
+        """
         return self.deadline - time.monotonic() > SHORTEST_ATTEMPT_S
 
     def verdict(self, when: str, *, in_flight: bool = False) -> RaftosError:
-        """The error of a request that nobody answered `when` it had to be ("within 10 s")."""
+        """Return the error for a request that ran out of time. `when` is a phrase such as "within 10 s"."""
         if self.may_write and (self.maybe_applied or in_flight):
-            doubt = _quoted(self.last_doubt)
+            detail = _quoted(self.last_doubt)
             return OutcomeUnknown(
-                f"no member confirmed the request {when}{doubt}; an attempt may have been applied, so read "
+                f"no member confirmed the request {when}{detail}; an attempt may have been applied, so read "
                 "before writing again"
             )
         if self.is_throttled:
             return RateLimited(self.last_trouble)
         last = _quoted(self.last_trouble)
         if self.reached or in_flight:
-            kept = "; nothing was changed" if self.may_write else ""
-            return NoQuorum(f"the cluster did not serve the request {when}{last}{kept}")
+            unchanged = "; nothing was changed" if self.may_write else ""
+            return NoQuorum(f"the cluster did not serve the request {when}{last}{unchanged}")
         return Unreachable(f"no member could be reached {when}{last}; is the cluster running?")
 
 
-def _quoted(trouble: str) -> str:
-    return f" (last: {trouble})" if trouble else ""
+def _quoted(error: str) -> str:
+    return f" (last: {error})" if error else ""
 
 
 class Pool:
     """All endpoints of one cluster and the connections to them.
 
-    `told(url, members)` is called with the endpoints of all members once the one at `url` has said them: with
-    the first answer, and again after one could not be reached.
+    `on_members(url, members)` is called when the member at `url` reports the endpoints of all members: with
+    the first response, and again after a member was unreachable.
     """
 
     def __init__(
@@ -176,42 +180,42 @@ class Pool:
         endpoints: Sequence[str],
         token: str,
         trust: Trust,
-        told: Callable[[str, list[str]], None] | None = None,
+        on_members: Callable[[str, list[str]], None] | None = None,
     ) -> None:
         self.clock = ClusterClock()
         self._authorization = f"Authorization: Bearer {token}\r\n" if token else ""
-        self._told = told
-        self._asking = _ASK_MEMBERS if told else ""
+        self._on_members = on_members
+        self._members_header = _ASK_MEMBERS if on_members else ""
         self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
         self._dialling = Dialling()
         self._connections = Connections(self._dialling)
         self._bulk = Bulk(self._dialling)
 
     def __len__(self) -> int:
-        """How many members this client knows."""
+        """The number of known members."""
         return len(self._endpoints)
 
     def know(self, urls: Sequence[str]) -> None:
-        """Ask these members from now on."""
+        """Replace the member list."""
         self._endpoints.know(urls)
 
     def know_also(self, urls: Sequence[str]) -> None:
-        """Ask these members too, after those that are known."""
+        """Append the URLs that are not yet in the member list."""
         self._endpoints.know_also(urls)
 
     def pick(self) -> Endpoint:
-        """The member likeliest to answer now."""
+        """Return the member most likely to respond now."""
         return self._endpoints.pick()
 
     async def send(self, endpoint: Endpoint, request: Request, timeout_s: float) -> Answer:
-        """One attempt at one member: its answer with status 200.
+        """Make one attempt on one member, and return its 200 response.
 
-        Raises the error the member sent, Unreachable where nothing was sent, or OutcomeUnknown where no
-        usable answer came back. Tell `learn` how it went.
+        Raises the member's error, Unreachable if nothing was sent, or OutcomeUnknown if no valid response
+        arrived. Report the outcome to `record_outcome`.
         """
         head = self._head(endpoint.address, request, timeout_s)
         answer = await self._connections.exchange(endpoint.address, head + request.body, timeout_s)
-        if isinstance(outcome := self._understood(answer, endpoint), RaftosError):
+        if isinstance(outcome := self._process_response(answer, endpoint), RaftosError):
             raise _retryable_if_stopping(outcome, request.path)
         return outcome
 
@@ -219,7 +223,7 @@ class Pool:
         """Read cluster time from one member, even one that is not ready. Raises RaftosError."""
         head = self._head(endpoint.address, Request("GET", "/readyz"), timeout_s)
         answer = await self._connections.exchange(endpoint.address, head, timeout_s)
-        self._understood(answer, endpoint)
+        self._process_response(answer, endpoint)
         if answer.status == 200:
             self.clock.valid_until_s = time.monotonic() + CLOCK_VALID_S
 
@@ -230,37 +234,37 @@ class Pool:
         timeout_s: float,
         ended: Callable[[Answer | RaftosError], None],
     ) -> Connection | None:
-        """The same without a task, over an idle connection; None, and no attempt, if none is idle.
+        """Like `send`, on an idle connection and without a task. If none is idle, just return None.
 
-        `ended` is called once, with the answer or with what `send` would raise.
+        `ended` is called once, with the response or the error that `send` would raise.
         """
 
         def end(outcome: Answer | RaftosError) -> None:
-            ended(self._understood(outcome, endpoint) if isinstance(outcome, Answer) else outcome)
+            ended(self._process_response(outcome, endpoint) if isinstance(outcome, Answer) else outcome)
 
         head = self._head(endpoint.address, request, timeout_s)
         return self._connections.begin(endpoint.address, head + request.body, timeout_s, end)
 
-    def _understood(self, answer: Answer, endpoint: Endpoint) -> Answer | RaftosError:
+    def _process_response(self, answer: Answer, endpoint: Endpoint) -> Answer | RaftosError:
         if answer.time_ms is not None:
             self.clock.observe(answer.time_ms, answer.ahead_ms)
-        if answer.members and self._asking and self._told:
-            self._asking = ""
-            self._told(endpoint.address.url, answer.members.split())
-        return answer if answer.status == 200 else _error_in(answer, endpoint)
+        if answer.members and self._members_header and self._on_members:
+            self._members_header = ""
+            self._on_members(endpoint.address.url, answer.members.split())
+        return answer if answer.status == 200 else _parse_error(answer, endpoint)
 
     def rotate(self) -> Endpoint:
-        """The member for a stream: each in turn, as streams stay."""
+        """Return the next member round-robin, to spread long-lived streams."""
         return self._endpoints.rotate()
 
     async def stream(self, endpoint: Endpoint, path: str, timeout_s: float) -> Stream:
-        """One attempt to begin a stream of events at one member. Raises as `send` does."""
+        """Make one attempt to open a streaming response on one member. Raises the errors of `send`."""
         head = self._head(endpoint.address, Request("GET", path), timeout_s, _STREAM_HEADERS)
         status, stream = await open_stream(self._dialling, endpoint.address, head, timeout_s)
         if status == 200:
             return stream
         try:
-            raise _error_in(await stream.whole(timeout_s), endpoint)
+            raise _parse_error(await stream.whole(timeout_s), endpoint)
         finally:
             await stream.close()
 
@@ -275,11 +279,11 @@ class Pool:
         headers: str = "",
         patience_s: float = PATIENCE_S,
     ) -> AsyncIterator[Reply]:
-        """One attempt at one member with a large body, either way; its reply with a status of 200 or 206.
+        """Make one attempt with a large request or response body, and yield the 200 or 206 reply.
 
-        `headers` are whole lines, each ending in CRLF. `body` has to stay as it is until the reply is there.
-        Nothing of the reply is read before `Reply.fill` asks for it. Raises as `send`, and when nothing comes
-        or goes for `patience_s`.
+        `headers` are complete lines, each ending in CRLF. `body` must not change until the reply arrives. The
+        reply's body is read only by `Reply.fill`. Raises the errors of `send`, also after `patience_s`
+        without progress.
         """
         address = endpoint.address
         head = (
@@ -288,20 +292,20 @@ class Pool:
         ).encode("ascii")
         async with self._bulk.exchange(address, head, body, patience_s) as reply:
             if reply.status not in {200, 206}:
-                raise _retryable_if_stopping(_error_in(await reply.answer(), endpoint), path)
+                raise _retryable_if_stopping(_parse_error(await reply.answer(), endpoint), path)
             yield reply
 
     def learn(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:
-        """Prefer a member that served a request; one with retryable trouble comes after the others."""
+        """Record an attempt's outcome: prefer the member on success, set it aside on a retryable error."""
         if trouble is None:
             self._endpoints.answered(endpoint)
         elif trouble.retryable:
             self._endpoints.set_aside(endpoint, _aside_s(trouble))
-            if self._told and isinstance(trouble, Unreachable):
-                self._asking = _ASK_MEMBERS
+            if self._on_members and isinstance(trouble, Unreachable):
+                self._members_header = _ASK_MEMBERS
 
     async def pause(self, failures: int, longest_s: float = LONGEST_PAUSE_S) -> None:
-        """Wait a little after the `failures`-th failed attempt, unless another member is worth asking now."""
+        """Back off exponentially after `failures` failed attempts, unless a member is ready to be tried."""
         if not self._endpoints.any_ready():
             longest = min(longest_s, FIRST_PAUSE_S * 2 ** min(failures, 10))
             await asyncio.sleep(longest * random.uniform(0.5, 1))  # noqa: S311 - spreading load, not secrets
@@ -313,10 +317,11 @@ class Pool:
         await self._dialling.close()
 
     def _head(self, address: Address, request: Request, timeout_s: float, more: str = "") -> bytes:
-        # The member is to give up before this client does: "no quorum" is worth more than silence.
+        # The member times out first, because its "no quorum" error says more than a client timeout.
         return (
             f"{request.method} {request.path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._authorization}"
-            f"{self._asking}Content-Type: {request.content_type}\r\nContent-Length: {len(request.body)}\r\n"
+            f"{self._members_header}Content-Type: {request.content_type}\r\nContent-Length: "
+            f"{len(request.body)}\r\n"
             f"Raftos-Timeout-Ms: {min(max(1, int(timeout_s * 800)), LONGEST_TIMEOUT_MS)}\r\n{more}\r\n"
         ).encode("ascii")
 
@@ -334,7 +339,7 @@ def _aside_s(error: RaftosError) -> float:
     return BROKEN_S if isinstance(error, Broken) else NOT_NOW_S
 
 
-def _error_in(answer: Answer, endpoint: Endpoint) -> RaftosError:
+def _parse_error(answer: Answer, endpoint: Endpoint) -> RaftosError:
     media_type = answer.content_type.partition(";")[0]
     try:
         return error_from(_DECODE_ERROR[media_type](answer.body).error)
@@ -344,7 +349,7 @@ def _error_in(answer: Answer, endpoint: Endpoint) -> RaftosError:
 
 
 def error_from(body: ErrorBody) -> RaftosError:
-    """The typed error of an answer. One that may be retried is an Unavailable or RateLimited."""
+    """Convert an error body to a typed error. A retryable one is an Unavailable or RateLimited."""
     if body.retryable and body.code == RateLimited.code:
         return RateLimited(body.message)
     if (pattern := _UNKNOWN_REQUEST.get(body.code)) and (unknown := pattern.match(body.message)):
@@ -361,7 +366,7 @@ def error_from(body: ErrorBody) -> RaftosError:
 
 
 def _retryable_if_stopping(error: RaftosError, path: str) -> RaftosError:
-    """A stopping member of version 0.1.0 answers chunk requests, which are idempotent, with this fault."""
+    """Make a fault retryable if a stopping 0.1.0 member sent it for an (idempotent) chunk request."""
     if isinstance(error, Fault) and path.startswith("/v1/chunks/") and "RuntimeError" in error.message:
         return NotReady(error.message)
     return error

@@ -1,8 +1,8 @@
-"""Server-sent events as a browser reads them (WHATWG HTML, 9.2.6), in whatever pieces they come.
+"""An incremental parser of server-sent events (WHATWG HTML, 9.2.6).
 
-Two things are left to the reader of the messages. Data stays bytes, because JSON decoders want bytes. And
-a message has an id only where its own block states one: members state it on the last event of a revision,
-so that "the last id seen", which the standard would repeat on every message, is the less precise answer.
+It differs from the standard in two ways. Data stays bytes, for the JSON decoders. A message has an id only if
+its own block has one, instead of inheriting the last id seen, because members use the id to mark the last
+event of a revision.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from __future__ import annotations
 import msgspec
 
 MAX_BLOCK_BYTES = 4 * 1024 * 1024
-"""One message longer than this is nothing that a member of raftos sends."""
+"""The maximum size of one message; members never send a larger one."""
 
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
 class Message(msgspec.Struct, frozen=True):
-    """One block: its event name (`message` where none is stated), its data and its id, if it has one."""
+    """One server-sent event: its name (`message` by default), its data and its id, if any."""
 
     event: str
     data: bytes
@@ -24,7 +24,7 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class MessageParser:
-    """Bytes in, whole messages out. A block that never ends in an empty line never becomes a message."""
+    """Parses bytes into complete messages. A block is emitted only when an empty line terminates it."""
 
     def __init__(self) -> None:
         self._line = b""
@@ -36,7 +36,7 @@ class MessageParser:
         self._block_bytes = 0
 
     def feed(self, piece: bytes) -> list[Message]:
-        """The messages that end in this piece. Raises ValueError for one that is too long."""
+        """Return the messages that `piece` completes. Raises ValueError if a message is too long."""
         messages: list[Message] = []
         for line in self._lines(piece):
             if not line:
@@ -48,14 +48,14 @@ class MessageParser:
         return messages
 
     def _lines(self, piece: bytes) -> list[bytes]:
-        """The lines that end in this piece, without their ends: LF, CR or both."""
+        """Return the lines that `piece` completes, without their terminators (LF, CR or CRLF)."""
         if self._after_return and piece:
-            # What follows a CR at the end of a piece may be its LF, and no empty line.
+            # The previous piece ended in CR, so a leading LF completes that CRLF and is not an empty line.
             piece, self._after_return = piece.removeprefix(b"\n"), False
         self._line += piece
         if self._at_start:
             if _BYTE_ORDER_MARK.startswith(self._line):
-                return []  # It may still become a byte order mark, or is nothing else.
+                return []  # So far the data is only a byte order mark or a prefix of one.
             self._line, self._at_start = self._line.removeprefix(_BYTE_ORDER_MARK), False
         lines = self._line.splitlines(keepends=True)
         self._line = lines.pop() if lines and not lines[-1].endswith((b"\n", b"\r")) else b""
@@ -72,7 +72,7 @@ class MessageParser:
             self._event = value
         elif name == b"id" and b"\0" not in value:
             self._id = value
-        # The rest are comments, `retry` (a follower has its own pauses) and what nobody knows.
+        # Comments, unknown fields and `retry` are ignored; followers have their own backoff.
 
     def _end_block(self, messages: list[Message]) -> None:
         if self._data:

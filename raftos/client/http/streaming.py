@@ -1,8 +1,8 @@
-"""One response that goes on: a GET whose body is read as it comes, for as long as both sides like.
+"""A long-lived GET response whose body is read incrementally.
 
-The body may be chunked and compressed. What has arrived is kept as it came, still compressed, up to a
-bound; above it the socket is read no further, so a slow reader slows the sender down instead of filling
-this process. Whoever reads gets small pieces and decides how long to wait for each.
+The body may be chunked and compressed. Received data is buffered, still compressed, up to a limit. Above the
+limit the socket is paused, so a slow reader applies backpressure instead of using memory. The reader gets
+small pieces and chooses the timeout of each read.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import httptools
 from raftos.client.http.connection import Address, Answer, Broken, Dialling, Silent
 
 MOST_HELD_BYTES = 256 * 1024
-"""With more than this unread, the socket is read no further; what it gave last may exceed it."""
+"""The socket is paused while more than this is buffered; the last read may overshoot it."""
 PIECE_BYTES = 64 * 1024
 MAX_ERROR_BYTES = 64 * 1024
 
@@ -26,7 +26,7 @@ _GZIP = zlib.MAX_WBITS | 16
 
 
 class Stream(asyncio.Protocol):
-    """The response on a connection of its own. Times are in seconds; Broken and Silent are OutcomeUnknown."""
+    """A streaming response on a dedicated connection. Broken and Silent are subclasses of OutcomeUnknown."""
 
     def __init__(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
@@ -53,7 +53,7 @@ class Stream(asyncio.Protocol):
         return self._parser.get_status_code()
 
     async def read(self, patience_s: float) -> bytes:
-        """The next piece of the body; empty at its end. Raises Silent, Broken.
+        """Return the next piece of the body, or empty bytes at its end. Raises Silent, Broken.
 
         Cancelling loses nothing.
         """
@@ -64,7 +64,7 @@ class Stream(asyncio.Protocol):
         return piece
 
     async def whole(self, patience_s: float) -> Answer:
-        """The response as an ordinary one, for an error that came instead of a stream."""
+        """Read the body into an ordinary response; used when an error is returned instead of a stream."""
         body = b""
         while len(body) < MAX_ERROR_BYTES and (piece := await self.read(patience_s)):
             body += piece
@@ -72,26 +72,26 @@ class Stream(asyncio.Protocol):
         return Answer(self._parser.get_status_code(), body, content_type, None)
 
     def header(self, name: bytes) -> str | None:
-        """A header of the response, by its name in lower case; None where it has none."""
+        """Return a response header by its lower-case name, or None."""
         value = self._headers.get(name)
         return None if value is None else value.decode("latin-1")
 
     def abort(self) -> None:
-        """Drop the connection at once; a `read` that waits ends with Broken."""
+        """Close the connection immediately; a pending `read` raises Broken."""
         self._transport.abort()
 
     def forget(self) -> None:
-        """The same, from any thread, even when the event loop is gone."""
+        """Abort the connection from any thread; does nothing if the event loop is closed."""
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self.abort)
 
     async def close(self) -> None:
-        """Drop the connection and wait until its socket is gone."""
+        """Abort the connection and wait until its socket is closed."""
         self._transport.abort()
         await self._lost.wait()
 
     async def _wait(self, patience_s: float) -> None:
-        """Until something changed. Raises Silent when nothing does, Broken when nothing can."""
+        """Wait for data or a disconnect. Raises Silent on timeout, Broken if the connection is lost."""
         if self._broken:
             raise Broken(f"lost the connection to {self._url}: {self._broken}")
         self._change.clear()
@@ -102,18 +102,18 @@ class Stream(asyncio.Protocol):
             raise Silent(f"{self._url} sent no data for {patience_s:.3g} s") from error
 
     def _take(self) -> bytes:
-        """Some of what is held, decompressed; empty if there is nothing."""
+        """Remove and return up to PIECE_BYTES of buffered data, decompressed; empty if there is none."""
         if self._inflate is None:
             piece = bytes(self._held[:PIECE_BYTES])
             del self._held[:PIECE_BYTES]
         else:
-            piece = self._inflated(self._inflate)
+            piece = self._decompress(self._inflate)
         if self._paused and len(self._held) <= MOST_HELD_BYTES // 2 and not self._transport.is_closing():
             self._paused = False
             self._transport.resume_reading()
         return piece
 
-    def _inflated(self, inflate: zlib._Decompress) -> bytes:
+    def _decompress(self, inflate: zlib._Decompress) -> bytes:
         try:
             piece = inflate.decompress(self._held, PIECE_BYTES)
         except zlib.error as error:
@@ -123,16 +123,16 @@ class Stream(asyncio.Protocol):
         return piece
 
     def _fail(self, reason: str) -> None:
-        """End with this reason, unless the response was complete or has failed before."""
+        """Abort the connection and record `reason`, unless the response is complete or already failed."""
         if not self._complete:
             self._broken = self._broken or reason
         self._transport.abort()
         self._change.set()
 
-    # What asyncio calls.
+    # asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is one in all but name.
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's transport is duck-typed.
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -145,7 +145,7 @@ class Stream(asyncio.Protocol):
         self._fail("the connection was closed")
         self._lost.set()
 
-    # What the parser calls.
+    # httptools callbacks
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._headers[name.lower()] = value
@@ -168,10 +168,10 @@ class Stream(asyncio.Protocol):
 async def open_stream(
     dialling: Dialling, address: Address, request: bytes, timeout_s: float
 ) -> tuple[int, Stream]:
-    """Connect and send; the status and what follows it. Raises Unreachable, Silent, Broken."""
+    """Connect, send the request, and return the status and stream. Raises Unreachable, Silent, Broken."""
     stream = await dialling.connect(address, timeout_s, Stream)
     try:
         return await stream.begin(request, address.url, timeout_s), stream
-    except BaseException:  # Also cancelling: nobody has the stream yet who could end it.
+    except BaseException:  # Also on cancellation: no other owner could close the stream.
         stream.abort()
         raise

@@ -1,12 +1,11 @@
-"""The proof that a client speaks to its own cluster, before it sends a credential.
+"""Verifies that a server belongs to the client's cluster before any credential is sent.
 
-A client knows the certificate of the cluster's authority, from the context it was given, or at least its
-**pin**, which stands in every token (`security/keys.py`). With a pin alone it asks a member for the
-certificate, once. Whoever answers may send any certificate; but only the right one has the pin, and only a
-member can then prove, in a new handshake, that its own is signed by it.
+A client has the cluster's CA certificate from its context, or at least the certificate's **pin**, which every
+token contains (`security/keys.py`). With only a pin, it downloads the certificate once, unauthenticated, and
+checks it against the pin. A new handshake then verifies the member against that CA.
 
-While the cluster's secret changes it has two authorities, and each vouches for the other. A member that has
-proved itself by one of them is asked for both, so that a client is content before, during and after.
+During a secret rotation the cluster has two cross-signed CAs. The client downloads both from a member that it
+verified with either, so it keeps working before, during and after the rotation.
 """
 
 from __future__ import annotations
@@ -24,79 +23,81 @@ from raftos.security import keys, tls
 PATH = "/authority.pem"
 ASK_S = 1.0
 AGAIN_S = 60.0
-"""How often a client that knows the cluster by several certificates asks whether they all still hold."""
+"""How often a client that trusts several CA certificates checks whether all are still in use."""
 _LONGEST_BYTES = 64 * 1024
 
 _successors: dict[str, str] = {}
-"""The certificates that came after others, for clients that this process opens with the old ones later."""
+"""Maps replaced CA certificates to their successors, for later clients that start with the old ones."""
 
 
 class Trust:
-    """`authority` is a certificate as PEM, or several; without one, `pin` is what it will be known by."""
+    """The CAs that a client trusts: `authority` (PEM certificates), or else the one that matches `pin`."""
 
     def __init__(self, authority: str = "", pin: str = "") -> None:
         self.authority = ""
         self.on_change: Callable[[], None] = lambda: None
-        """Called when the cluster is known by other certificates than before."""
+        """Called when the trusted CA certificates change."""
         self._pin = pin
         self._context: ssl.SSLContext | None = None
         self._names: list[Any] = []
-        """The subjects of the certificates, as `ssl` gives them."""
-        self._asked_s = -AGAIN_S
+        """The subjects of the trusted certificates, in the format of the `ssl` module."""
+        self._refreshed_s = -AGAIN_S
         self._knows_all = True
-        """Whether it was never told of a certificate that it did not take, as nobody vouched for it then."""
+        """False if the unauthenticated download also listed CAs that the pin could not verify."""
         if authority:
-            self._believe(_successors.get(authority, authority))
+            self._trust(_successors.get(authority, authority))
 
     async def context(self, host: str, port: int) -> ssl.SSLContext:
-        """The context to connect with. Raises Denied, InvalidInput, OSError."""
+        """Return the TLS context, downloading the CA first if needed. Raises Denied, InvalidInput,
+        OSError.
+        """
         if self._context is None:
             if self._pin in {"", keys.PLAIN}:
                 raise InvalidInput(
                     f"cannot verify the identity of https://{host}:{port}; provide a token or context for "
                     "the cluster"
                 )
-            found = await introduced(host, port)
-            for certificate in found:
+            certificates = await introduced(host, port)
+            for certificate in certificates:
                 if keys.pin_of(certificate) == self._pin:
-                    self._knows_all = len(found) == 1
-                    return self._believe(certificate)
+                    self._knows_all = len(certificates) == 1
+                    return self._trust(certificate)
             raise Denied(f"https://{host}:{port} does not belong to the cluster that this token is for")
         return self._context
 
     async def follow(self, host: str, port: int, shown: Any) -> None:
-        """Keep up with the cluster's certificates, after a member there proved itself with the one `shown`.
+        """Refresh the trusted CAs after a verified handshake in which the member presented `shown`.
 
-        It is asked for them if its own is signed by an authority that is new here, or if several are known.
+        The CAs are downloaded again if that certificate has an unknown issuer, or periodically if several are
+        trusted.
         """
         assert self._context is not None
         is_new = shown.get("issuer") not in self._names or not self._knows_all
-        if not is_new and (len(self._names) == 1 or time.monotonic() - self._asked_s < AGAIN_S):
+        if not is_new and (len(self._names) == 1 or time.monotonic() - self._refreshed_s < AGAIN_S):
             return
-        self._asked_s = time.monotonic()
-        with suppress(OSError):  # It goes on with what it knows; the next connection asks again.
+        self._refreshed_s = time.monotonic()
+        with suppress(OSError):  # Keep the current CAs; a later connection retries.
             async with asyncio.timeout(ASK_S):
-                found = "".join(await introduced(host, port, self._context))
+                certificates = "".join(await introduced(host, port, self._context))
             self._knows_all = True
-            if found and found != self.authority:
+            if certificates and certificates != self.authority:
                 before = self.authority
-                self._believe(found)
-                _successors[before] = found
+                self._trust(certificates)
+                _successors[before] = certificates
                 self.on_change()
 
-    def _believe(self, authority: str) -> ssl.SSLContext:
+    def _trust(self, authority: str) -> ssl.SSLContext:
         self.authority, self._context = authority, tls.trusting(authority)
         self._names = [each["subject"] for each in self._context.get_ca_certs()]
         return self._context
 
 
-async def introduced(host: str, port: int, believing: ssl.SSLContext | None = None) -> list[str]:
-    """The certificates that somebody there says the cluster is known by, the one in use first.
+async def introduced(host: str, port: int, context: ssl.SSLContext | None = None) -> list[str]:
+    """Download the CA certificates from a server, the active one first.
 
-    Unless it has to prove itself to `believing`, nobody has vouched for that yet: compare the pin.
-    Raises OSError.
+    Without `context` the server is not verified, so the caller must check the pin. Raises OSError.
     """
-    reader, writer = await asyncio.open_connection(host, port, ssl=believing or tls.believing_anybody())
+    reader, writer = await asyncio.open_connection(host, port, ssl=context or tls.believing_anybody())
     try:
         writer.write(f"GET {PATH} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
         sent = b""

@@ -1,9 +1,9 @@
-"""Small values under keys.
+"""The key-value store, for small values.
 
-Every write is one command with its own request id: however often it has to be sent, it happens once.
-The versions of a key start at 1; `expect_version=0` means that the key must not exist. Versions begin
-again with a key that was deleted, revisions never repeat: `expect_revision` means this very write of it.
-A write that does not meet its expectation raises Conflict and changes nothing.
+Every write is one command with its own request id, so it is applied once however often it is retried. A key's
+versions start at 1, and `expect_version=0` means that the key must not exist. Versions restart when a key is
+deleted, but revisions never repeat, so `expect_revision` identifies one specific write. A write whose
+expectation fails raises Conflict and changes nothing.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ Default = TypeVar("Default")
 
 
 class _Missing(Enum):
-    """Stands for a default that was not given."""
+    """The sentinel for an omitted `default` argument."""
 
     RAISE = "NotFound is raised"
 
@@ -70,7 +70,7 @@ _decode_page = msgspec.msgpack.Decoder(KeyPage).decode
 
 
 class AsyncKv:
-    """`client.kv`: small values under keys, such as configuration."""
+    """`client.kv`: the key-value store, for small values such as configuration."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -175,7 +175,7 @@ class AsyncKv:
         are as for `client.events`. Raises InvalidInput for an invalid key.
         """
         check(List(key) if prefix else Get(key))
-        wanted = Wanted(
+        subscription = Wanted(
             topics=_CHANGES,
             prefix=key if prefix else "",
             subject=None if prefix else key,
@@ -183,7 +183,7 @@ class AsyncKv:
             values=values,
             give_up_s=give_up_s,
         )
-        return AsyncFollowing(self._core, EventSource(self._core, wanted, _change))
+        return AsyncFollowing(self._core, EventSource(self._core, subscription, _change))
 
     def mirror(self, prefix: str, *, on_change: OnChange | None = None) -> AsyncMirror:
         """Mirror the keys under `prefix` in a local dictionary: `config = await kv.mirror("config/")`.
@@ -238,7 +238,7 @@ class AsyncKv:
 
 
 class BlockingKv(Blocking):
-    """`client.kv`: small values under keys, such as configuration."""
+    """`client.kv`: the key-value store, for small values such as configuration."""
 
     _verbs: AsyncKv
 
@@ -258,8 +258,8 @@ class BlockingKv(Blocking):
 
         Like `AsyncKv.mirror`, but `on_change` is called on a dedicated thread.
         """
-        aside = None if on_change is None else CallbackThread(on_change)
-        return Mirror(self._background, self._verbs.mirror(prefix, on_change=aside))
+        callback = None if on_change is None else CallbackThread(on_change)
+        return Mirror(self._background, self._verbs.mirror(prefix, on_change=callback))
 
     list = blocking_pages(AsyncKv.pages)
 
@@ -278,7 +278,7 @@ def _change(event: Event) -> KeyChange:
 
 
 def _value_in(fields: dict[str, Any]) -> bytes | None:
-    """The value as JSON has it: text, or base64 under another name where it is no text."""
+    """Return an event's value, from `value` if it is text or `value_base64` if it is binary."""
     if (text := fields.get("value")) is not None:
         return str(text).encode()
     encoded = fields.get("value_base64")

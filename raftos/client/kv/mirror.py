@@ -1,13 +1,13 @@
-"""A mirror: the keys under a prefix as a dictionary that stays current.
+"""A mirror: the keys under a prefix as a local dictionary that stays current.
 
-It **loads** the keys page by page, and the events since the first page; once they have reached the last
-page, all is shown at once. Then it **follows**: each change is shown when its event comes, which has the
-value with it. What does not pass by itself, such as events that are no longer kept, has it load again; until
-that is done it shows what it had.
+A mirror first **loads** the keys page by page, and replays the events from the first page's revision to the
+last page's. It then publishes the result atomically and **follows** the event stream, whose events include
+the values. After an error that failover cannot fix, such as compaction, it reloads, and serves the old
+contents meanwhile.
 
-**Never back in time.** While loading, an event counts only if it is newer than what is known of its key: a
-page may have been read after it. While following, events come in order. An event may lack its value because
-the key has changed again: then what is shown stays until the later event comes.
+**A mirror never goes back in time.** While loading, an event applies only if it is newer than the key's known
+revision, because a page may have been read after it. While following, events arrive in order. An event has no
+value if its key has changed again; the old value then stays until the later event arrives.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ class KeySource(Protocol):
 LONGEST_PAUSE_S = 5.0
 
 OnChange = Callable[[str, bytes | None], None]
-"""Called with a key and what it has become; None if it was deleted."""
+"""A callback that receives a key and its new value, or None if the key was deleted."""
 
 _log = logging.getLogger(__name__)
 
 
 class Copy:
-    """The keys under a prefix, kept current by a task."""
+    """The local copy of the keys under a prefix, which a background task keeps current."""
 
     def __init__(self, core: Core, kv: KeySource, prefix: str, on_change: OnChange | None) -> None:
         self._core = core
@@ -57,35 +57,35 @@ class Copy:
         self._following: AsyncFollowing[KeyChange] | None = None
         self._fresh_at = 0.0
         self.gate = threading.Lock()
-        """Held while a revision is taken over, so that nobody sees half of one."""
+        """Held while changes are applied, so that readers never see part of a revision."""
         self.opening = threading.Lock()
-        """Held by the thread of a forked child that opens this again."""
+        """Held by the thread that reopens the mirror in a forked child."""
         self.values: dict[str, bytes] | None = None
-        """None before they are loaded."""
+        """The mirrored keys and values; None until they are loaded."""
         self.revision = 0
         self.was_forked = False
-        """Whether the task that kept this current stayed in the parent process."""
+        """Whether this is a forked child, in which the update task no longer runs."""
 
     @property
     def age_ms(self) -> int:
-        told_ms = self._following.age_ms if self._following else None
-        return int((time.monotonic() - self._fresh_at) * 1000) if told_ms is None else told_ms
+        stream_age_ms = self._following.age_ms if self._following else None
+        return int((time.monotonic() - self._fresh_at) * 1000) if stream_age_ms is None else stream_age_ms
 
     async def open(self) -> None:
-        """Load, and go on in the background. Raises RaftosError, and then nothing goes on."""
-        self._go_on(await self._load())
+        """Load the keys and start the update task. Raises RaftosError, and then starts no task."""
+        self._start_updates(await self._load())
 
     async def open_again(self) -> None:
-        """The same in a forked child; what cannot be loaded now stays as the parent had it, until it can."""
+        """Reload in a forked child. If that fails, serve the parent's contents until a retry succeeds."""
         following = None
         with suppress(RaftosError):
             following = await self._load()
-        self._go_on(following)
+        self._start_updates(following)
 
-    def _go_on(self, following: AsyncFollowing[KeyChange] | None) -> None:
+    def _start_updates(self, following: AsyncFollowing[KeyChange] | None) -> None:
         self.was_forked = False
         at_fork.tell(self, Copy._forked)
-        self._task = asyncio.get_running_loop().create_task(self._keep(following))
+        self._task = asyncio.get_running_loop().create_task(self._run_updates(following))
         self._core.closes(self)
 
     async def aclose(self) -> None:
@@ -94,7 +94,7 @@ class Copy:
             await asyncio.wait([self._task])
 
     def forget(self) -> None:
-        """The same from any thread, without waiting."""
+        """Cancel the update task from any thread, without waiting for it."""
         if self._task is not None:
             with suppress(RuntimeError):  # The loop is closed, and the task with it.
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)
@@ -104,16 +104,16 @@ class Copy:
         self._task = self._following = None
         self.gate, self.opening = threading.Lock(), threading.Lock()
 
-    async def _keep(self, following: AsyncFollowing[KeyChange] | None) -> None:
+    async def _run_updates(self, following: AsyncFollowing[KeyChange] | None) -> None:
         failures = 0
         while True:
             try:
                 following = following or await self._load()
-                while news := await following.news():
-                    self._take(news, following)
+                while updates := await following.news():
+                    self._apply_updates(updates, following)
                     failures = 0
             except Compacted:
-                pass  # So much has happened meanwhile that all is read anew.
+                pass  # The missed events are no longer retained, so reload.
             except RaftosError as error:
                 failures += 1
                 _log.warning("the mirror of %r cannot be renewed: %s", self._prefix, error.message)
@@ -126,35 +126,37 @@ class Copy:
             following = None
 
     async def _load(self) -> AsyncFollowing[KeyChange]:
-        """Read all keys and show them; the follower that goes on from there."""
+        """Load and publish all keys, and return the watch that continues from that revision."""
         page = await self._kv.page(self._prefix)
         since = page.revision
-        found = {item.key: (item.revision, item.value) for item in page.items}
+        loaded = {item.key: (item.revision, item.value) for item in page.items}
         while page.cursor is not None:
             page = await self._kv.page(self._prefix, cursor=page.cursor)
-            found.update({item.key: (item.revision, item.value) for item in page.items})
+            loaded.update({item.key: (item.revision, item.value) for item in page.items})
         following = self._kv.watch(self._prefix, prefix=True, since=since, values=True)
         try:
             while page.revision > since:
                 for change in _changes(await following.news()):
-                    _merge(found, change)
+                    _merge(loaded, change)
                 since = following.position or since
-        except BaseException:  # Also cancelling: nobody has the follower yet who could close it.
+        except BaseException:  # Also on cancellation: no other owner could close the watch.
             await following.aclose()
             raise
         self._following, self._fresh_at = following, time.monotonic()
-        values = {key: value for key, (_, value) in found.items()}
+        values = {key: value for key, (_, value) in loaded.items()}
         before = self.values
         if before is None:
             self.values, self.revision = values, since
         else:
-            gone = dict.fromkeys(before.keys() - values.keys())
-            self._show({**gone, **values}, since)
+            deleted = dict.fromkeys(before.keys() - values.keys())
+            self._show({**deleted, **values}, since)
         return following
 
-    def _take(self, news: Sequence[News[KeyChange]], following: AsyncFollowing[KeyChange]) -> None:
+    def _apply_updates(
+        self, updates: Sequence[News[KeyChange]], following: AsyncFollowing[KeyChange]
+    ) -> None:
         changed: dict[str, bytes | None] = {}
-        for change in _changes(news):
+        for change in _changes(updates):
             if change.kind != "put" or change.value is not None:
                 changed[change.key] = change.value
         self._show(changed, following.position or self.revision)
@@ -162,7 +164,7 @@ class Copy:
             self._fresh_at = time.monotonic() - age_ms / 1000
 
     def _show(self, changed: Mapping[str, bytes | None], revision: int) -> None:
-        """Take over what keys have become at a revision, and tell whoever wants to know."""
+        """Apply changed values atomically as of `revision`, then call `on_change` for each."""
         assert self.values is not None
         values = self.values
         new = [(key, value) for key, value in changed.items() if values.get(key) != value]
@@ -178,30 +180,30 @@ class Copy:
                 _call(self._on_change, key, value)
 
 
-def _changes(news: Sequence[News[KeyChange]]) -> Iterator[KeyChange]:
-    return (item for item in news if not isinstance(item, Bookmark | Interruption))
+def _changes(updates: Sequence[News[KeyChange]]) -> Iterator[KeyChange]:
+    return (item for item in updates if not isinstance(item, Bookmark | Interruption))
 
 
-def _merge(found: dict[str, tuple[int, bytes]], change: KeyChange) -> None:
-    """Let an event count, unless its key was read, or written again, after it."""
-    revision, _ = found.get(change.key, (0, b""))
+def _merge(loaded: dict[str, tuple[int, bytes]], change: KeyChange) -> None:
+    """Apply a change to the loaded keys, unless its key is already at that revision or a later one."""
+    revision, _ = loaded.get(change.key, (0, b""))
     if change.revision <= revision:
         return
     if change.kind != "put":
-        found.pop(change.key, None)
+        loaded.pop(change.key, None)
     elif change.value is not None:
-        found[change.key] = (change.revision, change.value)
+        loaded[change.key] = (change.revision, change.value)
 
 
 def _call(on_change: OnChange, key: str, value: bytes | None) -> None:
     try:
         on_change(key, value)
-    except Exception:  # noqa: BLE001 - whatever it raises, the mirror goes on and tells the next change
+    except Exception:  # noqa: BLE001 - a failing callback must not stop the mirror
         _log.exception("the callback of a mirror failed for key %r", key)
 
 
 class Mirrored(Mapping[str, bytes]):
-    """What a mirror shows."""
+    """The read-only mapping interface shared by `AsyncMirror` and `Mirror`."""
 
     def __init__(self, source: Copy) -> None:
         self.source = source
@@ -224,7 +226,7 @@ class Mirrored(Mapping[str, bytes]):
         return self.source.age_ms
 
     def copy(self) -> dict[str, bytes]:
-        """Everything as of one revision, as a dictionary that does not change."""
+        """Return a snapshot of all keys and values at one revision."""
         values = self._values()
         with self.source.gate:
             return values.copy()
@@ -288,12 +290,12 @@ class Mirror(Mirrored):
     def __init__(self, background: Background, mirror: AsyncMirror) -> None:
         super().__init__(mirror.source)
         self._background = background
-        self._mirror = mirror  # Forgotten, it would not go on.
+        self._mirror = mirror  # Keep a reference: garbage-collecting it would stop the updates.
         background.run(mirror.source.open())
 
     def _values(self) -> dict[str, bytes]:
         if self.source.was_forked:
-            # Not in the background: this process may have been idle for hours since it was forked.
+            # Reload before returning, because the contents inherited from the parent may be hours old.
             with self.source.opening:
                 if self.source.was_forked:
                     self._background.run(self.source.open_again())
@@ -301,7 +303,7 @@ class Mirror(Mirrored):
 
     def close(self) -> None:
         """Stop updating and keep the current contents."""
-        with suppress(InvalidInput):  # The client was closed, and this with it.
+        with suppress(InvalidInput):  # Closing the client already closed this mirror.
             self._background.run(self.source.aclose())
 
     def __enter__(self) -> Self:
@@ -312,7 +314,7 @@ class Mirror(Mirrored):
 
 
 class CallbackThread:
-    """Calls a callback on a thread of its own, where it may take its time and use the client."""
+    """Runs a callback on a dedicated thread, where it may block and use the client."""
 
     def __init__(self, on_change: OnChange) -> None:
         self._on_change = on_change
@@ -323,5 +325,5 @@ class CallbackThread:
         self._thread = ThreadPoolExecutor(1, "raftos-mirror")
 
     def __call__(self, key: str, value: bytes | None) -> None:
-        with suppress(RuntimeError):  # The interpreter is at its end.
+        with suppress(RuntimeError):  # The interpreter is shutting down.
             self._thread.submit(_call, self._on_change, key, value)

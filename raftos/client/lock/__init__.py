@@ -1,35 +1,33 @@
 """Distributed locks with leases and fencing tokens.
 
-A lock lasts for a time-to-live, which ends the tenure of a holder that died or cannot be heard. While it is
-held, that is renewed in the background, every third of it. Others see it as the key `lock/NAME`.
+A lock expires after its TTL, which frees it if the holder crashes or is partitioned. While it is held, the
+lease is renewed in the background every third of the TTL. Other clients see the lock as the key `lock/NAME`.
 
-What a lease promises, and what it does not
-    A holder that does not know that its time is over is the trouble of every lease: its process was
-    stopped, its virtual machine was moved, its memory was collected; it wakes up in the middle of the work,
-    and somebody else has the lock by now. No lock service can prevent that, as it cannot hold still the
-    world while a message of its holder is on the way. Martin Kleppmann's remedy ("How to do distributed
-    locking", 2016) is a *fencing token*: a number that grows with every acquisition, goes along with every
-    write the lock is to protect, and lets whatever takes the writes refuse those of an earlier holder.
+**Limits of a lease.** A holder can be paused (a stopped process, a VM migration, garbage collection) and
+resume its work after another client has acquired the lock. No lock service can prevent that. The remedy is a
+*fencing token* (Martin Kleppmann, "How to do distributed locking", 2016): a number that rises with every
+acquisition and accompanies every protected write, so that the receiver can reject writes from an earlier
+holder.
 
-    The token here is the revision at which the lock was taken. Fence writes to the cluster itself with it:
+Here the token is the revision at which the lock was acquired. This write to the cluster is applied only while
+that acquisition still holds the lock:
 
-        client.kv.txn(compare=[Compare("lock/NAME", revision=held.token)], writes=[...])
+    client.kv.txn(compare=[Compare("lock/NAME", revision=held.token)], writes=[...])
 
-    happens while this tenure lasts, or not at all. Another system has to remember the greatest token it has
-    seen and refuse smaller ones. What can do neither is protected only as well as everybody's clocks and
-    schedulers behave, which is enough to save double work, and too little to keep data correct.
+An external system must store the greatest token it has seen and reject smaller ones. Without fencing, safety
+depends on clocks and scheduling, which is enough to avoid duplicate work but not to keep data correct.
 
-The life of a held lock, on this side:
+The states of a lock in the client:
 
 | state | becomes  | when                                                                               |
 |-------|----------|------------------------------------------------------------------------------------|
-| held  | held     | a renewal was confirmed: the lease now counts from before that was *sent*          |
-| held  | lost     | somebody else has it, or nobody; or the lease ended, without a confirmation        |
-| held  | released | `release`, or its block was left                                                   |
-| lost  | released | the same; what others have taken meanwhile is left alone                           |
+| held  | held     | a renewal is confirmed; the new lease counts from when the request was *sent*      |
+| held  | lost     | the lock is free or has another holder, or the lease expired without a renewal     |
+| held  | released | `release` is called, or the block exits                                            |
+| lost  | released | likewise; a new holder is not affected                                             |
 
-Trouble on the way to the cluster alone loses nothing: renewing goes on until the lease is over. Nothing
-is done to the work in the block when the lock is lost: ask `lost`, or wait for `until_lost`.
+A network error alone does not lose the lock: renewal is retried until the lease expires. Losing the lock does
+not interrupt the block, so check `lost` or wait for `until_lost`.
 """
 
 from __future__ import annotations
@@ -61,10 +59,10 @@ SHORTEST_TTL_S, LONGEST_TTL_S = 1.0, MAX_LOCK_TTL_MS / 1000
 MAX_NAME_BYTES = 500
 MAX_OWNER_BYTES = 200
 RENEWALS = 3
-"""How often a lease is renewed before it would be over."""
+"""The number of renewals per TTL."""
 RETRY_S = 0.1
 FAREWELL_S = 1.0
-"""How long a client that is closed waits for claims in doubt to be withdrawn."""
+"""How long `close` waits for acquisitions with an unknown outcome to be withdrawn."""
 
 
 Stop = Callable[[str], Coroutine[Any, Any, object]]
@@ -109,18 +107,18 @@ class AsyncLock:
         self._busy = False
         self._ends_s = 0.0
         self._lost_because: str | None = None
-        self._keeper: asyncio.Task[None] | None = None
+        self._renewer: asyncio.Task[None] | None = None
         self._over = asyncio.Event()
         self._over.set()
         at_fork.tell(self, AsyncLock._forked)
 
     def _forked(self) -> None:
-        """Lose the lock in a forked child: the parent goes on holding it."""
+        """In a forked child, mark the lock as lost, because the parent still holds it."""
         if self._busy:
             self._lost_because = (
                 f"lock {self.name!r} is held by the parent process; acquire it after the fork"
             )
-        self._keeper, self._busy = None, False
+        self._renewer, self._busy = None, False
         self._holder = msgspec.structs.replace(self._holder, pid=os.getpid())
         self._over = asyncio.Event()
         self._over.set()
@@ -135,7 +133,7 @@ class AsyncLock:
 
         Checked against the local clock on each access, so it is correct even if the event loop was blocked.
         """
-        return self._lost_because is not None or (self._keeper is not None and now_s() >= self._ends_s)
+        return self._lost_because is not None or (self._renewer is not None and now_s() >= self._ends_s)
 
     async def until_lost(self) -> str | None:
         """Wait until the lock is lost and return the reason; None if it is released or not held."""
@@ -155,12 +153,12 @@ class AsyncLock:
         self._busy = True
         try:
             lease = await self._tenures.win(self.name, self._holder, ttl_s=self._ttl_s, wait_s=self._wait_s)
-        except BaseException:  # Also cancelling: who waits no more may try again.
+        except BaseException:  # Also on cancellation, so that the caller can try again.
             self._busy = False
             raise
         self.token, self._ends_s, self._lost_because = lease.token, lease.ends_s, None
         self._over = asyncio.Event()
-        self._keeper = self._tenures.keep(self._keep(), self._stop)
+        self._renewer = self._tenures.keep(self._renew_until_lost(), self._stop)
         return self
 
     async def release(self) -> bool:
@@ -177,46 +175,47 @@ class AsyncLock:
         return True
 
     async def _stop(self, reason: str | None = None) -> bool:
-        """Renew no more; whether the lock is ours until the lease ends. With a reason, it is lost."""
-        keeper, self._keeper, was_lost = self._keeper, None, self.lost
-        if keeper is None:
+        """Stop renewing, and return whether the lock is still held. A `reason` marks it as lost."""
+        renewer, self._renewer, was_lost = self._renewer, None, self.lost
+        if renewer is None:
             return False
-        keeper.cancel()
-        await asyncio.wait([keeper])
+        renewer.cancel()
+        await asyncio.wait([renewer])
         self._busy = False
-        self._end(reason or (self._too_late() if was_lost else None))
+        self._end(reason or (self._expiry_reason() if was_lost else None))
         return not was_lost
 
-    async def _keep(self) -> None:
-        """Renew the lease, until it is lost."""
+    async def _renew_until_lost(self) -> None:
+        """Renew the lease repeatedly until the lock is lost."""
         try:
             while True:
                 async with asyncio.timeout(self._ends_s - now_s()):
-                    self._ends_s = await self._renewed()
+                    self._ends_s = await self._renew_once()
         except (NotFound, Conflict):
             self._end(f"lock {self.name!r} is not held with token {self.token} any more")
         except TimeoutError:
-            self._end(self._too_late())
+            self._end(self._expiry_reason())
 
-    async def _renewed(self) -> float:
-        """Renew once, when it is time; the end of the new lease."""
+    async def _renew_once(self) -> float:
+        """Wait until a renewal is due, renew with retries, and return when the new lease expires."""
         pause_s = self._ttl_s / RENEWALS
         while True:
             await asyncio.sleep(pause_s)
             sent_s = now_s()
             if sent_s >= self._ends_s:
-                # Asleep for too long: what the cluster still keeps of this tenure is better left to run out.
+                # The lease expired during the sleep. The lock may have been reported lost, so do not renew
+                # it.
                 raise TimeoutError
             try:
                 await self._tenures.leases.renew(self.name, self.token, ttl_s=self._ttl_s)
             except (NotFound, Conflict):
                 raise
             except RaftosError:
-                pause_s = RETRY_S  # Whatever it is, it may pass before the lease is over.
+                pause_s = RETRY_S  # Any other error may clear before the lease expires.
             else:
                 return lease_end_s(sent_s, self._ttl_s)
 
-    def _too_late(self) -> str:
+    def _expiry_reason(self) -> str:
         return f"lock {self.name!r} was not renewed before its lease expired"
 
     def _end(self, reason: str | None) -> None:
@@ -227,12 +226,12 @@ class AsyncLock:
         return await self.acquire()
 
     async def __aexit__(self, *_: object) -> None:
-        with suppress(RaftosError):  # It runs out by itself, and what the block raised matters more.
+        with suppress(RaftosError):  # The lease expires anyway; do not mask the block's error.
             await self.release()
 
 
 class Tenures:
-    """What goes on in the background of one client: locks renewed, and claims in doubt withdrawn."""
+    """A client's background tasks for locks: renewing leases and withdrawing unconfirmed acquisitions."""
 
     def __init__(self, leases: Leases) -> None:
         self.leases = leases
@@ -241,27 +240,27 @@ class Tenures:
         at_fork.tell(self, Tenures._forked)
 
     def _forked(self) -> None:
-        """Leave the locks of the parent to it."""
+        """In a forked child, drop the parent's renewal and withdrawal tasks."""
         self._held, self._withdrawals = {}, set()
 
     async def win(self, name: str, holder: Holder, *, ttl_s: float, wait_s: float | None) -> Lease:
-        """Get the lock. A claim that ends in doubt is withdrawn in the background."""
+        """Acquire the lock. If this fails with an unknown outcome, withdraw the claim in the background."""
         claimant = msgspec.structs.replace(holder, claim=secrets.token_hex(8))
         claim = Claim(self.leases, name, claimant, ttl_s=ttl_s, wait_s=wait_s)
         try:
             return await claim.win()
-        except BaseException:  # Also cancelling: it may be won, and nobody would know.
+        except BaseException:  # Also on cancellation: the lock may have been acquired unnoticed.
             if claim.in_doubt:
                 self._withdrawals.add(task := asyncio.get_running_loop().create_task(claim.withdraw()))
                 task.add_done_callback(self._withdrawals.discard)
             raise
 
     def keep(self, renewing: Coroutine[Any, Any, None], stop: Stop) -> asyncio.Task[None]:
-        """Let a lock be renewed until it is stopped, which closing the client does."""
-        keeper = asyncio.get_running_loop().create_task(renewing)
-        self._held[keeper] = stop
-        keeper.add_done_callback(lambda _: self._held.pop(keeper))
-        return keeper
+        """Run `renewing` as a background task, and register `stop` to be called when the client closes."""
+        renewer = asyncio.get_running_loop().create_task(renewing)
+        self._held[renewer] = stop
+        renewer.add_done_callback(lambda _: self._held.pop(renewer))
+        return renewer
 
     async def aclose(self) -> None:
         """Stop renewing locks, and withdraw acquisitions whose outcome is unknown."""
@@ -273,7 +272,7 @@ class Tenures:
 
 
 class AsyncLocks:
-    """`client.lock`: called, it gives a lock to hold; its verbs work on leases that nobody renews."""
+    """`client.lock`: call it for a lock that renews itself. Its methods manage leases manually."""
 
     def __init__(self, core: Core, kv: AsyncKv) -> None:
         self._core = core
@@ -315,8 +314,8 @@ class AsyncLocks:
         sent_s = now_s()
         try:
             await self._leases.renew(name, token, ttl_s=ttl_s)
-        except (NotFound, Conflict) as refusal:
-            raise await self._refusal(name, token, refusal) from refusal
+        except (NotFound, Conflict) as error:
+            raise await self._lock_error(name, token, error) from error
         return Renewed(name, token, _left_s(lease_end_s(sent_s, ttl_s)))
 
     async def release(self, name: str, token: int) -> None:
@@ -327,8 +326,8 @@ class AsyncLocks:
         check(name, TTL_S, None)
         try:
             await self._leases.release(name, token)
-        except (NotFound, Conflict) as refusal:
-            raise await self._refusal(name, token, refusal) from refusal
+        except (NotFound, Conflict) as error:
+            raise await self._lock_error(name, token, error) from error
 
     async def show(self, name: str) -> Holding:
         """Return a lock's holder. Raises NotFound if it is not held."""
@@ -353,9 +352,11 @@ class AsyncLocks:
         name = item.key.removeprefix(LOCKED)
         return Holding(name, item.revision, holder.owner, holder.host, holder.pid, left_s)
 
-    async def _refusal(self, name: str, token: int, refusal: RaftosError) -> RaftosError:
-        """The same in the words of locks."""
-        if isinstance(refusal, NotFound):
+    async def _lock_error(self, name: str, token: int, error: RaftosError) -> RaftosError:
+        """Translate the NotFound or Conflict of a renewal or release into an error that describes the
+        lock.
+        """
+        if isinstance(error, NotFound):
             return NotFound(f"lock {name!r} is not held; it expired or was released")
         with suppress(RaftosError):
             now = await self.show(name)
@@ -364,9 +365,10 @@ class AsyncLocks:
 
 
 class BlockingLock(Blocking):
-    """`AsyncLock` for ordinary code: `with client.lock("name") as held:`.
+    """The blocking form of `AsyncLock`: `with client.lock("name") as held:`.
 
-    It is renewed on the client's own thread, whatever the block does. `until_lost` is for another thread.
+    The client's background thread renews the lease, even while the block is busy. Call `until_lost` from
+    another thread.
     """
 
     _verbs: AsyncLock
@@ -386,7 +388,7 @@ class BlockingLock(Blocking):
 
     @property
     def lost(self) -> bool:
-        """Whether the lock has to be taken for somebody else's, by this machine's clock."""
+        """Whether the lock must be considered lost, according to the local clock."""
         return self._verbs.lost
 
     release = blocking(AsyncLock.release)
@@ -399,7 +401,7 @@ class BlockingLock(Blocking):
         except RaftosError:
             raise
         except BaseException:
-            # Ctrl-C may come when the lock has just been taken and nobody here knows of it yet.
+            # Ctrl-C may arrive just after the lock was acquired, so release it.
             with suppress(RaftosError):
                 self._background.run(self._verbs.release())
             raise
@@ -409,12 +411,12 @@ class BlockingLock(Blocking):
         return self.acquire()
 
     def __exit__(self, *_: object) -> None:
-        with suppress(RaftosError):  # It runs out by itself, and what the block raised matters more.
+        with suppress(RaftosError):  # The lease expires anyway; do not mask the block's error.
             self.release()
 
 
 class BlockingLocks(Blocking):
-    """`client.lock`: called, it gives a lock to hold; its verbs work on leases that nobody renews."""
+    """`client.lock`: call it for a lock that renews itself. Its methods manage leases manually."""
 
     _verbs: AsyncLocks
 
@@ -427,16 +429,16 @@ class BlockingLocks(Blocking):
     def __call__(
         self, name: str, *, ttl_s: float = TTL_S, wait_s: float | None = None, owner: str | None = None
     ) -> BlockingLock:
-        """The lock of this name, to take with `with` and to hold while the block runs.
+        """Return the named lock, for use in a `with` block.
 
-        `AsyncLocks.__call__` says what it takes and raises.
+        Arguments and errors are those of `AsyncLocks.__call__`.
         """
         lock = self._verbs(name, ttl_s=ttl_s, wait_s=wait_s, owner=owner)
         return BlockingLock(self._background, lock)
 
 
 def check(name: str, ttl_s: float, wait_s: float | None) -> None:
-    """Raises InvalidInput, TooLarge."""
+    """Validate a lock's name, TTL and wait time. Raises InvalidInput, TooLarge."""
     check_name("lock name", name, MAX_NAME_BYTES)
     if not SHORTEST_TTL_S <= ttl_s <= LONGEST_TTL_S:
         raise InvalidInput(

@@ -1,20 +1,20 @@
 """Lock acquisition: retries and waits until the lock is held or the timeout expires.
 
-Whoever comes too late waits for the lock to be free, told by its events, or by looking at it now and then
-where no member tells them. Then everybody who waits tries again, and one is first: there is no queue. A
-holder that gives the lock back and takes it again at once may well be first many times.
+A client that finds the lock held watches its events, or polls if no watch is available. When the lock is
+freed, all waiters retry and one wins. There is no queue, so a holder that releases and immediately reacquires
+can win repeatedly.
 
-| attempt answered with        | then                                                                  |
+| result of an attempt         | next step                                                             |
 |------------------------------|-----------------------------------------------------------------------|
-| the lock was taken           | the lease began, for this side when the attempt was *sent*            |
-| somebody holds it            | wait, and at the end of patience Conflict, which names the holder     |
-| this very claim holds it     | an earlier attempt in doubt has won after all: renew it, it is ours |
-| the outcome is unknown       | in doubt: as long as there is patience, look and try again            |
-| the cluster is unavailable   | the error, for a first attempt; else patience decides                 |
+| acquired                     | the client counts the lease from when the attempt was *sent*          |
+| held by another client       | wait; after the timeout, raise Conflict, which names the holder       |
+| held by this claim           | an earlier unconfirmed attempt succeeded: renew the lease and use it  |
+| unknown outcome              | the claim is in doubt: read the lock and retry until the timeout      |
+| the cluster is unavailable   | raise on the first attempt; otherwise retry until the timeout         |
 
-Every claim has an id of its own, which the lock shows. A claim that ends in doubt, because the answer was
-lost or because its caller did not wait for it, is withdrawn: the lock is released if this claim holds it.
-What cannot be withdrawn is gone when its time-to-live is over.
+Each claim has a unique id, which is stored in the lock. A claim that ends in doubt, through a lost response
+or cancellation, is withdrawn: the lock is released if this claim holds it. If that fails, the lock expires
+with its TTL.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ from raftos.errors import (
 )
 
 LEASE_SHARE = 0.99
-"""How much of a time-to-live its holder relies on: clocks do not run equally fast."""
+"""The fraction of the TTL that the holder relies on, which allows for clock drift."""
 PAUSE_S = (0.2, 0.6)
-"""Between two looks at a lock whose events nobody tells; at random, so that not all look at once."""
+"""The range of the random delay between polls of a lock, used when no watch is available."""
 
 
 class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Who holds a lock, as the lock shows it; `claim` tells apart two claims of the same holder."""
+    """A lock's holder, as stored in the lock. `claim` distinguishes acquisitions by the same holder."""
 
     owner: str
     host: str = ""
@@ -54,19 +54,19 @@ class Holder(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """A lock as its holder has it: the fencing token, and when to stop relying on it, by `now_s`."""
+    """A held lock's fencing token, and the `now_s` time after which the holder must not rely on it."""
 
     token: int
     ends_s: float
 
 
 def now_s() -> float:
-    """Monotonic, and going on while the machine sleeps, as the rest of the cluster does."""
+    """Return monotonic seconds that include system suspend, during which leases still expire."""
     return uptime_s()
 
 
 def lease_end_s(sent_s: float, ttl_s: float) -> float:
-    """When a lease ends for its holder, that was asked for at `sent_s`: never later than for the cluster."""
+    """Return the local expiry of a lease requested at `sent_s`; it is never later than the cluster's."""
     return sent_s + LEASE_SHARE * ttl_s
 
 
@@ -74,7 +74,7 @@ _decode_holder = msgspec.json.Decoder(Holder).decode
 
 
 def holder_of(item: Item) -> Holder:
-    """The holder of a lock. Other programs may give plain text; a key that never expires names none."""
+    """Decode a lock's holder. Other programs may store plain text; a key without a TTL gives "unknown"."""
     try:
         return _decode_holder(item.value)
     except (msgspec.MsgspecError, UnicodeDecodeError):
@@ -82,7 +82,7 @@ def holder_of(item: Item) -> Holder:
 
 
 class Claim:
-    """One attempt of `holder` to get the lock `name`, with a patience of `wait_s` seconds; None: endless."""
+    """One acquisition of the lock `name` by `holder`, which waits up to `wait_s` seconds (None: forever)."""
 
     def __init__(
         self, leases: Leases, name: str, holder: Holder, *, ttl_s: float, wait_s: float | None
@@ -91,78 +91,79 @@ class Claim:
         self._name = name
         self._holder = holder
         self._ttl_s = ttl_s
-        self._patience_ends_s = float("inf") if wait_s is None else now_s() + wait_s
-        self._in_line = False
+        self._deadline_s = float("inf") if wait_s is None else now_s() + wait_s
+        self._is_waiting = False
         self._taking: asyncio.Future[int] | None = None
         self.in_doubt = False
-        """Whether the lock may be taken by this claim without anybody knowing."""
+        """Whether an attempt may have acquired the lock without a confirmation."""
 
     async def win(self) -> Lease:
-        """The lock, as soon as it is free.
+        """Acquire the lock as soon as it is free, and return the lease.
 
-        Raises Conflict when somebody else holds it at the end of patience, and Unavailable when the cluster
-        cannot be asked in the first place, or then. Of both nothing is left, except as OutcomeUnknown says.
+        Raises Conflict if it is still held at the timeout, and Unavailable if the cluster is unavailable on
+        the first attempt or at the timeout. The lock is then not acquired, unless the error is
+        OutcomeUnknown.
         """
         while True:
             try:
-                lease = await self._attempt() or await self._stand_in_line()
-            except Unavailable as trouble:
-                if self._is_late() or not (self._in_line or self.in_doubt):
-                    raise self._verdict(trouble) from trouble
+                lease = await self._attempt() or await self._wait_for_holder()
+            except Unavailable as error:
+                if self._is_past_deadline() or not (self._is_waiting or self.in_doubt):
+                    raise self._final_error(error) from error
                 await _pause()
             else:
                 if lease is not None:
                     return lease
 
     async def withdraw(self) -> None:
-        """Give back what an attempt in doubt may have taken, as far as the cluster can be reached."""
+        """Release the lock if an unconfirmed attempt acquired it. Errors are ignored."""
         if self._taking is not None:
             await asyncio.wait([self._taking])
-        with suppress(RaftosError):  # Nobody is left to tell; the time-to-live does the rest.
-            item = await self._look()
+        with suppress(RaftosError):  # Best effort: the lock expires with its TTL anyway.
+            item = await self._read_lock()
             if item is not None and self._is_ours(item):
                 await self._leases.release(self._name, item.revision)
 
     async def _attempt(self) -> Lease | None:
-        """Try once; None if somebody else has the lock."""
+        """Try once to acquire the lock; return None if it is already held."""
         sent_s, was_in_doubt, self.in_doubt = now_s(), self.in_doubt, True
         holder = msgspec.json.encode(self._holder)
-        # Shielded: when the caller does not wait for the answer, the withdrawal does.
+        # Shield the request from cancellation, so that `withdraw` can wait for its result.
         self._taking = asyncio.ensure_future(self._leases.take(self._name, holder, ttl_s=self._ttl_s))
         try:
             token = await asyncio.shield(self._taking)
         except OutcomeUnknown:
             raise
-        except RaftosError as refusal:
+        except RaftosError as error:
             self.in_doubt = was_in_doubt
-            if refusal.code != Conflict.code:
+            if error.code != Conflict.code:
                 raise
-            self._in_line = True
+            self._is_waiting = True
             return None
         self.in_doubt = False
         return Lease(token, lease_end_s(sent_s, self._ttl_s))
 
-    async def _stand_in_line(self) -> Lease | None:
-        """Wait for the holder; the lock, if that turns out to be this claim."""
-        item = await self._look()
+    async def _wait_for_holder(self) -> Lease | None:
+        """Wait for the lock to be freed and return None, or return the lease if this claim holds it."""
+        item = await self._read_lock()
         if item is None:
             return None
         if self.in_doubt and self._is_ours(item):
             return await self._adopt(item)
-        if self._is_late():
+        if self._is_past_deadline():
             owner = holder_of(item).owner
             raise Conflict(
                 f"lock {self._name!r} is held by {owner!r} with token {item.revision}; "
                 "wait for it longer, or try again later"
             )
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._patience_s()):
-                while not await self._is_told():
+            async with asyncio.timeout(self._remaining_s()):
+                while not await self._wait_for_change():
                     await _pause()
         return None
 
     async def _adopt(self, item: Item) -> Lease | None:
-        """Take over what an attempt in doubt has won, with a lease that begins now."""
+        """Renew and return the lease that an unconfirmed attempt acquired; None if it is gone."""
         sent_s = now_s()
         try:
             await self._leases.renew(self._name, item.revision, ttl_s=self._ttl_s)
@@ -171,37 +172,37 @@ class Claim:
         self.in_doubt = False
         return Lease(item.revision, lease_end_s(sent_s, self._ttl_s))
 
-    async def _is_told(self) -> bool:
-        """Whether another attempt is worth it, as soon as that is known; False where nobody tells."""
+    async def _wait_for_change(self) -> bool:
+        """Watch until another attempt may succeed and return True. If watching fails, poll once instead."""
         with suppress(Unavailable, LimitReached, Compacted):
             async with self._leases.follow(self._name) as changes:
-                # What happens from now on is told, so one look suffices.
-                if self._is_promising(await self._look()):
+                # The watch reports all later changes, so one read is enough.
+                if self._is_free_or_ours(await self._read_lock()):
                     return True
                 async for change in changes:
                     if change.type == FREED or self.in_doubt:
                         return True
-        return self._is_promising(await self._look())
+        return self._is_free_or_ours(await self._read_lock())
 
-    def _is_promising(self, item: Item | None) -> bool:
+    def _is_free_or_ours(self, item: Item | None) -> bool:
         return item is None or (self.in_doubt and self._is_ours(item))
 
-    async def _look(self) -> Item | None:
+    async def _read_lock(self) -> Item | None:
         return await self._leases.find(self._name)
 
     def _is_ours(self, item: Item) -> bool:
         return holder_of(item) == self._holder
 
-    def _patience_s(self) -> float | None:
-        left_s = self._patience_ends_s - now_s()
+    def _remaining_s(self) -> float | None:
+        left_s = self._deadline_s - now_s()
         return None if left_s == float("inf") else left_s
 
-    def _is_late(self) -> bool:
-        return now_s() >= self._patience_ends_s
+    def _is_past_deadline(self) -> bool:
+        return now_s() >= self._deadline_s
 
-    def _verdict(self, trouble: Unavailable) -> Unavailable:
+    def _final_error(self, error: Unavailable) -> Unavailable:
         if not self.in_doubt:
-            return trouble
+            return error
         return OutcomeUnknown(
             f"acquiring lock {self._name!r} was not confirmed; if it was acquired, it is released as soon "
             f"as possible and expires within {self._ttl_s:g} s"

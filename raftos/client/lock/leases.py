@@ -1,7 +1,7 @@
-"""The cluster's side of locks: to take, renew and release one by its token, and to see who holds it.
+"""The lock commands and queries: take, renew and release a lock, and read its holder.
 
-Each verb is one command or query. Waiting, renewing and what to do in doubt is up to `lock_acquire.py` and
-`lock.py`.
+Each method is a single request. Waiting, retries and background renewal are in `acquire.py` and
+`__init__.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _decode_unlocked = msgspec.msgpack.Decoder(Unlocked).decode
 
 
 class Leases:
-    """All locks of one cluster."""
+    """Single requests on the locks of one cluster."""
 
     def __init__(self, core: Core, kv: AsyncKv) -> None:
         self._core = core
@@ -40,21 +40,21 @@ class Leases:
         await self._core.command(Renew(name, token, _milliseconds(ttl_s)), _decode_locked)
 
     async def release(self, name: str, token: int) -> None:
-        """Give a lock back. Raises NotFound, Conflict."""
+        """Release the lock held with `token`. Raises NotFound, Conflict."""
         await self._core.command(Unlock(name, token), _decode_unlocked)
 
     async def find(self, name: str) -> Item | None:
-        """The key of a lock, which has the token as its revision; None if nobody holds it."""
+        """Return a lock's key, whose revision is the fencing token; None if the lock is free."""
         return await self._kv.get(LOCKED + name, default=None)
 
     def held(self) -> AsyncIterator[Item]:
-        """The keys of all locks that are held, by name."""
+        """Iterate over the keys of all held locks, by name."""
         return self._kv.list(LOCKED)
 
     def follow(self, name: str) -> AsyncFollowing[Event]:
-        """Follow when a lock is taken and freed, from now on."""
-        wanted = Wanted(topics=_CHANGES, subject=name)
-        return AsyncFollowing(self._core, EventSource(self._core, wanted, lambda event: event))
+        """Watch a lock for future acquisitions and releases."""
+        subscription = Wanted(topics=_CHANGES, subject=name)
+        return AsyncFollowing(self._core, EventSource(self._core, subscription, lambda event: event))
 
 
 def _milliseconds(ttl_s: float) -> int:

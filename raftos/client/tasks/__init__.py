@@ -61,7 +61,7 @@ _decode_retried = msgspec.msgpack.Decoder(Retried).decode
 
 
 class AsyncTasks:
-    """`client.tasks`: commands that run on the machines of the cluster."""
+    """`client.tasks`: commands that run on the cluster's nodes."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -123,7 +123,7 @@ class AsyncTasks:
         return await self._send(command, parts)
 
     async def _create(self, command: Submit) -> Submitted:
-        """Submit, and retry without hints if rejected: a member of level 2 calls them invalid."""
+        """Submit, and retry without hints if rejected: a member at feature level 2 rejects hints."""
         try:
             return await self._core.command(command, _decode_submitted)
         except (NotEnabled, InvalidInput):
@@ -141,7 +141,7 @@ class AsyncTasks:
             return await self._extend(done, parts, sum(len(items) or count or 0 for count, items in parts))
         except RaftosError as error:
             remedy = "cancel it" if command.key is None else "submit it again with the same key"
-            if command.key is None:  # It cannot be completed, so it would never end.
+            if command.key is None:  # Without a key the array can never be completed or finish.
                 with suppress(RaftosError):
                     await self.cancel(done.id)
                     remedy = "it was cancelled"
@@ -150,7 +150,7 @@ class AsyncTasks:
             ) from error
 
     async def _extend(self, done: Submitted, parts: Sequence[_Part], total: int) -> Submitted:
-        """Send the rest of a long array; of one that was there already, what it lacks."""
+        """Send the remaining parts of a large array, skipping those that the cluster already has."""
         place = 0
         for count, items in parts:
             place += len(items) or count or 0
@@ -162,7 +162,7 @@ class AsyncTasks:
                     _decode_submitted,
                 )
             except Conflict:
-                # Its key was taken, and somebody else completes it or has done so.
+                # Another client with the same key is completing the array, or has completed it.
                 return msgspec.structs.replace(done, count=(await self.show(done.id)).count)
         return done
 
@@ -282,7 +282,7 @@ class AsyncTasks:
         ended: set[int] = set()
         place = 1
         async for event in self._endings(submitted.id):
-            if event is None:  # What ended before we listened, or while a member was lost.
+            if event is None:  # Events may have been missed, at the start or during failover.
                 ended = {
                     _number(task.id)
                     async for task in self.list(submission=submitted.id)
@@ -319,19 +319,21 @@ class AsyncTasks:
                 else:
                     ended = event.fields["tasks"]
                 shown = await self.show_many([each for each in ended if each not in seen])
-                page = [each for each in shown if each.state in ENDED]  # One may have been retried since.
+                page = [each for each in shown if each.state in ENDED]  # A task may have been retried since.
                 seen.update(each.id for each in page)
                 yield page
                 if len(seen) >= whole.count:
                     return
 
     async def _endings(self, task: str) -> AsyncGenerator[Event | None]:
-        """The ends of a submission's tasks as they come; None at the start, and whenever some were missed."""
-        wanted = Wanted(topics=("tasks.ended",), subject=task.partition(".")[0])
-        async with AsyncFollowing(self._core, EventSource(self._core, wanted, lambda event: event)) as events:
+        """Yield a submission's `tasks.ended` events, and None at the start and after each interruption."""
+        request = Wanted(topics=("tasks.ended",), subject=task.partition(".")[0])
+        async with AsyncFollowing(
+            self._core, EventSource(self._core, request, lambda event: event)
+        ) as events:
             yield None
-            while news := await events.news():
-                for item in news:
+            while updates := await events.news():
+                for item in updates:
                     if isinstance(item, Event):
                         yield item
                     elif not isinstance(item, Bookmark):
@@ -345,7 +347,7 @@ class AsyncTasks:
         """Retry failed or cancelled tasks. Raises NotFound, Conflict (there are none)."""
         done = await self._core.command(Retry(task), _decode_retried)
         count = done.count
-        with suppress(Conflict):  # That was the last part: it had as many as a part may have.
+        with suppress(Conflict):  # The last batch was exactly full, so no task is left to retry.
             while done.more:
                 done = await self._core.command(Retry(task), _decode_retried)
                 count += done.count
@@ -362,8 +364,8 @@ class AsyncTasks:
         after, ended = 0, False
         while not ended:
             wait_ms = MAX_WAIT_MS if follow else 0
-            wanted = ReadLogs(id=task, attempt=attempt, after=after, tail=tail, wait_ms=wait_ms)
-            page = await self._core.ask(LOGS, wanted)
+            request = ReadLogs(id=task, attempt=attempt, after=after, tail=tail, wait_ms=wait_ms)
+            page = await self._core.ask(LOGS, request)
             if page.pieces:
                 yield page.pieces
             ended = page.ended or not (follow or page.pieces)
@@ -401,7 +403,7 @@ class AsyncTasks:
 
 
 class BlockingTasks(Blocking):
-    """`client.tasks`: commands that run on the machines of the cluster."""
+    """`client.tasks`: commands that run on the cluster's nodes."""
 
     submit = blocking(AsyncTasks.submit)
     show = blocking(AsyncTasks.show)
@@ -418,7 +420,7 @@ class BlockingTasks(Blocking):
 
 
 _Part = tuple[int | None, tuple[str, ...]]
-"""The number of tasks, or their items, that one command brings."""
+"""The task count or the items of one command, when an array is split over several commands."""
 
 
 def _check_array(count: int | None, items: Sequence[str] | None, together: int | None) -> None:
@@ -440,12 +442,12 @@ def _check_array(count: int | None, items: Sequence[str] | None, together: int |
 
 
 def _parts(count: int | None, items: Sequence[str] | None, together: int = 1) -> list[_Part]:
-    """An array as parts that fit one command each; those that are placed together come together."""
-    most = max(MAX_COUNT - MAX_COUNT % together, together)
+    """Split an array into parts that fit in one command each, without splitting a group of `together`."""
+    max_count = max(MAX_COUNT - MAX_COUNT % together, together)
     if items is None:
         if count is None:
             return [(None, ())]
-        sizes = [most] * (count // most) + [count % most]
+        sizes = [max_count] * (count // max_count) + [count % max_count]
         return [(size, ()) for size in sizes if size] or [(count, ())]
     parts: list[_Part] = []
     part: list[str] = []
@@ -453,7 +455,7 @@ def _parts(count: int | None, items: Sequence[str] | None, together: int = 1) ->
     for at in range(0, len(items), together):
         group = items[at : at + together]
         group_bytes = sum(len(item.encode(errors="surrogatepass")) for item in group)
-        if part and (len(part) == most or size_bytes + group_bytes > MAX_ITEMS_BYTES):
+        if part and (len(part) == max_count or size_bytes + group_bytes > MAX_ITEMS_BYTES):
             parts.append((None, tuple(part)))
             part, size_bytes = [], 0
         part += group

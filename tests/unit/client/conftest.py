@@ -1,4 +1,4 @@
-"""`cluster` is the real API for the tests of this folder."""
+"""Fixtures that serve the real API from three in-process members."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ NAMES = ("n1", "n2", "n3")
 
 @pytest.fixture(autouse=True)
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A RAFTOS_HOME of this test alone, and no cluster from outside."""
+    """An isolated RAFTOS_HOME, with the cluster's environment variables unset."""
     monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "home"))
     for variable in ("RAFTOS_ENDPOINTS", "RAFTOS_TOKEN", "RAFTOS_TOKEN_FILE", "RAFTOS_CONTEXT"):
         monkeypatch.delenv(variable, raising=False)
@@ -43,19 +43,19 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def agreement() -> MemoryCluster:
-    """What the members of `cluster` agree through, to be disturbed by a test."""
+    """The in-memory consensus behind `cluster`, into which a test can inject faults."""
     return MemoryCluster()
 
 
 @pytest.fixture
 def cluster(home: Path, agreement: MemoryCluster) -> Iterator[list[str]]:
-    """Three members with the real API, state and service; their endpoints, also the current context."""
+    """The endpoints of three members with the real API and state, also saved as the current context."""
     yield from _running(home, agreement, keeps_files=False)
 
 
 @pytest.fixture
 def shelves(home: Path, agreement: MemoryCluster) -> Iterator[list[str]]:
-    """The same, and each of them keeps files on a disk of its own."""
+    """Like `cluster`, but each member also stores file contents in its own directory."""
     yield from _running(home, agreement, keeps_files=True)
 
 
@@ -82,7 +82,7 @@ async def _serve(
     ports = [listener.getsockname()[1] for listener in listeners]
     endpoints = [f"http://127.0.0.1:{port}" for port in ports]
     voters = tuple(map(Voter, NAMES, NAMES, ["127.0.0.1:0"] * len(NAMES), endpoints))
-    keeping: list[Files] = []
+    file_services: list[Files] = []
     for voter, listener, port in zip(voters, listeners, ports, strict=True):
         machine = enabled(Machine(path / voter.name))
         stack.callback(machine.close)
@@ -91,20 +91,22 @@ async def _serve(
             _config(voter.id, voters), consensus, machine, version="0.1.0", credentials=Credentials([SECRET])
         )
         stack.callback(member.close)
-        kept = None
+        files = None
         if keeps_files:
             access = Target(tuple(endpoints), str(administrator(SECRET)))
-            kept = Files(member, path / voter.name / "files", access, floor_bytes=0)
-            kept.start()
-            keeping.append(kept)
-        server = Server(App(member, Gate("127.0.0.1", port), files=kept), listener)
+            files = Files(member, path / voter.name / "files", access, floor_bytes=0)
+            files.start()
+            file_services.append(files)
+        server = Server(App(member, Gate("127.0.0.1", port), files=files), listener)
         server.start()
         stack.push_async_callback(server.close)
-    for kept in keeping:  # They stop before any server does, as they connect to each other.
-        stack.push_async_callback(kept.stop)
+    for (
+        files
+    ) in file_services:  # Stop the file services before any server, because they connect to each other.
+        stack.push_async_callback(files.stop)
     agreement.agree([_registration(voter) for voter in voters], 1)
     if keeps_files:
-        # No planner runs here: everybody holds everything.
+        # No planner runs here, so place every group on all members.
         places = [Placing(group, 0, NAMES) for group in range(GROUPS)]
         commands = [Place(tuple(places[at : at + MAX_PLACED])) for at in range(0, GROUPS, MAX_PLACED)]
         agreement.agree([encode_request(new_request_id(1), command) for command in commands], 1)

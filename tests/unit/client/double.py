@@ -1,7 +1,7 @@
-"""A member that fails on request: a stand-in for a remote system, over real sockets.
+"""A fake member that injects faults, over real sockets.
 
-Only for faults that a healthy member cannot be made to show. It keeps `kv.put` and `kv.get` in a
-dictionary and, like the machine, applies a request id once and answers it again from memory.
+It is only for faults that a healthy member cannot produce. It serves `kv.put` and `kv.get` from a dictionary
+and, like the state machine, deduplicates commands by request id.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Fault = str | RaftosError
 
 
 class Cluster:
-    """What all members share: the entries, and how often each request id was sent and applied."""
+    """The state shared by the fake members: keys, results by request id, and how often each id was sent."""
 
     def __init__(self) -> None:
         self.values: dict[str, tuple[bytes, int]] = {}
@@ -55,7 +55,7 @@ class Cluster:
 
 
 class Member:
-    """One member. `faults` are met one a request, in order; `always` by every request."""
+    """A fake member. Each batch request consumes the next of `faults`; `always` applies to every request."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -64,9 +64,9 @@ class Member:
         self.reports_time = True
         """Whether `always` spares the request for cluster time that precedes a client's first write."""
         self.applies_first = False
-        """Whether a fault hides an answer (the request was applied) or prevents it."""
+        """Whether a request is applied before its fault, so that only the response is lost."""
         self.item_errors: dict[str, RaftosError] = {}
-        """Met once by the item with this key, in a batch that otherwise succeeds."""
+        """Errors by key, each returned once for that item of an otherwise successful batch."""
         self.batches: list[int] = []
         self.probes = 0
         self.delay_s = 0.0
@@ -127,7 +127,7 @@ class Member:
 
 @asynccontextmanager
 async def members(count: int = 1) -> AsyncIterator[list[Member]]:
-    """Members of one cluster, listening; stopped at the end."""
+    """Start `count` fake members of one cluster, and stop them on exit."""
     cluster = Cluster()
     started = [Member(cluster) for _ in range(count)]
     for member in started:

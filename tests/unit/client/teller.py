@@ -1,8 +1,8 @@
-"""Members that tell events and fail on request: a stand-in for a remote system, over real sockets.
+"""Fake members that stream events and inject faults, over real sockets.
 
-Only for faults that a healthy member cannot be made to show, at the very byte they are to strike. All
-tellers tell from one `Log`; each connection meets the next fault of its teller, and without one is served
-well: the events after `since`, a bookmark, and then what happens, chunked and compressed as asked.
+They are only for faults that a healthy member cannot produce, such as a disconnect at an exact byte. All of
+them serve one `Log`. Each connection consumes its member's next fault. Without a fault it gets the events
+after `since`, a bookmark, and then live events, chunked and compressed as requested.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ TIME_MS = 1_763_700_000_000
 
 
 class Log:
-    """What happened: the events of each revision, from 1; a revision may have none."""
+    """The events of each revision, starting at revision 1. A revision may have no events."""
 
     def __init__(self) -> None:
         self.revisions: list[list[dict[str, Any]]] = []
         self.changed = asyncio.Condition()
 
     async def say(self, *counts: int) -> None:
-        """Add a revision for each count, with so many events."""
+        """Append one revision for each count, with that number of events."""
         async with self.changed:
             for count in counts:
                 revision = len(self.revisions) + 1
@@ -39,7 +39,7 @@ class Log:
 
     def keys(self, after: int = 0) -> list[tuple[int, str]]:
         """(revision, key) of every event after a revision."""
-        return [(event["revision"], event["key"]) for told in self.revisions[after:] for event in told]
+        return [(event["revision"], event["key"]) for events in self.revisions[after:] for event in events]
 
 
 def _event(revision: int, number: int) -> dict[str, Any]:
@@ -53,26 +53,26 @@ def _event(revision: int, number: int) -> dict[str, Any]:
 
 
 class Cut(msgspec.Struct, frozen=True):
-    """After so many bytes of the response the connection is reset, or else left open and `silent`."""
+    """A fault: after `after_bytes` of the response, reset the connection, or stall it if `silent`."""
 
     after_bytes: int
     silent: bool = False
 
 
 class Ending(msgspec.Struct, frozen=True):
-    """The member says `end` when it has told what there was."""
+    """A fault: send the existing events, then an `end` message with this error."""
 
     error: RaftosError
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """There is no stream but an error."""
+    """A fault: return this error instead of a stream."""
 
     error: RaftosError
 
 
 class Garbage(msgspec.Struct, frozen=True):
-    """After what there was to tell comes this."""
+    """A fault: send the existing events, then these bytes."""
 
     data: bytes
 
@@ -81,7 +81,7 @@ Fault = Cut | Ending | Refusal | Garbage
 
 
 class Teller:
-    """One member. `faults` are met one a connection; `lag` revisions of the log are unknown to it."""
+    """A fake member. Each connection consumes the next of `faults`. It is `lag` revisions behind the log."""
 
     def __init__(self, log: Log, name: str) -> None:
         self.log = log
@@ -122,7 +122,7 @@ class Teller:
         assert task
         self._open[task] = writer
         try:
-            # `hang_up` cancels; Python 3.11 would log a served connection that ends so.
+            # `hang_up` cancels this task, which Python 3.11 would log as an error.
             with suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError):
                 await self._answer((await reader.readuntil(b"\r\n\r\n")).decode(), writer)
         finally:
@@ -178,10 +178,10 @@ class Teller:
                 return
             bookmark = {"revision": newest, "member": self.name, "age_ms": 7}
             yield b"event: bookmark\nid: %d\ndata: %b\n\n" % (newest, msgspec.json.encode(bookmark))
-            await self._news_after(position)
+            await self._wait_for_events(position)
 
-    async def _news_after(self, position: int) -> None:
-        """Wait for more to tell, at most until the next bookmark is due."""
+    async def _wait_for_events(self, position: int) -> None:
+        """Wait for new events, or until the next bookmark is due."""
         async with self.log.changed:
             with suppress(TimeoutError):
                 async with asyncio.timeout(BOOKMARK_EVERY_S):
@@ -202,7 +202,7 @@ def _refusal(error: RaftosError) -> bytes:
 
 @asynccontextmanager
 async def tellers(count: int = 1) -> AsyncIterator[list[Teller]]:
-    """Members of one log, listening; stopped at the end."""
+    """Start `count` fake members that share one log, and stop them on exit."""
     log = Log()
     started = [Teller(log, f"n{number + 1}") for number in range(count)]
     for teller in started:

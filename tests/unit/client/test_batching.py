@@ -1,4 +1,4 @@
-"""Claims about how concurrent calls share requests."""
+"""Batching of concurrent calls into shared requests."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from tests.unit.client.double import HANG, NO_QUORUM, members
 pytestmark = pytest.mark.timeout(30)
 
 
-async def test_a_call_alone_leaves_at_once() -> None:
-    """Batching costs an idle client no waiting time: one call, one request."""
+async def test_single_call_is_sent_immediately() -> None:
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         await client.kv.put("a", "1")
         await client.kv.put("a", "2")
@@ -25,7 +24,6 @@ async def test_a_call_alone_leaves_at_once() -> None:
 
 
 async def test_concurrent_calls_share_few_requests() -> None:
-    """256 callers with four calls each need a handful of requests, not a thousand."""
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         member.delay_s = 0.01
 
@@ -38,8 +36,7 @@ async def test_concurrent_calls_share_few_requests() -> None:
         assert len(member.batches) <= 12
 
 
-async def test_one_callers_calls_happen_in_order() -> None:
-    """Versions rise one by one for a caller who waits for each answer, whatever others do."""
+async def test_sequential_calls_of_one_caller_stay_in_order() -> None:
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
 
         async def caller(name: str) -> list[int]:
@@ -50,7 +47,6 @@ async def test_one_callers_calls_happen_in_order() -> None:
 
 
 async def test_reads_and_writes_share_requests() -> None:
-    """One line for both; each caller gets the answer to its own question."""
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         await client.kv.put("a", "1")
         put, item = await asyncio.gather(client.kv.put("b", "2"), client.kv.get("a"))
@@ -59,7 +55,6 @@ async def test_reads_and_writes_share_requests() -> None:
 
 
 async def test_batches_are_bounded_by_items_and_by_bytes() -> None:
-    """No request grows beyond what members accept."""
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         await asyncio.gather(*(client.kv.put(f"{number}", "1") for number in range(BATCH_ITEMS + 10)))
         assert sorted(member.batches) == [10, BATCH_ITEMS]
@@ -69,8 +64,8 @@ async def test_batches_are_bounded_by_items_and_by_bytes() -> None:
         assert member.batches == [2, 2, 2]
 
 
-async def test_too_large_a_value_is_refused_here() -> None:
-    """Nothing is sent for what no member would take; the largest that is allowed travels alone."""
+async def test_invalid_put_is_rejected_before_sending() -> None:
+    """The largest allowed value is sent in a batch of its own."""
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         with pytest.raises(TooLarge):
             await client.kv.put("a", b"x" * (1024 * 1024 + 1))
@@ -83,8 +78,7 @@ async def test_too_large_a_value_is_refused_here() -> None:
         assert member.batches == [1]
 
 
-async def test_a_caller_that_gave_up_is_left_behind() -> None:
-    """A cancelled call that still waits for its turn is never sent."""
+async def test_cancelled_queued_call_is_never_sent() -> None:
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         member.delay_s = 0.05
         first = [asyncio.create_task(client.kv.put(f"first{number}", "1")) for number in range(FLIGHTS)]
@@ -103,8 +97,8 @@ async def test_a_caller_that_gave_up_is_left_behind() -> None:
         assert "given up" not in member.cluster.values
 
 
-async def test_a_deadline_ends_calls_that_never_flew() -> None:
-    """Waiting for a turn counts, too; such a call was certainly not applied."""
+async def test_queued_calls_time_out() -> None:
+    """Time in the queue counts towards the deadline, and an unsent call was certainly not applied."""
     async with members() as (member,), AsyncClient([member.endpoint], timeout_s=3.0) as client:
         member.always = HANG
         began = time.monotonic()
@@ -117,8 +111,7 @@ async def test_a_deadline_ends_calls_that_never_flew() -> None:
         assert len(codes) == len(calls)
 
 
-async def test_a_batch_answers_each_request_by_itself() -> None:
-    """Values and errors side by side, in order."""
+async def test_batch_returns_results_and_errors_in_order() -> None:
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         outcomes = await client.batch([Put("a", b"1"), Get("a"), Get("b"), Put("", b"")])
         assert outcomes[0].version == 1
@@ -127,8 +120,8 @@ async def test_a_batch_answers_each_request_by_itself() -> None:
         assert member.batches == [3]
 
 
-async def test_an_answer_that_makes_no_sense_ends_in_an_error() -> None:
-    """A member of a later version may answer what this client cannot read; callers hear of it at once."""
+async def test_undecodable_response_raises() -> None:
+    """A newer member may send a response that this client cannot decode."""
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         await client.kv.put("a", "1")
         (request_id,) = member.cluster.results
@@ -138,8 +131,7 @@ async def test_an_answer_that_makes_no_sense_ends_in_an_error() -> None:
         assert member.cluster.sent[request_id] == 1
 
 
-async def test_closing_ends_what_is_open_and_refuses_what_comes_later() -> None:
-    """A call under way ends as at its deadline, and the client stays closed."""
+async def test_close_fails_pending_calls_and_rejects_new_ones() -> None:
     async with members() as (member,):
         client = AsyncClient([member.endpoint])
         member.faults = [HANG]
@@ -154,7 +146,6 @@ async def test_closing_ends_what_is_open_and_refuses_what_comes_later() -> None:
 
 
 async def test_closing_while_retrying_leaves_no_task_behind() -> None:
-    """Flights, pauses and probes all end with the client."""
     async with members(2) as listed:
         before = asyncio.all_tasks()
         async with AsyncClient([member.endpoint for member in listed], attempt_timeout_s=0.05) as client:
@@ -167,8 +158,7 @@ async def test_closing_while_retrying_leaves_no_task_behind() -> None:
         assert not ours
 
 
-def test_a_client_belongs_to_one_event_loop() -> None:
-    """Use on a second loop is refused with a sentence, not with a hang."""
+def test_use_on_a_second_event_loop_is_rejected() -> None:
     client = AsyncClient(["127.0.0.1:9"], timeout_s=0.1)
 
     async def use() -> None:

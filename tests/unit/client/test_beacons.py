@@ -1,4 +1,4 @@
-"""Claims about beacons and quotas in the SDK, against the real API, service and state of three members."""
+"""The SDK's beacons and quotas, against three members with the real API."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ pytestmark = [pytest.mark.timeout(30), pytest.mark.usefixtures("cluster")]
 MIB = 1024 * 1024
 
 
-async def test_what_was_announced_is_listed() -> None:
-    """With its state, age and member, whatever characters the topic has."""
+async def test_announced_beacons_are_listed() -> None:
     async with AsyncClient() as client:
         await client.beacons.announce("chat/a&b c=ü", "ada", "typing", ttl_s=5)
         await client.beacons.announce("chat/a&b c=ü", "bob")
@@ -35,15 +34,13 @@ async def test_what_was_announced_is_listed() -> None:
         ("a", 61, InvalidInput),
     ],
 )
-async def test_a_wrong_announcement_is_an_error(topic: str, ttl_s: float, error: type[InvalidInput]) -> None:
-    """At once, and the same as the API's."""
+async def test_invalid_announcement_is_rejected(topic: str, ttl_s: float, error: type[InvalidInput]) -> None:
     async with AsyncClient() as client:
         with pytest.raises(error):
             await client.beacons.announce(topic, "ada", ttl_s=ttl_s)
 
 
-async def test_quotas_are_set_listed_and_felt() -> None:
-    """NoSpace for what would grow; after a delete it is over."""
+async def test_quotas_are_set_listed_and_enforced() -> None:
     async with AsyncClient() as client:
         assert await client.quota.set("state.bytes", MIB) == Quota("state.bytes", 0, MIB)
         await client.kv.put("a", bytes(MIB))
@@ -61,8 +58,7 @@ async def test_quotas_are_set_listed_and_felt() -> None:
             await client.quota.set("state.bytes", 5)
 
 
-def test_both_work_without_an_event_loop() -> None:
-    """The same verbs, as plain calls."""
+def test_blocking_client_has_beacons_and_quotas() -> None:
     with Client() as client:
         client.beacons.announce("t", "ada", "here", ttl_s=5)
         assert [beacon.state for beacon in client.beacons.list("t")] == ["here"]

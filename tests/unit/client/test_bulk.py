@@ -1,4 +1,4 @@
-"""Large bodies between a client and a member: right, over one connection, and each failure by its name."""
+"""Transfers of large HTTP bodies: content, connection reuse and error types."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ CONTENT = random.Random(3).randbytes(3_000_000)
 
 
 def talk(scenario: Callable[[Pool, set[Connection]], Awaitable[None]]) -> None:
-    """Run a scenario against a server that gives back what it got, errors, or silence."""
-    kept = memoryview(bytearray(len(CONTENT)))
+    """Run a scenario against a server that returns the last uploaded body, an error, or no response."""
+    stored = memoryview(bytearray(len(CONTENT)))
 
     async def answer(request: Request) -> Response:
         if request.path == "/error":
@@ -28,14 +28,14 @@ def talk(scenario: Callable[[Pool, set[Connection]], Awaitable[None]]) -> None:
         if request.path == "/silence":
             await asyncio.sleep(60)
         if request.intake is not None:
-            got = await request.intake.fill(kept)
+            got = await request.intake.fill(stored)
             return Response(200, b"%d" % got)
 
         async def run(outlet: Outlet) -> None:
-            outlet.write(kept)
+            outlet.write(stored)
             await outlet.drained()
 
-        return StreamAnswer(200, b"", run=run, size_bytes=len(kept))
+        return StreamAnswer(200, b"", run=run, size_bytes=len(stored))
 
     async def run() -> None:
         connections: set[Connection] = set()
@@ -51,8 +51,8 @@ def talk(scenario: Callable[[Pool, set[Connection]], Awaitable[None]]) -> None:
     uvloop.run(run())
 
 
-def test_a_body_goes_there_and_back_over_one_connection() -> None:
-    """Sent from memory and received into it, several times, with an error in between."""
+def test_uploads_and_downloads_reuse_one_connection() -> None:
+    """An error response in between does not close the connection."""
 
     async def scenario(pool: Pool, connections: set[Connection]) -> None:
         endpoint = pool.pick()
@@ -62,18 +62,17 @@ def test_a_body_goes_there_and_back_over_one_connection() -> None:
             with pytest.raises(NotFound, match="there is none"):
                 async with pool.exchange(endpoint, "GET", "/error"):
                     pass
-            buffer, found = memoryview(bytearray(1_000_000)), b""
+            buffer, received = memoryview(bytearray(1_000_000)), b""
             async with pool.exchange(endpoint, "GET", "/a") as reply:
                 while got := await reply.fill(buffer):
-                    found += buffer[:got]
-            assert found == CONTENT
+                    received += buffer[:got]
+            assert received == CONTENT
         assert len(connections) == 1
 
     talk(scenario)
 
 
-def test_a_reply_that_is_left_in_the_middle_is_not_taken_for_the_next_one() -> None:
-    """Its connection is dropped, and another one opened."""
+def test_connection_with_partly_read_reply_is_not_reused() -> None:
 
     async def scenario(pool: Pool, connections: set[Connection]) -> None:
         for _ in range(2):
@@ -85,8 +84,7 @@ def test_a_reply_that_is_left_in_the_middle_is_not_taken_for_the_next_one() -> N
     talk(scenario)
 
 
-def test_silence_and_absence_are_told_apart() -> None:
-    """Nobody there: certainly nothing was done. No answer: nobody knows."""
+def test_timeout_and_refused_connection_raise_different_errors() -> None:
 
     async def scenario(pool: Pool, connections: set[Connection]) -> None:
         with pytest.raises(OutcomeUnknown, match="did not respond"):

@@ -1,4 +1,4 @@
-"""Claims about the verbs of chat and about following a room, against three members with the real API."""
+"""The SDK's chat methods and following a room, against three members with the real API."""
 
 from __future__ import annotations
 
@@ -34,26 +34,26 @@ def me(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @asynccontextmanager
 async def client_of_room(**settings: int) -> AsyncIterator[AsyncClient]:
-    """A client, and a room `r`."""
+    """Create the room `r` and yield the client."""
     async with AsyncClient() as client:
         await client.chat.create("r", **settings)
         yield client
 
 
 async def posted(client: AsyncClient, texts: Iterable[object]) -> None:
-    """Say one after another."""
+    """Post the texts to room `r`, one after another."""
     for text in texts:
         await client.chat.send("r", str(text), sender="ann")
 
 
-async def flooded(client: AsyncClient, texts: Iterable[object]) -> None:
-    """Say all at once, in whatever order it arrives."""
+async def post_concurrently(client: AsyncClient, texts: Iterable[object]) -> None:
+    """Post the texts to room `r` concurrently, in any order."""
     posts: list[Command] = [Post("r", "ann", str(text)) for text in texts]
     assert all(isinstance(answer, Posted) for answer in await client.batch(posts))
 
 
 def room_of(messages: AsyncFollowing[Message] | Following[Message]) -> RoomSource:
-    """What a follower reads from."""
+    """Return the follower's `RoomSource`."""
     assert isinstance(messages.source, RoomSource)
     return messages.source
 
@@ -65,8 +65,8 @@ async def take(messages: AsyncFollowing[Message], count: int) -> list[tuple[int,
     return [(message.sequence, message.text) for message in taken]
 
 
-async def test_what_is_said_is_what_others_read() -> None:
-    """By default as RAFTOS_USER; answers, edits and redactions included."""
+async def test_history_shows_posts_replies_edits_and_redactions() -> None:
+    """The sender defaults to RAFTOS_USER."""
     async with client_of_room() as client:
         assert (await client.chat.send("r", "hello")).sequence == 1
         assert (await client.chat.send("r", "hi", sender="bob", reply_to=1)).sequence == 2
@@ -79,8 +79,8 @@ async def test_what_is_said_is_what_others_read() -> None:
         assert (second.sender, second.text, second.reply_to, second.redacted) == ("bob", "", 1, True)
 
 
-async def test_without_a_name_the_login_name_speaks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And where there is none, the caller is told what to set."""
+async def test_sender_falls_back_to_login_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a login name either, the error names RAFTOS_USER."""
     monkeypatch.delenv("RAFTOS_USER")
     async with client_of_room() as client:
         await client.chat.send("r", "hello")
@@ -93,8 +93,7 @@ async def test_without_a_name_the_login_name_speaks(monkeypatch: pytest.MonkeyPa
             await client.chat.send("r", "hello")
 
 
-async def test_rooms_are_listed_with_what_they_keep() -> None:
-    """All of them, however many pages that takes; archived ones say so."""
+async def test_rooms_are_listed_across_pages_with_their_settings() -> None:
     async with client_of_room(keep_messages=10, keep_s=60) as client:
         await asyncio.gather(*(client.chat.create(f"room {number:04}") for number in range(1_005)))
         await client.chat.archive("r")
@@ -105,8 +104,8 @@ async def test_rooms_are_listed_with_what_they_keep() -> None:
         assert (rooms[0].archived, rooms[0].keep_messages, rooms[0].keep_ms) == (True, 10, 60_000)
 
 
-async def test_an_empty_name_is_nobody_rather_than_the_login() -> None:
-    """A script whose variable is unset does not speak, edit or read as somebody else."""
+async def test_empty_user_name_is_rejected() -> None:
+    """A script with an unset variable must not act under its login name."""
     async with client_of_room() as client:
         await client.chat.send("r", "hello")
         for verb in (
@@ -122,17 +121,15 @@ async def test_an_empty_name_is_nobody_rather_than_the_login() -> None:
 
 
 @pytest.mark.parametrize("keep_s", [0, -1, 1e12, float("nan"), float("inf")])
-async def test_a_time_to_keep_is_a_number_of_seconds(keep_s: float) -> None:
-    """Milliseconds in the state, seconds here, as everywhere in the SDK."""
+async def test_invalid_keep_s_is_rejected(keep_s: float) -> None:
     async with AsyncClient() as client:
         with pytest.raises(InvalidInput, match=r"keep_s is .* below 1e12"):
             await client.chat.create("r", keep_s=keep_s)
 
 
-async def test_history_goes_through_all_pages_and_stops_where_it_should() -> None:
-    """By sequence, by limit and from the end, beyond what one page holds."""
+async def test_history_applies_bounds_across_pages() -> None:
     async with client_of_room() as client:
-        await flooded(client, range(1, 2_501))
+        await post_concurrently(client, range(1, 2_501))
 
         async def sequences(**conditions: Any) -> list[int]:
             return [message.sequence async for message in client.chat.history("r", **conditions)]
@@ -152,8 +149,7 @@ async def test_history_goes_through_all_pages_and_stops_where_it_should() -> Non
             [message async for message in client.chat.history("nowhere", last=1)]
 
 
-async def test_without_a_quorum_a_stale_read_shows_what_a_member_has(agreement: MemoryCluster) -> None:
-    """Rooms, history from either end, and search."""
+async def test_stale_reads_work_without_quorum(agreement: MemoryCluster) -> None:
     async with client_of_room() as client:
         await posted(client, ["one apple", "two pears"])
         for member_id in list(agreement.members)[1:]:
@@ -167,8 +163,7 @@ async def test_without_a_quorum_a_stale_read_shows_what_a_member_has(agreement: 
         assert [message.sequence for message in found.items] == [2]
 
 
-async def test_a_search_and_the_readers_are_answered() -> None:
-    """The newest first; markers count what is unread."""
+async def test_search_and_read_markers() -> None:
     async with client_of_room() as client:
         await posted(client, ["one apple", "two pears", "three Äpples, one pear"])
         page = await client.chat.search('APPLE* -"two pears"', room="r")
@@ -181,12 +176,13 @@ async def test_a_search_and_the_readers_are_answered() -> None:
         assert (await client.chat.readers("r")).items == [Marker("ann", 2, 1), Marker("bob", 1, 2)]
 
 
-async def test_a_follower_hears_what_was_and_what_is_said() -> None:
-    """From a sequence on: first the history, page by page, then each message as it is posted."""
+async def test_follow_delivers_history_then_new_messages() -> None:
     async with client_of_room() as client:
-        await flooded(client, range(1, 1_501))
+        await post_concurrently(client, range(1, 1_501))
         async with client.chat.follow("r", since=3) as messages:
-            history = [(said.sequence, said.text) async for said in client.chat.history("r", since=3)]
+            history = [
+                (message.sequence, message.text) async for message in client.chat.history("r", since=3)
+            ]
             assert [sequence for sequence, _ in history] == list(range(4, 1_501))
             assert await take(messages, 1_497) == history
             for number in range(1_501, 1_511):
@@ -196,8 +192,7 @@ async def test_a_follower_hears_what_was_and_what_is_said() -> None:
             assert messages.age_ms is not None
 
 
-async def test_a_follower_without_since_hears_what_is_said_from_now_on() -> None:
-    """From the moment the block begins; other rooms do not matter."""
+async def test_follow_without_since_delivers_only_new_messages() -> None:
     async with client_of_room() as client:
         await client.chat.create("other")
         await posted(client, ["before"])
@@ -207,8 +202,8 @@ async def test_a_follower_without_since_hears_what_is_said_from_now_on() -> None
             assert await take(messages, 50) == [(number + 2, str(number)) for number in range(50)]
 
 
-async def test_a_follower_of_changes_hears_edits_and_redactions() -> None:
-    """As the message is then; without `changes` it is heard once."""
+async def test_follow_with_changes_delivers_edits_and_redactions() -> None:
+    """A follower without `changes` receives each message only once."""
     async with client_of_room() as client:
         await posted(client, ["one", "two"])
         async with (
@@ -224,20 +219,19 @@ async def test_a_follower_of_changes_hears_edits_and_redactions() -> None:
             assert await take(all_of_it, 1) == await take(new, 1) == [(3, "three")]
 
 
-async def test_who_stops_waiting_loses_nothing() -> None:
-    """Waits that end at any moment leave the next one with everything that came."""
+async def test_cancelled_read_loses_no_message() -> None:
     async with client_of_room() as client, client.chat.follow("r", since=0) as messages:
-        heard: list[int] = []
+        received: list[int] = []
         choice = random.Random(1)
         poster = asyncio.create_task(posting(client, 200))
-        while len(heard) < 200:
+        while len(received) < 200:
             try:
                 async with asyncio.timeout(choice.choice([0, 0.0005, 0.002, 0.02])):
-                    heard.append((await anext(messages)).sequence)
+                    received.append((await anext(messages)).sequence)
             except TimeoutError:
                 await asyncio.sleep(0)
         await poster
-        assert heard == list(range(1, 201))
+        assert received == list(range(1, 201))
 
 
 async def posting(client: AsyncClient, count: int) -> None:
@@ -245,10 +239,10 @@ async def posting(client: AsyncClient, count: int) -> None:
         await client.chat.send("r", str(number))
 
 
-async def test_a_follower_that_lost_its_member_goes_on_without_a_gap(
+async def test_follow_resumes_without_a_gap_after_disconnect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Also when what happened meanwhile is no longer kept as events: the history still has it."""
+    """The missed events are compacted, so the messages must come from the history."""
     monkeypatch.setattr(events, "KEEP_REVISIONS", 5)
     async with client_of_room() as client, client.chat.follow("r", since=0) as messages:
         await posted(client, ["first"])
@@ -261,24 +255,22 @@ async def test_a_follower_that_lost_its_member_goes_on_without_a_gap(
         assert await take(messages, 1) == [(140, "live again")]
 
 
-async def test_a_follower_says_what_happens_besides() -> None:
-    """Bookmarks come after everything before them, interruptions say who was lost."""
+async def test_news_includes_bookmarks_and_interruptions() -> None:
     async with client_of_room() as client, client.chat.follow("r", since=0) as messages:
         await posted(client, ["first"])
         stream = room_of(messages)._events._stream
         assert stream is not None
         stream.abort()
-        heard: list[object] = []
+        received: list[object] = []
         async with asyncio.timeout(WAIT_S):
-            while not (heard and isinstance(heard[-1], Bookmark) and messages.position == 1):
-                heard += await messages.news()
-        kinds = [type(item) for item in heard]
+            while not (received and isinstance(received[-1], Bookmark) and messages.position == 1):
+                received += await messages.news()
+        kinds = [type(item) for item in received]
         assert kinds.count(Message) == 1
         assert Interruption in kinds
 
 
-async def test_following_what_cannot_be_followed_is_refused() -> None:
-    """A room that does not exist, and a sequence of the future."""
+async def test_follow_rejects_unknown_room_and_future_sequence() -> None:
     async with client_of_room() as client:
         with pytest.raises(NotFound):
             async with client.chat.follow("nowhere"):
@@ -288,8 +280,7 @@ async def test_following_what_cannot_be_followed_is_refused() -> None:
                 pass
 
 
-async def test_a_closed_follower_ends() -> None:
-    """Whoever waits is told that there is no more."""
+async def test_closing_a_follower_ends_a_pending_read() -> None:
     async with client_of_room() as client, client.chat.follow("r") as messages:
         waiting = asyncio.create_task(anext(messages, None))
         await asyncio.sleep(0.05)
@@ -298,8 +289,7 @@ async def test_a_closed_follower_ends() -> None:
         assert await messages.news() == []
 
 
-def test_ordinary_code_follows_too() -> None:
-    """From another thread, while this one speaks; closing ends the wait."""
+def test_blocking_client_follows_a_room_from_another_thread() -> None:
     with Client() as client, ThreadPoolExecutor(1) as pool:
         client.chat.create("r")
         client.chat.send("r", "before")

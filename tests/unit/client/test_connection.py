@@ -1,4 +1,4 @@
-"""Claims about one connection to a member, whatever bytes come back on it."""
+"""One HTTP connection to a member, with valid, partial and invalid responses."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ REQUEST = b"GET / HTTP/1.1\r\n\r\n"
 
 
 class Script:
-    """A listener that answers each request with the next of its answers, in pieces, and may then close."""
+    """A server that sends the next scripted response to each request, in pieces, and may then close."""
 
     def __init__(self, answers: Sequence[bytes], *, piece_bytes: int = 10_000, closes: bool = False) -> None:
         self.answers = list(answers)
@@ -54,8 +54,7 @@ async def asking(script: Script) -> AsyncIterator[tuple[Connections, Address]]:
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 10_000])
-async def test_an_answer_arrives_whole_in_whatever_pieces(piece_bytes: int) -> None:
-    """Status, content type, cluster time and body, with a length or in chunks, on one connection."""
+async def test_fragmented_responses_are_reassembled(piece_bytes: int) -> None:
     script = Script([OK, CHUNKED, OK], piece_bytes=piece_bytes)
     async with asking(script) as (connections, address):
         for body in (b"{}", b"abcde", b"{}"):
@@ -66,8 +65,7 @@ async def test_an_answer_arrives_whole_in_whatever_pieces(piece_bytes: int) -> N
 
 
 @pytest.mark.parametrize("answer", [b"SSH-2.0-OpenSSH\r\n", OK[:-1], OK[:20], b""])
-async def test_half_an_answer_or_nonsense_is_broken(answer: bytes) -> None:
-    """The request was sent, so its outcome is unknown; the connection is not used again."""
+async def test_truncated_or_invalid_response_raises_broken(answer: bytes) -> None:
     script = Script([answer], closes=True)
     async with asking(script) as (connections, address):
         with pytest.raises(Broken):
@@ -75,9 +73,9 @@ async def test_half_an_answer_or_nonsense_is_broken(answer: bytes) -> None:
 
 
 async def test_a_connection_the_member_closed_is_not_used_again() -> None:
-    """Whether it said so or simply closed: the next request gets a fresh one."""
-    farewell = OK.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
-    for answers, closes in (([OK, OK], True), ([farewell, OK], False)):
+    """The member may close it with or without `Connection: close`."""
+    closing = OK.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
+    for answers, closes in (([OK, OK], True), ([closing, OK], False)):
         script = Script(answers, closes=closes)
         async with asking(script) as (connections, address):
             for _ in range(2):
@@ -86,8 +84,7 @@ async def test_a_connection_the_member_closed_is_not_used_again() -> None:
             assert script.accepted == 2
 
 
-async def test_an_answer_nobody_waits_for_any_more_reaches_nobody() -> None:
-    """After a timeout the next request is not given the late answer to the one before."""
+async def test_late_response_is_not_delivered_to_the_next_request() -> None:
     late = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -109,22 +106,21 @@ async def test_an_answer_nobody_waits_for_any_more_reaches_nobody() -> None:
         assert (await connections.exchange(address, REQUEST, 1)).body == b"abcde"
 
 
-async def test_a_port_where_nobody_listens_is_unreachable() -> None:
-    """Nothing was sent, and the error says where."""
+async def test_closed_port_is_unreachable() -> None:
     connections = Connections(Dialling())
     with pytest.raises(Unreachable, match=r"127\.0\.0\.1:9"):
         await connections.exchange(Address("http://127.0.0.1:9", "127.0.0.1:9", "127.0.0.1", 9), REQUEST, 1)
 
 
-async def test_a_silent_name_server_is_asked_one_question_at_a_time(
+async def test_attempts_share_one_pending_dns_lookup(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Attempts are given up in time, and what comes of the question later troubles nobody."""
-    asked: list[int] = []
+    """The attempts time out, and the lookup's late failure is not logged."""
+    lookups: list[int] = []
     answer = threading.Event()
 
     def silent(*_question: object, **_how: object) -> None:
-        asked.append(1)
+        lookups.append(1)
         answer.wait(10)
         raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 
@@ -133,7 +129,7 @@ async def test_a_silent_name_server_is_asked_one_question_at_a_time(
     for _ in range(3):
         with pytest.raises(Unreachable, match="accepted no connection within"):
             await connections.exchange(address, REQUEST, 0.05)
-    assert asked == [1]
+    assert lookups == [1]
     answer.set()
     with pytest.raises(Unreachable, match="Temporary failure"):
         await connections.exchange(address, REQUEST, 5)
@@ -142,8 +138,8 @@ async def test_a_silent_name_server_is_asked_one_question_at_a_time(
     assert caplog.records == []
 
 
-async def test_a_member_that_was_gone_is_reached_once_it_is_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The connection that was begun while it was gone may take half a minute to notice; another does not."""
+async def test_hung_handshake_does_not_block_reconnecting(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A handshake started during the outage may hang for 30 s, so the next attempt starts another."""
     monkeypatch.setattr(connection, "CONNECT_TIMEOUT_S", 0.05)
     real, begun = connection._connect, 0
 

@@ -1,4 +1,4 @@
-"""Claims about the file of contexts and about where a client's endpoints come from."""
+"""The contexts file, and how a client's endpoints and token are resolved."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "home"
 
 
-def test_a_context_is_kept_and_becomes_current() -> None:
-    """What `put` wrote is what `load` and `resolve` give."""
+def test_saved_context_becomes_current() -> None:
     contexts.put("one", ONE)
     contexts.put("two", TWO)
     assert contexts.load() == contexts.Contexts("two", {"one": ONE, "two": TWO})
@@ -35,8 +34,7 @@ def test_a_context_is_kept_and_becomes_current() -> None:
     assert contexts.resolve(context="one") == Target(ONE.endpoints, "aa11", "one", context="one")
 
 
-def test_the_file_is_for_its_owner_alone_and_replaced_whole(home: Path) -> None:
-    """Mode 0600 whatever the umask, no temporary file left, and a new inode with each change."""
+def test_contexts_file_is_private_and_replaced_atomically(home: Path) -> None:
     before = os.umask(0)
     try:
         contexts.put("one", ONE)
@@ -52,13 +50,11 @@ def test_the_file_is_for_its_owner_alone_and_replaced_whole(home: Path) -> None:
 
 
 def test_without_any_context_the_error_names_the_next_command() -> None:
-    """A new user is told what to type."""
     with pytest.raises(InvalidInput, match="raftos dev start"):
         contexts.resolve()
 
 
-def test_an_unknown_context_is_refused_with_the_known_names() -> None:
-    """A typing error in --context is easy to see."""
+def test_unknown_context_error_lists_saved_names() -> None:
     contexts.put("one", ONE)
     with pytest.raises(InvalidInput, match=r"'oen'.*: one"):
         contexts.resolve(context="oen")
@@ -82,7 +78,7 @@ def test_endpoints_come_from_the_first_source_that_has_any(
     expected: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Arguments, then a named context, then the environment, then the current context."""
+    """The order is: arguments, a named context, the environment, the current context."""
     contexts.put("one", ONE)
     contexts.put("two", TWO)
     monkeypatch.setenv("RAFTOS_ENDPOINTS", environment)
@@ -110,7 +106,7 @@ def test_the_token_comes_from_the_first_source_that_has_one(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """An argument, then a named context, then the environment, then the current context."""
+    """The order is: the argument, a named context, the environment, the current context."""
     contexts.put("one", ONE)
     contexts.put("two", TWO)
     (tmp_path / "secret").write_text("ee55\n")
@@ -120,8 +116,7 @@ def test_the_token_comes_from_the_first_source_that_has_one(
     assert contexts.resolve(["127.0.0.1:1"], context, given).token == expected
 
 
-def test_a_context_of_the_environment_is_never_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is the current one, and a name that nobody knows is refused."""
+def test_raftos_context_selects_a_context_and_must_exist(monkeypatch: pytest.MonkeyPatch) -> None:
     contexts.put("one", ONE)
     contexts.put("two", TWO, use=False)
     assert contexts.current(contexts.load()) == "one"
@@ -134,10 +129,9 @@ def test_a_context_of_the_environment_is_never_ignored(monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("content", [None, "", "\xff\n"])
-def test_a_token_file_that_has_no_token_is_refused(
+def test_missing_or_invalid_token_file_is_rejected(
     content: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By its name, before a member refuses an empty credential."""
     file = tmp_path / "secret"
     if content is not None:
         file.write_text(content, encoding="latin-1")
@@ -147,7 +141,6 @@ def test_a_token_file_that_has_no_token_is_refused(
 
 
 def test_endpoints_need_no_context() -> None:
-    """A cluster may be asked without a credential; its answer says if it wants one."""
     assert contexts.resolve(["127.0.0.1:1"]) == Target(("http://127.0.0.1:1",), "")
 
 
@@ -165,21 +158,19 @@ def test_endpoints_need_no_context() -> None:
         "ä:1",
     ],
 )
-def test_what_is_no_endpoint_is_refused(endpoint: str) -> None:
-    """Nothing odd gets into a request's head."""
+def test_invalid_endpoint_is_rejected(endpoint: str) -> None:
     with pytest.raises(InvalidInput, match="not a member's address"):
         contexts.resolve([endpoint])
 
 
-def test_a_token_that_could_break_a_header_is_refused() -> None:
-    """A line break in a credential would become a header of its own."""
+def test_token_with_line_break_is_rejected() -> None:
     with pytest.raises(InvalidInput, match="token"):
         contexts.put("one", Context(ONE.endpoints, "aa\r\nX: y", "one"))
 
 
 @pytest.mark.parametrize("content", [b"{", b"[]", b'{"contexts": {"a": 1}}', b"\xff"])
 def test_a_damaged_file_is_reported_and_not_overwritten(content: bytes, home: Path) -> None:
-    """The user's only copy of a credential is never replaced by a guess."""
+    """The file may hold the user's only copy of a credential."""
     home.mkdir()
     file = home / "contexts.json"
     file.write_bytes(content)
@@ -188,8 +179,7 @@ def test_a_damaged_file_is_reported_and_not_overwritten(content: bytes, home: Pa
     assert file.read_bytes() == content
 
 
-def test_forgetting_a_context() -> None:
-    """Without the current context none is current; others stay."""
+def test_removing_the_current_context_leaves_none_current() -> None:
     contexts.put("one", ONE)
     contexts.put("two", TWO)
     contexts.remove("two")
@@ -197,8 +187,8 @@ def test_forgetting_a_context() -> None:
     assert contexts.load() == contexts.Contexts(None, {"one": ONE})
 
 
-def test_a_context_learns_the_members_once(cluster: list[str]) -> None:
-    """Whoever knew one of them knows all after any command; the next one writes nothing."""
+def test_client_saves_member_endpoints_in_its_context(cluster: list[str]) -> None:
+    """A later client that learns nothing new does not rewrite the file."""
     known = contexts.load().contexts["test"]
     contexts.put("test", msgspec.structs.replace(known, endpoints=(cluster[1],)))
     with Client() as client:
@@ -211,8 +201,8 @@ def test_a_context_learns_the_members_once(cluster: list[str]) -> None:
     assert (after.st_ino, after.st_ctime_ns) == (written.st_ino, written.st_ctime_ns)
 
 
-def test_a_context_forgets_members_that_left_and_nothing_else() -> None:
-    """A tunnel is no member's endpoint; the member that answered is asked first the next time."""
+def test_context_drops_only_endpoints_of_removed_members() -> None:
+    """A tunnel's endpoint is retained, and the member that responded moves to the front."""
     before = Context(
         ("http://tunnel:1", "http://a:1", "http://b:1"), "aa11", "c", members=("http://a:1", "http://b:1")
     )
@@ -227,7 +217,6 @@ def _put_many(home: str, name: str) -> None:
 
 
 def test_concurrent_changes_lose_nothing(home: Path) -> None:
-    """Two processes that add contexts at once both find all of theirs."""
     spawning = multiprocessing.get_context("spawn")
     workers = [spawning.Process(target=_put_many, args=(str(home), name)) for name in "ab"]
     for worker in workers:

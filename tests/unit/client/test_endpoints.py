@@ -1,4 +1,4 @@
-"""Claims about which member is asked next; time is a number here."""
+"""The choice of the member for the next request, mostly with a fake clock."""
 
 from __future__ import annotations
 
@@ -27,13 +27,11 @@ def known(clock: Clock) -> Endpoints:
     return Endpoints([A, B, C], never_live, clock)
 
 
-def test_the_first_listed_is_asked_first() -> None:
-    """The order of the endpoints is the user's preference."""
+def test_first_listed_member_is_preferred() -> None:
     assert known(Clock()).pick().address.url == A
 
 
-def test_a_failed_member_comes_after_the_others_until_its_time_is_over() -> None:
-    """Set aside, and then a candidate again."""
+def test_failed_member_is_avoided_temporarily() -> None:
     clock = Clock()
     endpoints = known(clock)
     endpoints.set_aside(endpoints.pick(), 0.05)
@@ -42,8 +40,7 @@ def test_a_failed_member_comes_after_the_others_until_its_time_is_over() -> None
     assert endpoints.pick().address.url == A
 
 
-def test_the_member_that_answered_last_is_asked_again() -> None:
-    """After a failover the client stays where it was served."""
+def test_most_recently_responsive_member_is_preferred() -> None:
     clock = Clock()
     endpoints = known(clock)
     endpoints.answered(endpoints.pick())
@@ -54,8 +51,7 @@ def test_the_member_that_answered_last_is_asked_again() -> None:
     assert endpoints.pick().address.url == B
 
 
-def test_with_all_set_aside_they_take_turns() -> None:
-    """A cluster without a leader is searched round and round."""
+def test_members_rotate_when_all_have_failed() -> None:
     clock = Clock()
     endpoints = known(clock)
     order = []
@@ -69,13 +65,12 @@ def test_with_all_set_aside_they_take_turns() -> None:
 
 
 @pytest.mark.timeout(10)
-def test_a_member_gone_silent_is_back_as_soon_as_it_answers_a_probe() -> None:
-    """No call has to pay for finding out that a member returned."""
-    asked: list[str] = []
+def test_successful_probe_restores_an_unresponsive_member() -> None:
+    probed: list[str] = []
 
     async def live_the_second_time(endpoint: Endpoint) -> bool:
-        asked.append(endpoint.address.url)
-        return len(asked) == 2
+        probed.append(endpoint.address.url)
+        return len(probed) == 2
 
     async def scenario() -> None:
         endpoints = Endpoints([A, B], live_the_second_time)
@@ -88,4 +83,4 @@ def test_a_member_gone_silent_is_back_as_soon_as_it_answers_a_probe() -> None:
         await endpoints.close()
 
     asyncio.run(scenario())
-    assert asked == [A, A]
+    assert probed == [A, A]

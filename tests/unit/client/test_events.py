@@ -1,4 +1,4 @@
-"""Claims about following events: complete, in order and once, whatever the members do in between."""
+"""Event streams deliver every event once and in order, across member failures."""
 
 from __future__ import annotations
 
@@ -49,8 +49,7 @@ def asked(listed: Sequence[Teller]) -> int:
     return sum(len(teller.asked) for teller in listed)
 
 
-async def test_events_come_whole_and_in_order() -> None:
-    """All that was kept, and then all that happens; with what the client was told about each."""
+async def test_retained_and_live_events_arrive_in_order() -> None:
     async with tellers(3) as listed, client_of(listed) as client:
         log = listed[0].log
         await log.say(1, 3, 0, 1)
@@ -68,10 +67,10 @@ async def test_events_come_whole_and_in_order() -> None:
 
 
 @pytest.mark.parametrize("silent", [False, True])
-async def test_a_cut_at_any_byte_loses_nothing_and_repeats_nothing(
+async def test_disconnect_at_any_byte_loses_and_repeats_nothing(
     monkeypatch: pytest.MonkeyPatch, silent: bool
 ) -> None:
-    """In the head, in a chunk, in a compressed block, between the events of one revision: anywhere."""
+    """Cuts land in the headers, in a chunk, in a compressed block and between the events of a revision."""
     if silent:
         monkeypatch.setattr(events, "SILENCE_S", 0.05)
     choice = random.Random(1)
@@ -102,8 +101,7 @@ async def test_a_cut_at_any_byte_loses_nothing_and_repeats_nothing(
         Garbage(b'event: kv.written\nid: 9\ndata: {"type": "a.b", "revision": 8, "time_ms": 1}\n\n'),
     ],
 )
-async def test_trouble_with_one_member_leads_to_the_next(fault: Fault) -> None:
-    """From the position reached, at once, and the reader is told only if it asks."""
+async def test_stream_fails_over_after_each_fault(fault: Fault) -> None:
     async with tellers(3) as listed, client_of(listed) as client:
         log = listed[0].log
         await log.say(1, 2)
@@ -120,8 +118,8 @@ async def test_trouble_with_one_member_leads_to_the_next(fault: Fault) -> None:
             assert await take(stream, 1) == log.keys(after=3)
 
 
-async def test_what_will_not_pass_is_raised() -> None:
-    """The typed error, at once; what was told before it comes first."""
+async def test_non_retryable_error_is_raised_immediately() -> None:
+    """Events received before the error are delivered first."""
     gone = Compacted("no longer kept", oldest_revision=57)
     async with tellers(2) as listed, client_of(listed) as client:
         for teller in listed:
@@ -145,8 +143,8 @@ async def test_what_will_not_pass_is_raised() -> None:
             assert asked(listed) == before + 1
 
 
-async def test_a_crowded_member_sends_watchers_to_the_others() -> None:
-    """Only when every member is full is that an error."""
+async def test_watcher_limit_causes_failover() -> None:
+    """LimitReached is raised only when every member is full."""
     crowded = Refusal(LimitReached("too many watchers"))
     async with tellers(3) as listed, client_of(listed) as client:
         listed[0].always = listed[1].always = crowded
@@ -157,8 +155,7 @@ async def test_a_crowded_member_sends_watchers_to_the_others() -> None:
             await anext(client.events())
 
 
-async def test_it_watches_what_it_was_asked_to() -> None:
-    """Topics, prefix, subject, position and staleness reach the member, whatever characters they have."""
+async def test_filters_are_sent_as_query_parameters() -> None:
     async with tellers() as listed, client_of(listed) as client:
         async with client.events(["kv", "members.marked"], prefix="a/ü &", since=-5, stale=True):
             pass
@@ -172,8 +169,8 @@ async def test_it_watches_what_it_was_asked_to() -> None:
             await anext(client.events(prefix="\ud800"))
 
 
-async def test_from_now_on_means_from_the_first_bookmark() -> None:
-    """Entering settles the position; what happens while no member is watched is told afterwards."""
+async def test_default_start_is_the_first_bookmark() -> None:
+    """Events that occur during a later disconnect are therefore not missed."""
     async with tellers(2) as listed, client_of(listed) as client:
         log = listed[0].log
         await log.say(1, 1)
@@ -187,7 +184,6 @@ async def test_from_now_on_means_from_the_first_bookmark() -> None:
 
 
 async def test_followers_spread_over_the_members() -> None:
-    """Streams stay: thirty of them are not all at the first member of the list."""
     async with tellers(3) as listed:
         async with client_of(listed) as client:
             for _ in range(9):
@@ -201,8 +197,8 @@ async def test_followers_spread_over_the_members() -> None:
         assert min(len(teller.asked) for teller in listed) > 5
 
 
-async def test_a_stale_member_that_is_behind_is_waited_for() -> None:
-    """It refuses a position it does not know yet; the follower neither gives up nor goes back."""
+async def test_stale_stream_waits_for_a_lagging_member() -> None:
+    """The lagging member rejects the position as a future revision; the follower must not fail or go back."""
     async with tellers(2) as listed, client_of(listed) as client:
         log = listed[0].log
         await log.say(1, 1, 1)
@@ -221,15 +217,15 @@ async def test_a_stale_member_that_is_behind_is_waited_for() -> None:
         assert await take(stream, 1) == log.keys(after=3)
 
 
-async def test_news_are_events_bookmarks_and_interruptions() -> None:
-    """For those who show how the stream is doing: once for each outage, with who was lost and why."""
+async def test_news_returns_events_bookmarks_and_interruptions() -> None:
+    """Each outage produces one interruption, with the member and the error."""
     async with tellers() as listed, client_of(listed) as client:
         await listed[0].log.say(2)
         stream = client.events(since=0)
-        news: list[Event | Bookmark | Interruption] = []
-        while not any(isinstance(item, Bookmark) for item in news):
-            news += await stream.news()
-        assert [type(item) for item in news] == [Event, Event, Bookmark]
+        updates: list[Event | Bookmark | Interruption] = []
+        while not any(isinstance(item, Bookmark) for item in updates):
+            updates += await stream.news()
+        assert [type(item) for item in updates] == [Event, Event, Bookmark]
         assert stream.position == 1
         listed[0].faults = [Refusal(LOST)] * 3
         await listed[0].hang_up()
@@ -243,8 +239,8 @@ async def test_news_are_events_bookmarks_and_interruptions() -> None:
         await stream.aclose()
 
 
-async def test_the_revision_to_resume_from_is_one_handed_out_whole() -> None:
-    """A reader that stores it between two events of one revision must not lose the second."""
+async def test_position_advances_only_after_a_complete_revision() -> None:
+    """A reader that saves the position between two events of one revision must not lose the second."""
     async with tellers() as listed, client_of(listed) as client:
         await listed[0].log.say(1, 3)
         stream = client.events(since=0)
@@ -256,13 +252,12 @@ async def test_the_revision_to_resume_from_is_one_handed_out_whole() -> None:
 
 
 async def test_a_cancelled_wait_loses_nothing() -> None:
-    """As a timeout around a wait does, at any moment, connecting included."""
     choice = random.Random(2)
     async with tellers(2) as listed, client_of(listed) as client:
         log = listed[0].log
         expected = 300
         stream = client.events(since=0)
-        found: list[int] = []
+        received: list[int] = []
 
         async def talk() -> None:
             for _ in range(expected):
@@ -270,19 +265,19 @@ async def test_a_cancelled_wait_loses_nothing() -> None:
                 await asyncio.sleep(0.001)
 
         talking = asyncio.create_task(talk())
-        while len(found) < expected:
+        while len(received) < expected:
             try:
                 async with asyncio.timeout(choice.uniform(0, 0.004)):
-                    found.append((await anext(stream)).revision)
+                    received.append((await anext(stream)).revision)
             except TimeoutError:
                 continue
         await talking
-        assert found == list(range(1, expected + 1))
+        assert received == list(range(1, expected + 1))
         await stream.aclose()
 
 
 async def test_closing_ends_the_iteration_of_another_task() -> None:
-    """Whether it waits for an event, for a member, or was not begun; and closing twice is fine."""
+    """The reader may be waiting for an event or for a connection. Closing twice is harmless."""
     async with tellers() as listed, client_of(listed) as client:
         for fault in (None, Cut(0, silent=True), Refusal(LOST)):
             listed[0].always = fault
@@ -296,7 +291,6 @@ async def test_closing_ends_the_iteration_of_another_task() -> None:
 
 
 async def test_closing_the_client_ends_its_followers() -> None:
-    """Those that wait, and those that come later are refused."""
     async with tellers() as listed:
         client = AsyncClient([listed[0].endpoint])
         stream, later = client.events(), client.events()
@@ -310,7 +304,6 @@ async def test_closing_the_client_ends_its_followers() -> None:
 
 
 async def test_two_tasks_cannot_share_a_follower() -> None:
-    """Each would get half of it; a sentence says so."""
     async with tellers() as listed, client_of(listed) as client, client.events() as stream:
         waiting = asyncio.create_task(anext(stream, None))
         await asyncio.sleep(0.01)
@@ -320,21 +313,20 @@ async def test_two_tasks_cannot_share_a_follower() -> None:
         await waiting
 
 
-async def test_a_forgotten_follower_leaves_its_member() -> None:
-    """As after a `break`: nobody reads it any more, so nobody is told."""
+async def test_abandoned_follower_disconnects() -> None:
     async with tellers() as listed, client_of(listed) as client:
         await listed[0].log.say(1)
         async for _ in client.events(since=0):
             break
         await asyncio.sleep(0.1)
-        told = listed[0].told_bytes
+        sent_bytes = listed[0].told_bytes
         await listed[0].log.say(1)
         await asyncio.sleep(3 * 0.05)
-        assert listed[0].told_bytes <= told + 200
+        assert listed[0].told_bytes <= sent_bytes + 200
 
 
-async def test_a_block_begins_connected_or_not_at_all() -> None:
-    """Entering raises within the client's timeout; plain iteration goes on, or gives up when asked to."""
+async def test_entering_raises_if_it_cannot_connect() -> None:
+    """Plain iteration retries indefinitely, unless `give_up_s` is set."""
     async with tellers(2) as listed, client_of(listed, timeout_s=0.3) as client:
         for teller in listed:
             teller.always = Refusal(NoQuorum("there is no leader"))
@@ -353,8 +345,7 @@ async def test_a_block_begins_connected_or_not_at_all() -> None:
             await anext(client.events(give_up_s=0.2))
 
 
-async def test_a_long_outage_is_not_hammered_at() -> None:
-    """The pauses grow; and when a member serves again, it is found soon."""
+async def test_reconnects_back_off_and_recover_after_an_outage() -> None:
     async with tellers(2) as listed, client_of(listed) as client:
         stream = client.events()
         for teller in listed:
@@ -373,15 +364,13 @@ async def test_a_long_outage_is_not_hammered_at() -> None:
 @pytest.mark.parametrize(
     ("key", "prefix"), [("", False), ("k" * 1025, False), ("a\nb", False), ("k" * 1025, True)]
 )
-async def test_what_can_be_no_key_is_not_watched(cluster: list[str], key: str, prefix: bool) -> None:
-    """Nothing would ever come, and whoever waits would not know why."""
+async def test_watch_rejects_invalid_key(cluster: list[str], key: str, prefix: bool) -> None:
     async with AsyncClient() as client:
         with pytest.raises(InvalidInput, match=r"the (key|prefix)"):
             client.kv.watch(key, prefix=prefix)
 
 
-async def test_changes_of_keys_are_typed(cluster: list[str]) -> None:
-    """Puts and deletes of one key or of many, from a real member; nothing of other keys."""
+async def test_watch_yields_key_changes_for_a_key_or_prefix(cluster: list[str]) -> None:
     async with (
         AsyncClient() as client,
         client.kv.watch("a/1") as one,
@@ -399,8 +388,7 @@ async def test_changes_of_keys_are_typed(cluster: list[str]) -> None:
         assert [(await anext(many)).key for _ in range(3)] == ["a/1", "a/1", "a/2"]
 
 
-async def test_a_page_says_where_to_follow_from(cluster: list[str]) -> None:
-    """Load, then follow: nothing is missed between the two, and values come along."""
+async def test_watch_from_page_revision_misses_nothing(cluster: list[str]) -> None:
     async with AsyncClient() as client:
         await client.kv.put("a", "1")
         page = await client.kv.page("", limit=1)

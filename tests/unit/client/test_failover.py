@@ -1,4 +1,4 @@
-"""Claims about what a client does when members fail, each fault on real sockets."""
+"""Client retries and failover, with faults injected on real sockets."""
 
 from __future__ import annotations
 
@@ -42,15 +42,14 @@ def applied_once(member: Member) -> bool:
 
 @pytest.mark.parametrize("applies_first", [False, True])
 @pytest.mark.parametrize("fault", [HANG, RESET, GARBAGE, NO_QUORUM, UNKNOWN, NotReady("the disk is full")])
-async def test_a_write_survives_each_fault_and_happens_once(fault: Fault, applies_first: bool) -> None:
-    """Whether the failing member applied it or not, the next one answers and nothing is doubled."""
+async def test_write_is_applied_once_despite_each_fault(fault: Fault, applies_first: bool) -> None:
     async with members(3) as listed, client_of(listed) as client:
         listed[0].faults = [fault]
         listed[0].applies_first = applies_first
         written = await client.kv.put("a", "1")
         assert written.version == 1
         assert [len(member.batches) for member in listed] == [1, 1, 0]
-        # Once more over a connection that is idle, where the first attempt has no task.
+        # Repeat on an idle connection, where the first attempt runs without a task.
         listed[1].faults = [fault]
         listed[1].applies_first = applies_first
         assert (await client.kv.put("b", "1")).version == 1
@@ -58,8 +57,7 @@ async def test_a_write_survives_each_fault_and_happens_once(fault: Fault, applie
         assert sum(len(member.batches) for member in listed) == 4
 
 
-async def test_a_dead_first_endpoint_costs_almost_nothing() -> None:
-    """Refused connections lead to the next member at once, and only for the first call."""
+async def test_dead_first_endpoint_is_skipped_quickly() -> None:
     async with members(2) as listed:
         await listed[0].stop()
         async with client_of(listed) as client:
@@ -69,8 +67,7 @@ async def test_a_dead_first_endpoint_costs_almost_nothing() -> None:
             assert time.monotonic() - began < 3
 
 
-async def test_a_hanging_member_is_paid_for_once_and_returns_after_a_probe() -> None:
-    """The attempt timeout once; then others serve, /livez is asked, and the member is a candidate again."""
+async def test_hung_member_is_avoided_until_a_probe_succeeds() -> None:
     async with members(2) as listed, client_of(listed) as client:
         listed[0].always = HANG
         began = time.monotonic()
@@ -86,7 +83,6 @@ async def test_a_hanging_member_is_paid_for_once_and_returns_after_a_probe() -> 
 
 
 async def test_the_client_stays_with_the_member_that_served_it() -> None:
-    """A member that recovered is not returned to while another serves well."""
     async with members(2) as listed, client_of(listed) as client:
         listed[0].faults = [NO_QUORUM]
         for number in range(10):
@@ -95,30 +91,29 @@ async def test_the_client_stays_with_the_member_that_served_it() -> None:
         assert (len(listed[0].batches), len(listed[1].batches)) == (1, 10)
 
 
-async def test_an_election_is_waited_out() -> None:
-    """While no member knows a leader, all are asked in turn, not too often, until one can serve."""
+async def test_write_is_retried_with_backoff_during_an_election() -> None:
     async with members(3) as listed, client_of(listed) as client:
         for member in listed:
             member.always = NO_QUORUM
         write = asyncio.create_task(client.kv.put("a", "1"))
         await asyncio.sleep(0.6)
-        asked = [len(member.batches) for member in listed]
+        attempts = [len(member.batches) for member in listed]
         for member in listed:
             member.always = None
         healed = time.monotonic()
         await write
         assert time.monotonic() - healed < 3
-        assert all(2 <= count <= 10 for count in asked)
+        assert all(2 <= count <= 10 for count in attempts)
 
 
 @pytest.mark.parametrize(
     ("fault", "write_error"),
     [(NO_QUORUM, NoQuorum), (HANG, OutcomeUnknown), (UNKNOWN, OutcomeUnknown), (RESET, OutcomeUnknown)],
 )
-async def test_at_the_deadline_the_error_says_what_may_have_happened(
+async def test_timeout_error_says_whether_write_may_be_applied(
     fault: Fault, write_error: type[RaftosError]
 ) -> None:
-    """Certainly not applied is NoQuorum, anything else is unknown; a read never changed anything."""
+    """A write raises NoQuorum only if it was certainly not applied. A read always raises NoQuorum."""
     async with members(2) as listed, client_of(listed, timeout_s=0.5, attempt_timeout_s=0.2) as client:
         for member in listed:
             member.always = fault
@@ -130,7 +125,6 @@ async def test_at_the_deadline_the_error_says_what_may_have_happened(
 
 
 async def test_one_uncertain_attempt_makes_the_outcome_unknown() -> None:
-    """A later certain failure does not undo what an earlier attempt may have done."""
     async with members(1) as listed, client_of(listed, timeout_s=0.4) as client:
         listed[0].faults = [RESET]
         listed[0].faults += [NO_QUORUM] * 100
@@ -139,8 +133,8 @@ async def test_one_uncertain_attempt_makes_the_outcome_unknown() -> None:
         assert NO_QUORUM.message not in caught.value.message
 
 
-async def test_what_is_unknown_is_explained_by_the_trouble_that_left_it_open() -> None:
-    """Not by a later one that is certain nothing happened: to read both would be a contradiction."""
+async def test_outcome_unknown_quotes_the_uncertain_attempt() -> None:
+    """Quoting a later "not applied" error would contradict the unknown outcome."""
     async with members(1) as listed, client_of(listed, timeout_s=0.4) as client:
         listed[0].faults = [UNKNOWN]
         listed[0].faults += [NO_QUORUM] * 100
@@ -148,8 +142,7 @@ async def test_what_is_unknown_is_explained_by_the_trouble_that_left_it_open() -
             await client.kv.put("a", "1")
 
 
-async def test_a_cluster_that_is_not_there_is_unreachable() -> None:
-    """No connection at all is an error of its own, with what to look at."""
+async def test_stopped_cluster_is_unreachable() -> None:
     async with members(2) as listed:
         for member in listed:
             await member.stop()
@@ -158,8 +151,7 @@ async def test_a_cluster_that_is_not_there_is_unreachable() -> None:
                 await client.kv.put("a", "1")
 
 
-async def test_a_refusal_is_final() -> None:
-    """What is wrong stays wrong: not found, conflict and unauthorized are never sent again."""
+async def test_non_retryable_errors_are_not_retried() -> None:
     async with members(2) as listed, client_of(listed) as client:
         listed[0].item_errors = {"a": Conflict("the key is at version 3")}
         with pytest.raises(Conflict, match="version 3"):
@@ -172,8 +164,7 @@ async def test_a_refusal_is_final() -> None:
         assert (len(listed[0].batches), len(listed[1].batches)) == (3, 0)
 
 
-async def test_only_what_may_be_retried_is_sent_again() -> None:
-    """Items of one batch are answered one by one."""
+async def test_only_retryable_batch_items_are_resent() -> None:
     async with members(2) as listed, client_of(listed) as client:
         listed[0].item_errors = {"b": UNKNOWN, "c": Conflict("no")}
         outcomes = await asyncio.gather(*(client.kv.put(key, "1") for key in "abc"), return_exceptions=True)
@@ -214,8 +205,8 @@ async def test_rejected_request_id_is_replaced() -> None:
         assert listed[0].batches == [1, 1, 1]
 
 
-async def test_an_expired_retry_is_not_minted_again() -> None:
-    """An id that may have been applied once must not become a second write."""
+async def test_expired_id_is_not_replaced_after_an_uncertain_attempt() -> None:
+    """A new id could apply the write a second time."""
     async with members(1) as listed, client_of(listed) as client:
         await client.kv.put("before", "1")
         listed[0].cluster.time_ms += 3_600_000
@@ -225,8 +216,7 @@ async def test_an_expired_retry_is_not_minted_again() -> None:
         assert "a" not in listed[0].cluster.values
 
 
-async def test_stale_reads_are_answered_while_writes_wait() -> None:
-    """They have a line of their own: a cluster without quorum still shows what it knows."""
+async def test_stale_reads_are_not_blocked_by_pending_writes() -> None:
     async with members(1) as listed, client_of(listed) as client:
         await client.kv.put("a", "1")
         listed[0].item_errors = {"b": NO_QUORUM}

@@ -1,4 +1,4 @@
-"""Files through the SDK, with real members that keep them: what travels, what appears, and when."""
+"""The SDK's file uploads and downloads, against members that store real chunks."""
 
 from __future__ import annotations
 
@@ -30,8 +30,7 @@ pytestmark = pytest.mark.usefixtures("shelves")
 LONG = Random(1).randbytes(3 * CHUNK_BYTES + 5)
 
 
-def test_only_what_changed_travels() -> None:
-    """One byte of 12 MiB is one chunk; what the cluster has already is not sent again, under any name."""
+def test_only_changed_chunks_are_sent() -> None:
     with Client() as client:
         first = client.files.put("/a", LONG)
         assert (first.version, first.size_bytes, first.sent_bytes) == (1, len(LONG), len(LONG))
@@ -47,8 +46,8 @@ def test_only_what_changed_travels() -> None:
 @pytest.mark.parametrize(
     "size_bytes", [0, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 17 * CHUNK_BYTES + 3]
 )
-def test_a_file_of_any_size_comes_back_as_it_was(tmp_path: Path, size_bytes: int) -> None:
-    """Also where a chunk or a window ends with it, and where buffers are used again."""
+def test_files_of_any_size_round_trip(tmp_path: Path, size_bytes: int) -> None:
+    """The sizes cover chunk and window boundaries, and buffer reuse."""
     content = Random(size_bytes).randbytes(size_bytes)
     here, back = tmp_path / "here", tmp_path / "back"
     here.write_bytes(content)
@@ -61,8 +60,7 @@ def test_a_file_of_any_size_comes_back_as_it_was(tmp_path: Path, size_bytes: int
     assert back.read_bytes() == content
 
 
-def test_a_file_appears_whole_or_not_at_all() -> None:
-    """Written piece by piece, it is there once the block has ended, and never if that raised."""
+def test_streamed_write_commits_only_on_successful_exit() -> None:
     with Client() as client:
         with client.files.open("/a", "wb") as file:
             for at in range(0, len(LONG), 1_000_003):
@@ -79,8 +77,8 @@ def test_a_file_appears_whole_or_not_at_all() -> None:
         assert client.files.version("/b") == 0
 
 
-def test_half_a_file_does_not_appear_from_a_wrapper_either() -> None:
-    """A wrapper closes the file as it goes, before the file hears that its own block has raised."""
+def test_buffered_wrapper_does_not_commit_a_partial_file() -> None:
+    """The wrapper closes the file before the file's own `__exit__` sees the exception."""
 
     def write(client: Client, lines: Iterable[bytes]) -> None:
         with client.files.open("/a", "wb") as file, io.BufferedWriter(file) as buffered:
@@ -94,8 +92,7 @@ def test_half_a_file_does_not_appear_from_a_wrapper_either() -> None:
         assert client.files.cat("/a") == b"whole"
 
 
-def test_a_folder_that_goes_meanwhile_hides_none_of_the_others() -> None:
-    """A busy tree is listed, fetched and synchronized all the same."""
+def test_tree_listing_continues_past_a_deleted_folder() -> None:
 
     async def scenario() -> list[str]:
         listed = []
@@ -113,8 +110,8 @@ def test_a_folder_that_goes_meanwhile_hides_none_of_the_others() -> None:
     assert asyncio.run(scenario()) == ["/t/a", "/t/b", "/t/b/x"]
 
 
-def test_a_file_of_which_a_piece_failed_does_not_appear(agreement: MemoryCluster) -> None:
-    """Also where the program writes that piece once more: some of it may be there already."""
+def test_file_is_not_committed_after_a_failed_write(agreement: MemoryCluster) -> None:
+    """Repeating the write is rejected too, because part of it may already be stored."""
     others = list(agreement.members)[1:]
     with Client(timeout_s=0.5) as client:
         file = client.files.open("/a", "wb")
@@ -131,8 +128,8 @@ def test_a_file_of_which_a_piece_failed_does_not_appear(agreement: MemoryCluster
         assert client.files.version("/a") == 0
 
 
-def test_an_open_file_is_read_of_one_piece_or_not_at_all() -> None:
-    """A new file where it was begins at version 1, too: nothing of that one is mixed in."""
+def test_open_reader_fails_if_another_file_takes_its_path() -> None:
+    """The new file at that path is also at version 1, so the version alone cannot detect it."""
     with Client() as client:
         client.files.put("/a", b"old" * CHUNK_BYTES)
         with client.files.open("/a") as file:
@@ -143,8 +140,8 @@ def test_an_open_file_is_read_of_one_piece_or_not_at_all() -> None:
                 file.read()
 
 
-def test_an_upload_that_pauses_until_it_has_expired_makes_no_file() -> None:
-    """Its first chunks are deleted by then, and only those after the pause would be sent."""
+def test_expired_upload_cannot_continue() -> None:
+    """The chunks sent before the expiry may already be deleted."""
     first, second = [
         Chunk(blake3(piece).digest(), memoryview(piece))
         for piece in (LONG[:CHUNK_BYTES], LONG[CHUNK_BYTES : 2 * CHUNK_BYTES])
@@ -163,8 +160,8 @@ def test_an_upload_that_pauses_until_it_has_expired_makes_no_file() -> None:
     asyncio.run(scenario())
 
 
-def test_a_member_that_is_behind_takes_no_chunk(shelves: list[str], agreement: MemoryCluster) -> None:
-    """It may know former holders only, and have one store the chunk that is about to leave with it."""
+def test_partitioned_member_rejects_chunks(shelves: list[str], agreement: MemoryCluster) -> None:
+    """Its placement may be outdated, so it could store the chunk on a former replica."""
     chunk = Chunk(blake3(b"content").digest(), memoryview(b"content"))
 
     async def scenario() -> None:
@@ -178,8 +175,7 @@ def test_a_member_that_is_behind_takes_no_chunk(shelves: list[str], agreement: M
     asyncio.run(scenario())
 
 
-def test_of_two_writers_with_one_expectation_one_wins() -> None:
-    """The other one is told, and what it sent is in no file."""
+def test_second_conditional_write_conflicts() -> None:
     with Client() as client:
         client.files.put("/a", b"first", expect_version=0)
         with pytest.raises(Conflict, match="at version 1"):
@@ -187,8 +183,8 @@ def test_of_two_writers_with_one_expectation_one_wins() -> None:
         assert [each.version for each in client.files.log("/a")] == [1]
 
 
-def test_many_small_files_travel_together_and_fail_apart(tmp_path: Path) -> None:
-    """An error of one is its own, and says whose, also where the file is gone from this machine."""
+def test_put_many_and_get_many_report_errors_per_file(tmp_path: Path) -> None:
+    """Each error names its file, including a missing local file."""
     long = "ä" * 127
     items = [(f"/d/{number}", f"{number}".encode()) for number in (*range(300), long)]
     with Client() as client:
@@ -201,16 +197,18 @@ def test_many_small_files_travel_together_and_fail_apart(tmp_path: Path) -> None
         assert client.files.du("/d").files == 301
         here = [(path, tmp_path / path[1:]) for path, _ in items]
         (tmp_path / "taken").write_text("a file")
-        come = client.files.get_many([*here, ("/none", tmp_path / "none"), ("/f", tmp_path / "taken" / "f")])
-        taken, none = come.pop(), come.pop()
+        downloads = client.files.get_many(
+            [*here, ("/none", tmp_path / "none"), ("/f", tmp_path / "taken" / "f")]
+        )
+        taken, none = downloads.pop(), downloads.pop()
         assert isinstance(none, NotFound)
         assert str(tmp_path / "taken") in str(taken)
-        assert not any(isinstance(outcome, RaftosError) for outcome in come)
+        assert not any(isinstance(outcome, RaftosError) for outcome in downloads)
         assert all(file.read_text() == file.name for _, file in here)
 
 
-def test_a_folder_is_synchronized_by_content(tmp_path: Path) -> None:
-    """Files of the same size and another content are sent; others there stay unless they are to go."""
+def test_sync_compares_contents(tmp_path: Path) -> None:
+    """A changed file of the same size is sent; extra remote files are removed only with `delete`."""
     folder = tmp_path / "mine"
     (folder / "x").mkdir(parents=True)
     for name in ("a", "b", "x/c"):
@@ -231,10 +229,8 @@ def test_a_folder_is_synchronized_by_content(tmp_path: Path) -> None:
         ]  # fmt: skip
 
 
-def test_a_folder_that_cannot_be_read_is_not_taken_for_an_empty_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its files in the cluster would be deleted, as if they were gone here."""
+def test_sync_fails_on_an_unreadable_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treating it as empty would delete its files in the cluster."""
     (tmp_path / "mine" / "x").mkdir(parents=True)
     (tmp_path / "mine" / "x" / "only").write_text("copy")
     scandir = os.scandir
@@ -252,8 +248,8 @@ def test_a_folder_that_cannot_be_read_is_not_taken_for_an_empty_one(
         assert client.files.cat("/f/x/only") == b"copy"
 
 
-def test_two_containers_fetch_into_one_folder(tmp_path: Path) -> None:
-    """Their processes have the same number, and have fetched as many files before."""
+def test_temporary_download_names_do_not_collide(tmp_path: Path) -> None:
+    """Two copies of the module simulate two containers with the same PID and counters."""
     specification = importlib.util.find_spec("raftos.client.files.handles")
     assert specification is not None
     assert specification.loader is not None
@@ -266,8 +262,7 @@ def test_two_containers_fetch_into_one_folder(tmp_path: Path) -> None:
     assert [(tmp_path / name).read_bytes() for name in "ab"] == [b"first", b"2nd"]
 
 
-def test_one_file_that_cannot_be_compared_holds_no_other_up(tmp_path: Path) -> None:
-    """It is told as one that cannot be sent; here a read from the disk fails."""
+def test_sync_sends_other_files_when_one_is_unreadable(tmp_path: Path) -> None:
     folder = tmp_path / "mine"
     folder.mkdir()
     (folder / "bad").symlink_to("/proc/self/mem")
@@ -279,8 +274,7 @@ def test_one_file_that_cannot_be_compared_holds_no_other_up(tmp_path: Path) -> N
         assert client.files.cat("/f/good") == b"good"
 
 
-def test_synchronizing_deletes_nothing_that_was_written_meanwhile(tmp_path: Path) -> None:
-    """Somebody replaces a file, of which there is none here, while others are still sent."""
+def test_sync_does_not_delete_a_concurrently_written_file(tmp_path: Path) -> None:
     (tmp_path / "mine").mkdir()
     (tmp_path / "mine" / "new").write_text("new")
     with Client() as client, Client() as other:
@@ -294,8 +288,7 @@ def test_synchronizing_deletes_nothing_that_was_written_meanwhile(tmp_path: Path
         assert client.files.cat("/f/old") == b"newer"
 
 
-def test_a_file_that_is_fetched_again_stays_where_it_is_and_as_secret(tmp_path: Path) -> None:
-    """A symbolic link goes on leading to it, and nobody else may read it now."""
+def test_download_preserves_symlink_mode_and_owner(tmp_path: Path) -> None:
     key, link = tmp_path / "key", tmp_path / "link"
     key.write_bytes(b"old")
     key.chmod(0o600)

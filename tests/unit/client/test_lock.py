@@ -1,7 +1,7 @@
-"""Claims about locks, against the real API, service and state of three members.
+"""The SDK's locks, against three members with the real API.
 
-Nobody expires keys here, so that a lock ends only as a test says; `tests/cluster/data/test_lock.py` has real
-time.
+Keys never expire here, so a lock ends only when the test ends it. `tests/cluster/data/test_lock.py` covers
+real expiry.
 """
 
 from __future__ import annotations
@@ -52,16 +52,15 @@ async def is_free(client: AsyncClient, key: str = KEY) -> bool:
     return False
 
 
-async def take_away(client: AsyncClient) -> None:
-    """As a person does who breaks a lock."""
+async def force_release(client: AsyncClient) -> None:
+    """Forcibly release the lock `a`, as an operator would."""
     await client.lock.release("a", (await client.lock.show("a")).token)
 
 
-# Having and giving back.
+# Acquiring and releasing.
 
 
-async def test_a_lock_is_a_key_of_its_holder_while_it_is_held() -> None:
-    """Who, where, which process; the token is the key's revision; afterwards there is no key."""
+async def test_held_lock_is_a_key_that_names_its_holder() -> None:
     async with AsyncClient() as client:
         async with client.lock("a", owner="me") as held:
             item = await client.kv.get(KEY)
@@ -73,8 +72,7 @@ async def test_a_lock_is_a_key_of_its_holder_while_it_is_held() -> None:
         assert not held.lost
 
 
-async def test_one_at_a_time_and_each_with_a_greater_token() -> None:
-    """Twenty tasks, two clients: what is protected is never entered twice, and tokens grow."""
+async def test_lock_is_exclusive_and_tokens_increase() -> None:
     inside = 0
     tokens: list[int] = []
 
@@ -93,16 +91,14 @@ async def test_one_at_a_time_and_each_with_a_greater_token() -> None:
     assert len(tokens) == 20
 
 
-async def test_without_patience_a_taken_lock_is_a_conflict_that_names_its_holder() -> None:
-    """At once, and the holder notices nothing."""
+async def test_zero_wait_raises_conflict_naming_the_holder() -> None:
     async with AsyncClient() as client, client.lock("a", owner="somebody") as held:
         with pytest.raises(Conflict, match=rf"held by 'somebody' with token {held.token}"):
             await client.lock("a", wait_s=0).acquire()
         assert (await client.kv.get(KEY)).revision == held.token
 
 
-async def test_patience_ends() -> None:
-    """After `wait_s` seconds, not before and not much later."""
+async def test_acquire_times_out_after_wait_s() -> None:
     async with AsyncClient() as client, client.lock("a"):
         began = time.monotonic()
         with pytest.raises(Conflict, match="held by"):
@@ -110,8 +106,7 @@ async def test_patience_ends() -> None:
         assert 0.5 <= time.monotonic() - began < 5
 
 
-async def test_waiting_costs_the_cluster_nothing(agreement: MemoryCluster) -> None:
-    """Who waits is told by events: no command and no look while nothing happens."""
+async def test_waiter_sends_no_requests_while_lock_is_held(agreement: MemoryCluster) -> None:
     async with AsyncClient() as client, client.lock("a") as held:
         waiting = asyncio.create_task(client.lock("a").acquire())
         await asyncio.sleep(0.5)
@@ -124,8 +119,7 @@ async def test_waiting_costs_the_cluster_nothing(agreement: MemoryCluster) -> No
         await second.release()
 
 
-async def test_where_nobody_tells_one_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Members that take no more watchers do not keep anybody from getting a lock."""
+async def test_waiter_polls_when_watches_are_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftos.api.routes.watch.MAX_WATCHERS", 0)
     async with AsyncClient() as client, client.lock("a") as held:
         waiting = asyncio.create_task(client.lock("a").acquire())
@@ -134,8 +128,7 @@ async def test_where_nobody_tells_one_looks(monkeypatch: pytest.MonkeyPatch) -> 
         await (await asyncio.wait_for(waiting, 5)).release()
 
 
-async def test_what_the_block_raises_passes_through_and_the_lock_is_free() -> None:
-    """Also when it is cancelled."""
+async def test_lock_is_released_on_exception_and_cancellation() -> None:
     async with AsyncClient() as client:
         with pytest.raises(ZeroDivisionError):
             async with client.lock("a"):
@@ -147,8 +140,8 @@ async def test_what_the_block_raises_passes_through_and_the_lock_is_free() -> No
         assert await is_free(client)
 
 
-async def test_one_object_is_held_once_at_a_time() -> None:
-    """A second use is a mistake, told at once, that takes nothing away; after release it is free again."""
+async def test_lock_object_is_not_reentrant() -> None:
+    """The object can be reused after release."""
     async with AsyncClient() as client:
         lock = client.lock("a")
         await lock.acquire()
@@ -178,28 +171,25 @@ async def test_one_object_is_held_once_at_a_time() -> None:
         ({"owner": "o" * 201}, TooLarge),
     ],
 )
-async def test_what_can_be_no_lock_is_refused(arguments: dict[str, object], error: type[RaftosError]) -> None:
-    """When the lock is named, before anything is sent, by a lock to hold and by the verb alike."""
-    wanted: dict[str, object] = {"name": "a"} | arguments
+async def test_invalid_arguments_are_rejected(arguments: dict[str, object], error: type[RaftosError]) -> None:
+    options: dict[str, object] = {"name": "a"} | arguments
     async with AsyncClient() as client:
         with pytest.raises(error):
-            client.lock(**wanted)  # type: ignore[arg-type]
+            client.lock(**options)  # type: ignore[arg-type]
         with pytest.raises(error):
-            await client.lock.acquire(**wanted)  # type: ignore[arg-type]
+            await client.lock.acquire(**options)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("name", ["n" * 500, "ключ 🗝", "a/b"])
-async def test_names_up_to_500_bytes_are_locks(name: str) -> None:
-    """Slashes and all of Unicode included."""
+async def test_names_up_to_500_bytes_are_accepted(name: str) -> None:
     async with AsyncClient() as client, client.lock(name):
         assert (await client.lock.show(name)).name == name
 
 
-# Keeping and losing.
+# Renewing and losing.
 
 
 async def test_a_held_lock_is_renewed_and_keeps_its_token() -> None:
-    """Its time-to-live moves on, its version and its revision do not."""
     async with AsyncClient() as client, client.lock("a", ttl_s=1) as held:
         first = await client.kv.get(KEY)
         await asyncio.sleep(1.5)
@@ -211,11 +201,10 @@ async def test_a_held_lock_is_renewed_and_keeps_its_token() -> None:
         assert later.expires_ms >= first.expires_ms + 900
 
 
-async def test_a_lock_that_is_gone_is_lost_and_the_next_holder_is_left_alone() -> None:
-    """Noticed at the next renewal; leaving the block deletes nothing of others, and raises nothing."""
+async def test_loss_is_detected_and_next_holder_is_unaffected() -> None:
     async with AsyncClient() as client:
         async with client.lock("a", ttl_s=1) as held:
-            await take_away(client)
+            await force_release(client)
             other = await client.lock.acquire("a", owner="other")
             reason = await asyncio.wait_for(held.until_lost(), 5)
             assert held.lost
@@ -223,8 +212,7 @@ async def test_a_lock_that_is_gone_is_lost_and_the_next_holder_is_left_alone() -
         assert (await client.lock.show("a")).token == other.token > held.token
 
 
-async def test_the_lease_ends_by_the_clock_of_its_holder(agreement: MemoryCluster) -> None:
-    """Without a quorum the lock is kept for as long as the last confirmed renewal is good, and no longer."""
+async def test_lease_expires_locally_without_quorum(agreement: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.5) as client, client.lock("a", ttl_s=2) as held:
         began = now_s()
         agreement.delay_s = 1_000
@@ -234,8 +222,7 @@ async def test_the_lease_ends_by_the_clock_of_its_holder(agreement: MemoryCluste
         agreement.delay_s = 0
 
 
-async def test_trouble_shorter_than_the_lease_loses_nothing(agreement: MemoryCluster) -> None:
-    """Renewing goes on until it is confirmed."""
+async def test_lock_survives_an_outage_shorter_than_its_lease(agreement: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.3) as client, client.lock("a", ttl_s=2) as held:
         agreement.delay_s = 1_000
         await asyncio.sleep(1.3)
@@ -245,24 +232,23 @@ async def test_trouble_shorter_than_the_lease_loses_nothing(agreement: MemoryClu
         assert (await client.kv.get(KEY)).revision == held.token
 
 
-async def test_an_event_loop_that_slept_finds_its_lock_lost() -> None:
-    """Before anything had time to notice, and without reviving what others may have by now."""
+async def test_lock_is_lost_after_event_loop_blocks_past_its_lease() -> None:
+    """`lost` is true before the renewal task runs, and the expired lease is not renewed."""
     async with AsyncClient() as client:
         async with client.lock("a", ttl_s=1) as held:
             before = await client.kv.get(KEY)
-            time.sleep(1.2)  # noqa: ASYNC251 - that is what is tested
+            time.sleep(1.2)  # noqa: ASYNC251 - blocking the loop is the point
             assert held.lost
             await held.until_lost()
             assert await client.kv.get(KEY) == before
         assert held.lost
 
 
-async def test_a_fenced_write_of_a_holder_that_lost_its_lock_is_refused() -> None:
-    """The same transaction is made while the lock is held."""
+async def test_fenced_write_of_former_holder_is_rejected() -> None:
     async with AsyncClient() as client, client.lock("a") as held:
         fence = [Compare(KEY, revision=held.token)]
         await client.kv.txn(compare=fence, writes=[TxnPut("data", b"first")])
-        await take_away(client)
+        await force_release(client)
         async with client.lock("a"):
             with pytest.raises(Conflict):
                 await client.kv.txn(compare=fence, writes=[TxnPut("data", b"from the past")])
@@ -270,7 +256,7 @@ async def test_a_fenced_write_of_a_holder_that_lost_its_lock_is_refused() -> Non
 
 
 async def test_closing_the_client_loses_its_locks() -> None:
-    """Whoever waits for that is told; the key is left to run out."""
+    """`until_lost` returns the reason, and the key is left to expire."""
     client = AsyncClient()
     held = await client.lock("a").acquire()
     lost = asyncio.create_task(held.until_lost())
@@ -281,13 +267,13 @@ async def test_closing_the_client_loses_its_locks() -> None:
         assert (await other.lock.show("a")).token == held.token
 
 
-async def test_a_release_that_cannot_be_told_leaves_the_lock_to_run_out(agreement: MemoryCluster) -> None:
-    """The end of the block raises nothing; `release` itself says so; neither renews any more."""
+async def test_failed_release_leaves_the_lock_to_expire(agreement: MemoryCluster) -> None:
+    """Leaving the block hides the error, and `release` raises it. Both stop the renewals."""
     async with AsyncClient(timeout_s=1) as client:
         async with client.lock("a", ttl_s=2):
             agreement.delay_s = 1_000
         agreement.delay_s = 0
-        await take_away(client)
+        await force_release(client)
         held = await client.lock("a", ttl_s=2).acquire()
         agreement.delay_s = 1_000
         with pytest.raises(NoQuorum):
@@ -298,8 +284,7 @@ async def test_a_release_that_cannot_be_told_leaves_the_lock_to_run_out(agreemen
         assert (await client.kv.get(KEY)).expires_ms == expires_ms
 
 
-async def test_a_release_whose_answer_is_lost_has_released(agreement: MemoryCluster) -> None:
-    """The key is gone, whatever was heard of it."""
+async def test_release_with_lost_response_frees_the_lock(agreement: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.3) as client:
         async with client.lock("a"):
             agreement.outcome_unknown = True
@@ -307,11 +292,10 @@ async def test_a_release_whose_answer_is_lost_has_released(agreement: MemoryClus
         assert await is_free(client)
 
 
-# Claims in doubt.
+# Acquisitions with an unknown outcome.
 
 
-async def test_a_claim_whose_answer_was_lost_is_found_to_have_won(agreement: MemoryCluster) -> None:
-    """With patience left it looks, sees its own key, and holds the lock."""
+async def test_acquire_with_lost_response_adopts_its_lock(agreement: MemoryCluster) -> None:
     agreement.outcome_unknown = True
     async with AsyncClient(timeout_s=0.3) as client:
         waiting = asyncio.create_task(client.lock("a").acquire())
@@ -323,8 +307,7 @@ async def test_a_claim_whose_answer_was_lost_is_found_to_have_won(agreement: Mem
         await held.release()
 
 
-async def test_a_claim_that_ends_in_doubt_says_so_and_is_withdrawn(agreement: MemoryCluster) -> None:
-    """The key that was written without an answer does not lock everybody out."""
+async def test_unconfirmed_acquire_raises_and_is_withdrawn(agreement: MemoryCluster) -> None:
     agreement.outcome_unknown = True
     async with AsyncClient(timeout_s=0.3) as client:
         with pytest.raises(OutcomeUnknown, match="within 15 s"):
@@ -333,8 +316,7 @@ async def test_a_claim_that_ends_in_doubt_says_so_and_is_withdrawn(agreement: Me
         await until("the claim is withdrawn", lambda: is_free(client))
 
 
-async def test_a_claim_that_is_cancelled_on_its_way_is_withdrawn(agreement: MemoryCluster) -> None:
-    """Its put was sent, so its answer is awaited in the background and the lock given back."""
+async def test_acquire_cancelled_in_flight_is_withdrawn(agreement: MemoryCluster) -> None:
     agreement.delay_s = 1.5
     async with AsyncClient() as client:
         claiming = asyncio.create_task(client.lock("a").acquire())
@@ -342,12 +324,12 @@ async def test_a_claim_that_is_cancelled_on_its_way_is_withdrawn(agreement: Memo
         async def is_under_way() -> bool:
             return any(member.proposals for member in agreement.members.values())
 
-        await until("the put is under way", is_under_way)
+        await until("the put is in flight", is_under_way)
         claiming.cancel()
         with pytest.raises(asyncio.CancelledError):
             await claiming
         agreement.delay_s = 0
-        assert await is_free(client), "the put was not under way any more: the test shows nothing"
+        assert await is_free(client), "the put was no longer in flight, so the test proves nothing"
         revision = (await client.kv.put("b", "1")).revision
         machine = next(iter(agreement.members.values())).machine
 
@@ -359,8 +341,7 @@ async def test_a_claim_that_is_cancelled_on_its_way_is_withdrawn(agreement: Memo
         assert (await client.kv.put("b", "2")).revision == revision + 3, "put and deleted"
 
 
-async def test_closing_the_client_waits_for_a_withdrawal_but_not_for_long(agreement: MemoryCluster) -> None:
-    """A claim in doubt is given back where that is quick, and left to run out where it is not."""
+async def test_close_waits_briefly_for_a_withdrawal(agreement: MemoryCluster) -> None:
     for delay_s, is_withdrawn in ((0.2, True), (1_000, False)):
         agreement.outcome_unknown = True
         client = AsyncClient(timeout_s=0.5)
@@ -375,8 +356,7 @@ async def test_closing_the_client_waits_for_a_withdrawal_but_not_for_long(agreem
             assert await is_free(other) is is_withdrawn
 
 
-async def test_a_withdrawal_takes_nothing_from_others(agreement: MemoryCluster) -> None:
-    """The lock that somebody else got meanwhile is not of the claim in doubt."""
+async def test_withdrawal_does_not_release_another_holder(agreement: MemoryCluster) -> None:
     async with AsyncClient(timeout_s=0.3) as client, AsyncClient() as elsewhere:
         agreement.outcome_unknown = True
         with pytest.raises(OutcomeUnknown):
@@ -387,8 +367,7 @@ async def test_a_withdrawal_takes_nothing_from_others(agreement: MemoryCluster) 
             assert (await elsewhere.kv.get(KEY)).revision == held.token
 
 
-async def test_who_stops_waiting_in_line_leaves_no_trace() -> None:
-    """The holder stays, and nobody is next."""
+async def test_cancelled_waiter_never_acquires() -> None:
     async with AsyncClient() as client, client.lock("a") as held:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.3):
@@ -398,8 +377,8 @@ async def test_who_stops_waiting_in_line_leaves_no_trace() -> None:
         assert await is_free(client)
 
 
-async def test_who_waits_in_line_waits_out_an_outage(agreement: MemoryCluster) -> None:
-    """A first attempt fails with the cluster; one that has begun to wait has the patience it was given."""
+async def test_waiter_survives_an_outage(agreement: MemoryCluster) -> None:
+    """Only a first attempt fails immediately when the cluster is unavailable."""
     async with AsyncClient(timeout_s=0.3) as client:
         held = await client.lock("a").acquire()
         waiting = asyncio.create_task(client.lock("a", wait_s=10).acquire())
@@ -412,18 +391,16 @@ async def test_who_waits_in_line_waits_out_an_outage(agreement: MemoryCluster) -
         await (await asyncio.wait_for(waiting, 5)).release()
 
 
-async def test_a_cluster_that_is_not_there_is_said_at_once() -> None:
-    """Patience is for other holders."""
+async def test_acquire_fails_fast_on_an_unreachable_cluster() -> None:
     async with AsyncClient(["127.0.0.1:9"], timeout_s=0.2) as client:
         with pytest.raises(Unreachable):
             await client.lock("a").acquire()
 
 
-# The verbs.
+# Leases without automatic renewal.
 
 
-async def test_a_lease_goes_by_its_token() -> None:
-    """Taken, renewed and given back without an object that holds it."""
+async def test_manual_lease_is_renewed_and_released_by_token() -> None:
     async with AsyncClient() as client:
         taken = await client.lock.acquire("a", ttl_s=5, owner="script")
         assert (taken.name, taken.owner, taken.host, taken.pid) == ("a", "script", socket.gethostname(), None)
@@ -440,8 +417,7 @@ async def test_a_lease_goes_by_its_token() -> None:
         assert await client.lock.list() == []
 
 
-async def test_a_lease_that_is_over_is_said_in_the_words_of_locks() -> None:
-    """Nobody has it: not found. Somebody has it: a conflict, with whom."""
+async def test_wrong_token_raises_not_found_or_conflict() -> None:
     async with AsyncClient() as client:
         with pytest.raises(NotFound, match="'a' is not held"):
             await client.lock.show("a")
@@ -450,16 +426,16 @@ async def test_a_lease_that_is_over_is_said_in_the_words_of_locks() -> None:
         with pytest.raises(NotFound, match="'a' is not held"):
             await client.lock.release("a", 1)
         taken = await client.lock.acquire("a", owner="other")
-        sentence = f"held by 'other' with token {taken.token}, not 1"
-        with pytest.raises(Conflict, match=sentence):
+        message = f"held by 'other' with token {taken.token}, not 1"
+        with pytest.raises(Conflict, match=message):
             await client.lock.renew("a", 1)
-        with pytest.raises(Conflict, match=sentence):
+        with pytest.raises(Conflict, match=message):
             await client.lock.release("a", 1)
         assert (await client.lock.show("a")).token == taken.token
 
 
 async def test_a_short_prefix_skips_locks() -> None:
-    """Two jobs would run at once; deleting everything is a habit, and listing it comes first."""
+    """Deleting all keys must not release locks, or two holders could run concurrently."""
     async with AsyncClient() as client, client.lock("a") as held:
         await client.kv.put("b", "1")
         assert [item.key async for item in client.kv.list()] == ["b"]
@@ -467,8 +443,7 @@ async def test_a_short_prefix_skips_locks() -> None:
         assert (await client.lock.show("a")).token == held.token
 
 
-async def test_locks_are_listed_by_name_with_those_of_other_programs() -> None:
-    """Whatever they call themselves."""
+async def test_list_includes_locks_with_plain_text_holders() -> None:
     async with AsyncClient() as client:
         await client.batch([Lock("by hand", b"me", 5_000)])
         for name in ("b", "a"):
@@ -483,8 +458,8 @@ async def test_locks_are_listed_by_name_with_those_of_other_programs() -> None:
             await client.lock.acquire("by hand", wait_s=0)
 
 
-async def test_the_owner_is_a_user_of_a_host_unless_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also where the user has no name."""
+async def test_owner_defaults_to_user_at_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A user without a name is identified by uid."""
     async with AsyncClient() as client:
         monkeypatch.setenv("LOGNAME", "ada")
         assert isinstance(lock := client.lock("a"), AsyncLock)

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.timeout(30), pytest.mark.usefixtures("cluster")]
 
 
 async def test_members_are_added_promoted_and_removed() -> None:
-    """Each verb may be repeated, and says whether it changed anything."""
+    """Each method is idempotent and reports whether it changed anything."""
     async with AsyncClient() as client:
         where = {"peer_address": "127.0.0.1:4104", "endpoint": "http://127.0.0.1:4004"}
         for _ in range(2):
@@ -34,16 +34,16 @@ async def test_members_are_added_promoted_and_removed() -> None:
             await client.members.add("id4", "n4", **where)  # type: ignore[arg-type]
 
 
-async def test_whoever_removes_a_member_knows_the_others(cluster: list[str]) -> None:
-    """The only one that was known may be the one that goes, and answer no more."""
+async def test_remove_learns_the_other_endpoints_first(cluster: list[str]) -> None:
+    """The client's only endpoint may be the member that is removed."""
     async with AsyncClient(cluster[:1]) as client:
         with pytest.raises(NotFound):
             await client.members.remove("nobody")
         assert len(client.members._core.open_pool()) == len(cluster)
 
 
-async def test_a_snapshot_replaces_its_file_in_one_step(tmp_path: Path) -> None:
-    """Readable by its owner alone; progress ends with the whole of it."""
+async def test_snapshot_replaces_its_file_atomically(tmp_path: Path) -> None:
+    """The file has mode 0600, and progress runs from zero to its size."""
     file = tmp_path / "backup"
     file.write_text("the one before")
     seen: list[tuple[int, int]] = []
@@ -56,10 +56,9 @@ async def test_a_snapshot_replaces_its_file_in_one_step(tmp_path: Path) -> None:
     assert not file.with_name("backup.part").exists()
 
 
-async def test_a_snapshot_that_cannot_be_had_leaves_the_old_file(
+async def test_snapshot_without_quorum_keeps_old_file_but_stale_works(
     tmp_path: Path, agreement: MemoryCluster
 ) -> None:
-    """Nobody agrees, so nobody knows what was acknowledged; stale, there is one."""
     file = tmp_path / "backup"
     file.write_text("the one before")
     for name in ("n2", "n3"):
@@ -75,7 +74,7 @@ async def test_a_snapshot_that_cannot_be_had_leaves_the_old_file(
 
 
 async def test_a_snapshot_is_checked_before_it_replaces_the_old_one(tmp_path: Path) -> None:
-    """The check sees the whole file under its other name; what it raises leaves everything as it was."""
+    """`check` gets the complete part file; if it raises, the old file is unchanged."""
     file = tmp_path / "backup"
     file.write_text("the one before")
     seen: list[tuple[str, int, str]] = []
@@ -99,8 +98,8 @@ async def test_a_snapshot_is_checked_before_it_replaces_the_old_one(tmp_path: Pa
     assert file.stat().st_size == saved.size_bytes
 
 
-async def test_whoever_opened_an_older_part_reads_nothing_of_a_snapshot(tmp_path: Path) -> None:
-    """It was left behind by another program, which let everybody read it."""
+async def test_snapshot_is_not_written_to_a_leftover_part_file(tmp_path: Path) -> None:
+    """A leftover part file may be world-readable and still open, so it must not be reused."""
     left = tmp_path / "backup.part"
     left.write_text("left")
     left.chmod(0o644)

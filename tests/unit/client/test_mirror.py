@@ -1,4 +1,4 @@
-"""Claims about dictionaries that stay current, against three members with the real API."""
+"""Key-value mirrors, against three members with the real API."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
 WAIT_S = 5.0
 
 
-async def until(holds: Callable[[], bool]) -> None:
+async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(WAIT_S):
-        while not holds():  # noqa: ASYNC110 - a mirror has nothing to wait for, as nobody waits for it
+        while not condition():  # noqa: ASYNC110 - a mirror offers no event to await
             await asyncio.sleep(0.002)
 
 
 def lose_member(mirror: AsyncMirror) -> None:
-    """Break the connection that the mirror's events come by."""
+    """Abort the connection of the mirror's event stream."""
     following = mirror.source._following
     assert following is not None
     assert isinstance(following.source, EventSource)
@@ -40,12 +40,11 @@ def lose_member(mirror: AsyncMirror) -> None:
         following.source._stream.abort()
 
 
-async def test_a_mirror_is_a_dictionary_that_stays_current() -> None:
-    """Of one prefix, text or not; its callback hears of what changes later, and of nothing else."""
-    heard: list[tuple[str, bytes | None]] = []
+async def test_mirror_tracks_its_prefix_and_reports_changes() -> None:
+    changes: list[tuple[str, bytes | None]] = []
     async with AsyncClient() as client:
         await client.batch([Put(f"c/{number:04}", b"0") for number in range(1_500)])
-        async with client.kv.mirror("c/", on_change=lambda *change: heard.append(change)) as mirror:
+        async with client.kv.mirror("c/", on_change=lambda *change: changes.append(change)) as mirror:
             assert len(mirror) == 1_500
             await client.kv.put("d", "1")
             await client.kv.put("c/0000", b"\xff")
@@ -56,19 +55,19 @@ async def test_a_mirror_is_a_dictionary_that_stays_current() -> None:
             assert mirror == {item.key: item.value async for item in client.kv.list("c/")}
             assert mirror.age_ms < 1_000
         await client.kv.put("c/0000", b"later")
-        assert heard == [("c/0000", b"\xff"), ("c/0000", b"2"), ("c/new", b""), ("c/0001", None)]
+        assert changes == [("c/0000", b"\xff"), ("c/0000", b"2"), ("c/new", b""), ("c/0001", None)]
         assert mirror["c/0000"] == b"2", "it was closed before"
 
 
-async def test_a_mirror_never_goes_back_and_is_right_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    """While its members are lost, events are dropped, and keys are deleted and written again."""
+async def test_mirror_is_monotonic_and_converges(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Connections break, events are compacted, and keys are deleted and rewritten."""
     monkeypatch.setattr(events, "KEEP_REVISIONS", 20)
     choice = random.Random(1)
     numbers = itertools.count(1)
     shown: list[tuple[str, bytes | None]] = []
 
     def write(client: Client, count: int) -> None:
-        """Greater numbers with each write; while this runs, the mirror does not."""
+        """Write increasing numbers or delete keys. Called on the event loop, this blocks the mirror."""
         for _ in range(count):
             key = f"c/{choice.randrange(5)}"
             if choice.random() < 0.3:
@@ -96,31 +95,29 @@ async def test_a_mirror_never_goes_back_and_is_right_in_the_end(monkeypatch: pyt
         assert values == sorted(values)
 
 
-async def test_a_callback_that_fails_is_called_again(caplog: pytest.LogCaptureFixture) -> None:
-    """The log has its traceback, and the mirror goes on."""
-    heard: list[str] = []
+async def test_failing_callback_is_logged_and_mirror_continues(caplog: pytest.LogCaptureFixture) -> None:
+    changes: list[str] = []
 
     def fail(key: str, _value: bytes | None) -> None:
-        heard.append(key)
+        changes.append(key)
         raise RuntimeError("no room for news")
 
     async with AsyncClient() as client, client.kv.mirror("", on_change=fail) as mirror:
         await client.kv.put("a", "1")
         await client.kv.put("b", "1")
         await until(lambda: len(mirror) == 2)
-    assert heard == ["a", "b"]
+    assert changes == ["a", "b"]
     assert "no room for news" in caplog.text
 
 
-async def test_a_mirror_that_nobody_awaited_is_no_empty_dictionary() -> None:
-    """It says what is missing instead of showing nothing."""
+async def test_reading_an_unloaded_mirror_raises() -> None:
     async with AsyncClient() as client:
         with pytest.raises(InvalidInput, match="await it"):
             len(client.kv.mirror("c/"))
 
 
-def test_ordinary_code_has_mirrors_too() -> None:
-    """Its callback runs on another thread, and may use the client; a forgotten mirror follows no more."""
+def test_blocking_client_has_mirrors() -> None:
+    """The callback runs on another thread and may use the client. A garbage-collected mirror stops."""
     copied = threading.Event()
     with Client() as client:
 
@@ -156,7 +153,7 @@ config = client.kv.mirror("", on_change=lambda *change: heard.append(change))
 assert config["a"] == b"1"
 if not os.fork():
     client.kv.put("a", "2")
-    assert config["a"] in {b"2", b"3"}  # The parent may have gone on already.
+    assert config["a"] in {b"2", b"3"}  # The parent may have written again.
     wait_for(b"3")
     while ("a", b"3") not in heard:
         time.sleep(0.01)
@@ -168,7 +165,6 @@ wait_for(b"3")
 """
 
 
-def test_a_mirror_goes_on_in_a_forked_child() -> None:
-    """Configuration that was loaded before a web server forked is current in each of its workers."""
+def test_mirror_resumes_in_a_forked_child() -> None:
     ended = run(FORKING)
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")

@@ -1,4 +1,4 @@
-"""`client.snapshot` and the file it saves to: what else may be going on there, or may be there already."""
+"""Saving a snapshot to a path with concurrent writers, symlinks and special files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.timeout(30), pytest.mark.usefixtures("cluster")]
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    """A file that is there before anything is saved to it."""
+    """An existing file that a save would replace."""
     backup = tmp_path / "backup"
     backup.write_text("the one before")
     return backup
@@ -37,24 +37,23 @@ async def save_too(file: Path) -> None:
         await client.snapshot.save(file)
 
 
-def test_a_second_save_to_the_same_file_is_refused(file: Path) -> None:
-    """By either client, while the first is under way; that one is not disturbed by it."""
-    refused: list[str] = []
+def test_concurrent_save_to_the_same_file_is_rejected(file: Path) -> None:
+    errors: list[str] = []
 
     def another(part: Path) -> None:
         whole = part.read_bytes()
         with pytest.raises(Conflict) as caught:
             asyncio.run(save_too(file))
-        refused.append(caught.value.message)
+        errors.append(caught.value.message)
         with Client() as other, pytest.raises(Conflict) as caught:
             other.snapshot.save(file)
-        refused.append(caught.value.message)
+        errors.append(caught.value.message)
         assert part.read_bytes() == whole
 
     with Client() as client:
         saved = client.snapshot.save(file, check=another)
         assert (
-            refused
+            errors
             == [f"another save to {file} is in progress; wait for it to finish, or save to another file"] * 2
         )
         assert file.stat().st_size == saved.size_bytes
@@ -62,8 +61,8 @@ def test_a_second_save_to_the_same_file_is_refused(file: Path) -> None:
         assert client.snapshot.save(file).size_bytes == saved.size_bytes
 
 
-def test_what_another_process_holds_is_left_to_it(file: Path) -> None:
-    """Until that process ends, in whatever way: what it leaves behind is replaced."""
+def test_locked_part_file_is_left_alone(file: Path) -> None:
+    """Once the lock is released, the leftover part file is replaced."""
     with Client() as client:
         with part_of(file).open("wb") as held:
             fcntl.flock(held, fcntl.LOCK_EX)
@@ -76,8 +75,7 @@ def test_what_another_process_holds_is_left_to_it(file: Path) -> None:
     assert not part_of(file).exists()
 
 
-def test_what_was_put_in_the_place_of_a_part_does_not_become_the_file(file: Path) -> None:
-    """It is somebody else's, whole or not; and it stays."""
+def test_replaced_part_file_is_not_renamed_or_deleted(file: Path) -> None:
 
     def replaced(part: Path) -> None:
         part.unlink()
@@ -88,8 +86,7 @@ def test_what_was_put_in_the_place_of_a_part_does_not_become_the_file(file: Path
     assert (part_of(file).read_text(), file.read_text()) == ("somebody else's", "the one before")
 
 
-def test_many_who_begin_at_once_never_hold_the_same_part(file: Path) -> None:
-    """Each has it alone, and what is in place in the end was put there whole."""
+def test_concurrent_writers_never_share_a_part_file(file: Path) -> None:
     holders = 0
     counting = threading.Lock()
     begin = threading.Barrier(8)
@@ -121,7 +118,7 @@ def test_many_who_begin_at_once_never_hold_the_same_part(file: Path) -> None:
 
 
 def test_a_symbolic_link_is_followed(file: Path, tmp_path: Path) -> None:
-    """To the file, also to one that is not there yet; the part is beside that, and the link stays."""
+    """The link may be dangling. The part file is created next to the target, and the link remains."""
     folder = tmp_path / "links"
     folder.mkdir()
     link, twice, dangling = folder / "link", folder / "twice", folder / "dangling"
@@ -140,8 +137,7 @@ def test_a_symbolic_link_is_followed(file: Path, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("at", ["backup", "backup.part", "link"])
 @pytest.mark.parametrize("kind", ["a directory", "a FIFO", "a socket"])
-def test_what_is_no_regular_file_is_not_replaced(tmp_path: Path, kind: str, at: str) -> None:
-    """Neither by the file nor by its part, nor through a link; it is refused before anything is asked for."""
+def test_special_file_is_not_replaced(tmp_path: Path, kind: str, at: str) -> None:
     special = tmp_path / ("special" if at == "link" else at)
     if kind == "a directory":
         special.mkdir()

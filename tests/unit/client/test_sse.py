@@ -1,4 +1,4 @@
-"""Claims about reading server-sent events: the standard's own examples, and any way to cut them up."""
+"""The parser of server-sent events: the standard's examples, and arbitrary fragmentation."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CASES: dict[str, tuple[bytes, list[Message]]] = {
         b"data: YHOO\ndata: +2\ndata: 10\n\n",
         [Message("message", b"YHOO\n+2\n10")],
     ),
-    "comments say nothing, a field without a value is empty": (
+    "comments are ignored, a field without a value is empty": (
         b": test stream\n\ndata: first event\nid: 1\n\ndata:second event\nid\n\ndata:  third event\n\n",
         [
             Message("message", b"first event", "1"),
@@ -52,7 +52,7 @@ CASES: dict[str, tuple[bytes, list[Message]]] = {
     "colons after the first are data": (b'data: {"a": 1}\n\n', [Message("message", b'{"a": 1}')]),
     "names of fields are exact": (b"Data: x\n data: x\ndata : x\nretry: 5\n\n", []),
     "an unfinished block is no message": (b"data: x\n\ndata: y\n", [Message("message", b"x")]),
-    "nothing is nothing": (b"", []),
+    "an empty stream has no messages": (b"", []),
 }
 
 
@@ -62,15 +62,13 @@ def parsed(*pieces: bytes) -> list[Message]:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_messages_are_read_as_the_standard_says(case: str) -> None:
-    """Each rule, and each example of the standard."""
+def test_examples_of_the_standard_are_parsed(case: str) -> None:
     stream, messages = CASES[case]
     assert parsed(stream) == messages
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_single_bytes_make_the_same_messages(case: str) -> None:
-    """The smallest pieces there are."""
+def test_byte_by_byte_input_gives_the_same_messages(case: str) -> None:
     stream, messages = CASES[case]
     assert parsed(*(stream[at : at + 1] for at in range(len(stream)))) == messages
 
@@ -82,15 +80,14 @@ STREAMS = st.one_of(st.lists(WORDS, max_size=60).map(b"".join), st.binary(max_si
 
 
 @given(stream=STREAMS, cuts=st.lists(st.integers(0, 200), max_size=20))
-def test_any_pieces_make_the_same_messages(stream: bytes, cuts: list[int]) -> None:
-    """However a stream is cut up, empty pieces included, it says the same."""
+def test_any_fragmentation_gives_the_same_messages(stream: bytes, cuts: list[int]) -> None:
     places = [0, *sorted(min(cut, len(stream)) for cut in cuts), len(stream)]
     pieces = [stream[start:end] for start, end in itertools.pairwise(places)]
     assert parsed(*pieces) == parsed(stream)
 
 
 def reference(stream: bytes) -> list[tuple[str, str]]:
-    """The standard's algorithm, written down as it stands there: over decoded lines, one at a time."""
+    """A literal, line-by-line implementation of the standard's algorithm."""
     text = stream.decode("utf-8", "replace").removeprefix("\ufeff")
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")[:-1]
     found: list[tuple[str, str]] = []
@@ -111,14 +108,12 @@ def reference(stream: bytes) -> list[tuple[str, str]]:
 
 
 @given(stream=STREAMS)
-def test_messages_are_those_of_the_standards_algorithm(stream: bytes) -> None:
-    """For any bytes whatsoever."""
+def test_parser_matches_the_reference_algorithm(stream: bytes) -> None:
     found = [(message.event, message.data.decode("utf-8", "replace")) for message in parsed(stream)]
     assert found == reference(stream)
 
 
 @pytest.mark.parametrize("endless", [b"x" * 65536, b"data: x\n" * 8192])
-def test_a_message_without_an_end_is_refused(endless: bytes) -> None:
-    """It would fill the memory: one endless line, or endless lines."""
+def test_oversized_message_is_rejected(endless: bytes) -> None:
     with pytest.raises(ValueError, match="more than"):
         parsed(*[endless] * (MAX_BLOCK_BYTES // len(endless) * 2))

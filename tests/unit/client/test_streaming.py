@@ -1,4 +1,4 @@
-"""Claims about one response that goes on, whatever its bytes and however they come."""
+"""Streaming HTTP responses: fragmentation, compression, backpressure and errors."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def chunk(data: bytes) -> bytes:
 
 @asynccontextmanager
 async def member(script: Script) -> AsyncIterator[Address]:
-    """A listener that answers each request with the script, and then closes the connection."""
+    """Start a server that runs `script` for each request and then closes the connection."""
     serving: set[asyncio.Task[None]] = set()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -77,8 +77,7 @@ async def read_all(stream: Stream) -> bytes:
 
 @pytest.mark.parametrize("size", [1, 3, 10_000])
 @pytest.mark.parametrize("gzip", [False, True])
-async def test_the_body_is_the_same_in_any_pieces(size: int, gzip: bool) -> None:
-    """Chunked, compressed, both, and cut anywhere by the network."""
+async def test_fragmented_body_is_reassembled(size: int, gzip: bool) -> None:
     body = bytes(range(256)) * 20
     compressor = zlib.compressobj(wbits=zlib.MAX_WBITS | 16)
     data = compressor.compress(body) + compressor.flush() if gzip else body
@@ -87,25 +86,23 @@ async def test_the_body_is_the_same_in_any_pieces(size: int, gzip: bool) -> None
         assert await read_all(stream) == body
 
 
-async def test_each_flush_arrives_when_it_was_sent() -> None:
-    """Compression holds nothing back."""
+async def test_each_gzip_flush_is_delivered_immediately() -> None:
     compressor = zlib.compressobj(wbits=zlib.MAX_WBITS | 16)
-    go_on = asyncio.Event()
+    proceed = asyncio.Event()
 
     async def script(writer: asyncio.StreamWriter) -> None:
         writer.write(GZIP_HEAD)
         for word in (b"one", b"two"):
             writer.write(chunk(compressor.compress(word) + compressor.flush(zlib.Z_SYNC_FLUSH)))
-            await go_on.wait()
+            await proceed.wait()
 
     async with streaming(script) as stream:
         assert await stream.read(1) == b"one"
-        go_on.set()
+        proceed.set()
         assert await stream.read(1) == b"two"
 
 
-async def test_much_from_few_bytes_comes_in_small_pieces() -> None:
-    """A megabyte of zeros is a kilobyte on the wire; it must not be unpacked at once."""
+async def test_highly_compressed_body_is_inflated_in_small_pieces() -> None:
     data = zlib.compress(bytes(1 << 20), wbits=zlib.MAX_WBITS | 16)
     async with streaming(says(GZIP_HEAD, chunk(data), b"0\r\n\r\n")) as stream:
         total = 0
@@ -115,8 +112,7 @@ async def test_much_from_few_bytes_comes_in_small_pieces() -> None:
         assert total == 1 << 20
 
 
-async def test_a_slow_reader_slows_the_sender_down() -> None:
-    """What is not read is not fetched, beyond a bound; and then it is all there."""
+async def test_slow_reader_applies_backpressure() -> None:
     part, parts, sent = bytes(1 << 20), 64, 0
 
     async def script(writer: asyncio.StreamWriter) -> None:
@@ -138,8 +134,7 @@ async def test_a_slow_reader_slows_the_sender_down() -> None:
         assert received == len(part) * parts
 
 
-async def test_what_arrived_before_the_end_is_read_before_the_error() -> None:
-    """A break is not an orderly end, and is said to be none, at every further read."""
+async def test_buffered_data_is_delivered_before_a_disconnect_error() -> None:
     async with streaming(says(HEAD, chunk(b"one"), chunk(b"two")[:4])) as stream:
         await asyncio.sleep(0.1)
         assert await stream.read(1) == b"onet"
@@ -151,15 +146,13 @@ async def test_what_arrived_before_the_end_is_read_before_the_error() -> None:
 @pytest.mark.parametrize(
     "response", [b"SSH-2.0\r\n", HEAD + b"zz\r\n", GZIP_HEAD + chunk(b"not gzip"), HEAD[:20], b""]
 )
-async def test_nonsense_is_broken(response: bytes) -> None:
-    """No HTTP, no chunks, no compression, no head: the same error as a broken connection."""
+async def test_invalid_response_raises_broken(response: bytes) -> None:
     with pytest.raises(Broken):
         async with streaming(says(response)) as stream:
             await read_all(stream)
 
 
-async def test_silence_is_an_error_of_its_own() -> None:
-    """Before the response, and in it."""
+async def test_timeout_in_headers_or_body_raises_silent() -> None:
     async with member(says(b"", then_s=5)) as address:
         with pytest.raises(Silent):
             await open_stream(Dialling(), address, REQUEST, 0.05)
@@ -169,8 +162,7 @@ async def test_silence_is_an_error_of_its_own() -> None:
             await stream.read(0.05)
 
 
-async def test_a_response_that_begins_byte_by_byte_has_one_timeout() -> None:
-    """Each byte of the head is not a reason to wait on."""
+async def test_slow_headers_do_not_extend_the_timeout() -> None:
 
     async def script(writer: asyncio.StreamWriter) -> None:
         for _ in range(100):
@@ -183,12 +175,11 @@ async def test_a_response_that_begins_byte_by_byte_has_one_timeout() -> None:
 
 
 async def test_a_cancelled_read_loses_nothing() -> None:
-    """The next one gets what arrived in between."""
-    go_on = asyncio.Event()
+    proceed = asyncio.Event()
 
     async def script(writer: asyncio.StreamWriter) -> None:
         writer.write(HEAD)
-        await go_on.wait()
+        await proceed.wait()
         writer.write(chunk(b"one"))
         await asyncio.sleep(1)
 
@@ -196,13 +187,12 @@ async def test_a_cancelled_read_loses_nothing() -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):
                 await stream.read(1)
-        go_on.set()
+        proceed.set()
         await asyncio.sleep(0.05)
         assert await stream.read(1) == b"one"
 
 
-async def test_closing_ends_a_read() -> None:
-    """From another task, with an error and not by waiting for the silence to last."""
+async def test_close_fails_a_pending_read() -> None:
     async with streaming(says(HEAD, then_s=5)) as stream:
         reading = asyncio.create_task(stream.read(5))
         await asyncio.sleep(0.05)
@@ -211,8 +201,7 @@ async def test_closing_ends_a_read() -> None:
             await reading
 
 
-async def test_a_port_where_nobody_listens_is_unreachable() -> None:
-    """As for ordinary requests."""
+async def test_closed_port_is_unreachable() -> None:
     with pytest.raises(Unreachable):
         await open_stream(
             Dialling(), Address("http://127.0.0.1:9", "127.0.0.1:9", "127.0.0.1", 9), REQUEST, 1

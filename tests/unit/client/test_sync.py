@@ -1,4 +1,4 @@
-"""Claims about the client for ordinary code, from threads, at exits and in wrong places."""
+"""The blocking client: threads, interrupts, shutdown, forks and misuse."""
 
 from __future__ import annotations
 
@@ -27,8 +27,7 @@ def threads() -> int:
     return sum(thread.name == "raftos-client" for thread in threading.enumerate())
 
 
-def test_the_verbs_work_without_an_event_loop(cluster: list[str]) -> None:
-    """Put, get, list, delete and the rest, as plain calls and a plain iterator."""
+def test_methods_work_without_an_event_loop(cluster: list[str]) -> None:
     with Client() as client:
         assert client.kv.put("a", "1").version == 1
         assert client.kv.get("a").value == b"1"
@@ -40,7 +39,7 @@ def test_the_verbs_work_without_an_event_loop(cluster: list[str]) -> None:
         assert len(client.members.list()) == 3
 
 
-NOT_HERE = {
+ASYNC_ONLY = {
     "aclose",
     "completed_pages",
     "execute",
@@ -51,25 +50,24 @@ NOT_HERE = {
     "pages",
     "tree_pages",
 }
-"""Verbs for event loops alone: these have other names here, or are what a verb is made of."""
-NOUNS = sorted(name for name, member in vars(AsyncNouns).items() if isinstance(member, cached_property))
+"""Async-only methods: the blocking client has them under other names, or they are building blocks."""
+NAMESPACES = sorted(name for name, member in vars(AsyncNouns).items() if isinstance(member, cached_property))
 
 
-@pytest.mark.parametrize("noun", [*NOUNS, None])
-def test_no_verb_is_missing_here(noun: str | None) -> None:
-    """The tables of blocking verbs are complete, with the same parameters and sentences."""
+@pytest.mark.parametrize("noun", [*NAMESPACES, None])
+def test_every_async_method_has_a_blocking_counterpart(noun: str | None) -> None:
+    """Each blocking method also has the same parameters and a docstring."""
     client, original = Client(["127.0.0.1:9"]), AsyncClient(["127.0.0.1:9"])
     ours, theirs = (getattr(each, noun) if noun else each for each in (client, original))
-    verbs = {name: verb for name, verb in inspect.getmembers(type(theirs)) if not name.startswith("_")}
-    for name in verbs.keys() - {*NOT_HERE, *NOUNS}:
+    methods = {name: method for name, method in inspect.getmembers(type(theirs)) if not name.startswith("_")}
+    for name in methods.keys() - {*ASYNC_ONLY, *NAMESPACES}:
         parameters = inspect.signature(getattr(ours, name)).parameters.keys()
         assert parameters == inspect.signature(getattr(theirs, name)).parameters.keys(), name
         assert inspect.getdoc(getattr(type(ours), name)), name
-    assert sorted(name for name in dir(Client) if name in NOUNS) == NOUNS
+    assert sorted(name for name in dir(Client) if name in NAMESPACES) == NAMESPACES
 
 
-def test_a_lock_is_held_while_the_block_runs(cluster: list[str]) -> None:
-    """Renewed meanwhile on the client's own thread, though this one sleeps; given back at the end."""
+def test_lock_is_renewed_while_the_block_sleeps(cluster: list[str]) -> None:
     with Client() as client:
         with client.lock("a", ttl_s=1, owner="me") as held:
             time.sleep(1.5)
@@ -81,8 +79,7 @@ def test_a_lock_is_held_while_the_block_runs(cluster: list[str]) -> None:
         assert not held.release()
 
 
-def test_a_thread_is_told_that_the_lock_was_lost(cluster: list[str]) -> None:
-    """And one that still waits when it was given back is told that as well."""
+def test_until_lost_wakes_a_thread_on_loss_or_release(cluster: list[str]) -> None:
     with Client() as client, ThreadPoolExecutor(1) as pool:
         with client.lock("a", ttl_s=1) as held:
             losing = pool.submit(held.until_lost)
@@ -95,7 +92,7 @@ def test_a_thread_is_told_that_the_lock_was_lost(cluster: list[str]) -> None:
 
 
 def test_ctrl_c_ends_the_wait_for_a_lock(cluster: list[str]) -> None:
-    """The claim is withdrawn: once the holder has gone, the lock is free."""
+    """The interrupted waiter does not acquire the lock later."""
     with Client() as client:
         with client.lock("a"):
             threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
@@ -106,7 +103,6 @@ def test_ctrl_c_ends_the_wait_for_a_lock(cluster: list[str]) -> None:
 
 
 def test_many_threads_share_one_client(cluster: list[str]) -> None:
-    """Each thread gets its own answers; no write is lost or doubled."""
     with Client() as client, ThreadPoolExecutor(16) as pool:
 
         def write(name: int) -> list[int]:
@@ -116,13 +112,11 @@ def test_many_threads_share_one_client(cluster: list[str]) -> None:
 
 
 def test_errors_arrive_in_the_calling_thread() -> None:
-    """As the same types the asynchronous client raises."""
     with Client(["127.0.0.1:9"], timeout_s=0.1) as client, pytest.raises(Unreachable):
         client.kv.put("a", "1")
 
 
-def test_use_after_close_is_refused() -> None:
-    """With a sentence, for every verb, and closing twice is fine."""
+def test_use_after_close_is_rejected() -> None:
     client = Client(["127.0.0.1:9"])
     client.close()
     client.close()
@@ -133,8 +127,7 @@ def test_use_after_close_is_refused() -> None:
     assert threads() == 0
 
 
-def test_use_on_its_own_event_loop_is_refused() -> None:
-    """A call that would wait for itself is an error and not a deadlock."""
+def test_call_from_the_background_loop_raises_instead_of_deadlocking() -> None:
     with Client(["127.0.0.1:9"], timeout_s=0.1) as client:
 
         async def inside() -> None:
@@ -144,8 +137,7 @@ def test_use_on_its_own_event_loop_is_refused() -> None:
             client._background.run(inside())
 
 
-def test_closing_from_another_thread_ends_calls_that_wait() -> None:
-    """Nobody hangs on a closed client."""
+def test_close_from_another_thread_fails_pending_calls() -> None:
     client = Client(["127.0.0.1:9"], timeout_s=30)
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(client.kv.put, "a", "1")
@@ -155,15 +147,15 @@ def test_closing_from_another_thread_ends_calls_that_wait() -> None:
             waiting.result(5)
 
 
-def test_a_forgotten_client_ends_its_thread() -> None:
-    """And a client that only its namespace refers to is not forgotten."""
+def test_garbage_collected_client_stops_its_thread() -> None:
+    """A reference to one of its namespaces keeps the client alive."""
     kv = Client(["127.0.0.1:9"], timeout_s=0.1).kv
     gc.collect()
     with pytest.raises(Unreachable):
         kv.put("a", "1")
     del kv
-    patience = time.monotonic() + 5
-    while threads() and time.monotonic() < patience:
+    deadline = time.monotonic() + 5
+    while threads() and time.monotonic() < deadline:
         time.sleep(0.05)
         gc.collect()
     assert threads() == 0
@@ -171,7 +163,7 @@ def test_a_forgotten_client_ends_its_thread() -> None:
 
 def run(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        # Since 3.12 Python warns of any fork beside threads.
+        # Since 3.12, Python warns about forking a multithreaded process.
         [sys.executable, "-W", "error", "-W", "ignore:This process:DeprecationWarning", "-c", code],
         capture_output=True,
         text=True,
@@ -181,7 +173,6 @@ def run(code: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_the_interpreter_exits_cleanly_with_a_client_open(cluster: list[str]) -> None:
-    """No hang, no traceback, no warning."""
     ended = run("from raftos import Client; client = Client(); print(client.kv.put('a', '1').version)")
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "1\n", "")
 
@@ -217,14 +208,13 @@ held.release()
 """
 
 
-def test_a_client_begins_anew_in_a_forked_child(cluster: list[str]) -> None:
-    """As under a web server that forks its workers; locks and followers stay with the parent."""
+def test_client_reconnects_in_a_forked_child(cluster: list[str]) -> None:
+    """Held locks and open streams stay with the parent."""
     ended = run(FORKING)
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
 
 
 def test_the_daemon_does_not_load_the_client() -> None:
-    """`import raftos` alone is cheap; the clients come when they are asked for."""
     ended = run(
         "import sys, raftos\n"
         "assert [name for name in sys.modules if name.startswith('raftos.')] == ['raftos.aliases']\n"

@@ -1,4 +1,4 @@
-"""Claims about following events without an event loop: from threads, interrupted, closed and forgotten."""
+"""The blocking event stream: threads, interrupts, closing and garbage collection."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def later(delay_s: float, action: object) -> Iterator[None]:
 
 
 def test_events_are_a_plain_iterator() -> None:
-    """Connected when the block begins: what is written in it is seen."""
+    """The stream is connected on entering the block, so it sees every write made inside."""
     with Client() as client, client.events(["kv"]) as events, client.kv.watch("k", prefix=True) as changes:
         begun = events.position
         assert begun is not None
@@ -43,23 +43,20 @@ def test_events_are_a_plain_iterator() -> None:
         assert events.age_ms is not None
 
 
-def test_nothing_of_the_follower_is_missing_here() -> None:
-    """Every public name of the asynchronous one, and each says what it is."""
+def test_blocking_follower_has_every_public_async_attribute() -> None:
     names = {name for name in dir(AsyncFollowing) if not name.startswith("_")} - {"aclose"}
     assert names < {name for name in dir(Following) if not name.startswith("_")}
     assert all(inspect.getdoc(getattr(Following, name)) for name in names)
 
 
-def test_news_show_how_far_the_stream_is() -> None:
-    """Bookmarks arrive while nothing happens."""
+def test_bookmarks_advance_the_position_while_idle() -> None:
     with Client() as client, client.events(since=0) as events:
         while not isinstance(last := events.news()[-1], Bookmark):
             pass
         assert events.position == last.position > 0
 
 
-def test_another_thread_may_close() -> None:
-    """The loop that waits simply ends; so does one begun later."""
+def test_close_from_another_thread_ends_the_iteration() -> None:
     with Client() as client:
         events = client.events()
         with later(0.2, events.close):
@@ -67,8 +64,7 @@ def test_another_thread_may_close() -> None:
         assert list(events) == []
 
 
-def test_closing_the_client_ends_the_loop() -> None:
-    """Nobody hangs on a closed client; who comes later is told."""
+def test_closing_the_client_ends_the_iteration() -> None:
     client = Client()
     events = client.events()
     with later(0.2, client.close):
@@ -79,7 +75,6 @@ def test_closing_the_client_ends_the_loop() -> None:
 
 
 def test_an_interrupted_wait_loses_nothing() -> None:
-    """After Ctrl-C the same follower goes on where it was."""
     with Client() as client, client.events(["kv"]) as events:
         for number in range(3):
             with later(0.1, lambda: os.kill(os.getpid(), signal.SIGINT)), pytest.raises(KeyboardInterrupt):
@@ -89,7 +84,7 @@ def test_an_interrupted_wait_loses_nothing() -> None:
 
 
 def test_threads_share_a_follower() -> None:
-    """Each event goes to one of them."""
+    """Each event goes to exactly one thread."""
     with Client() as client, client.events(["kv"]) as events, ThreadPoolExecutor(4) as pool:
         taken = [pool.submit(lambda: [next(events).revision for _ in range(25)]) for _ in range(4)]
         written = [client.kv.put(f"{number}", "1").revision for number in range(100)]
@@ -97,7 +92,6 @@ def test_threads_share_a_follower() -> None:
 
 
 def test_errors_arrive_in_the_thread_that_iterates() -> None:
-    """Of the member, and when there is none."""
     with Client() as client, pytest.raises(InvalidInput, match="topics are"):
         next(client.events(["nonsense"]))
     with Client(["127.0.0.1:9"], timeout_s=0.2) as client:
@@ -107,14 +101,13 @@ def test_errors_arrive_in_the_thread_that_iterates() -> None:
             next(client.events(give_up_s=0.2))
 
 
-def test_a_follower_keeps_its_client_open_and_is_forgotten_with_it() -> None:
-    """As the namespaces do; afterwards no thread is left."""
+def test_follower_keeps_its_client_alive_until_collected() -> None:
     events = Client().events(since=0)
     gc.collect()
     assert next(events).revision == 1
     del events
-    patience = time.monotonic() + 5
+    deadline = time.monotonic() + 5
     while any(thread.name == "raftos-client" for thread in threading.enumerate()):
-        assert time.monotonic() < patience
+        assert time.monotonic() < deadline
         time.sleep(0.05)
         gc.collect()

@@ -1,4 +1,4 @@
-"""`client.tasks` against the real API, on a cluster that has no machines for tasks: long arrays."""
+"""Large arrays in `client.tasks`, against the real API of a cluster without task nodes."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from raftos.state.domains.tasks.spec import MAX_COUNT
 pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
 
 
-async def test_an_array_of_exactly_one_part_is_retried() -> None:
-    """The answer says that there may be more, and there is not."""
+async def test_retry_of_exactly_one_full_batch() -> None:
+    """The first response sets `more`, although no task is left."""
     async with AsyncClient() as client:
         name = (await client.tasks.submit(["true"], count=MAX_COUNT)).id
         numbers = range(1, MAX_COUNT + 1)
@@ -24,8 +24,8 @@ async def test_an_array_of_exactly_one_part_is_retried() -> None:
             await client.tasks.retry(name)
 
 
-async def test_a_long_array_comes_in_whole_groups() -> None:
-    """So the length of a part does not matter to whoever submits it, only that of the whole."""
+async def test_large_array_is_split_at_group_boundaries() -> None:
+    """Only the total count has to be a multiple of the group size."""
     async with AsyncClient() as client:
         count = 3 * MAX_COUNT // 2
         assert (await client.tasks.submit(["true"], count=count, together=3)).count == count
@@ -36,12 +36,12 @@ async def test_a_long_array_comes_in_whole_groups() -> None:
             await client.tasks.submit(["true"], count=MAX_COUNT + 1, together=2)
 
 
-async def test_an_array_that_is_refused_half_way_is_cancelled() -> None:
-    """Nobody has its id, and incomplete it would never end, nor make room for others."""
+async def test_partly_submitted_array_is_cancelled() -> None:
+    """The caller never gets its id, and an incomplete array would hold its quota forever."""
     async with AsyncClient() as client:
         await client.quota.set("tasks.kept", 2 * MAX_COUNT)
         with pytest.raises(LimitReached):
             await client.tasks.submit(["true"], count=3 * MAX_COUNT)
         [last] = [task async for task in client.tasks.list(limit=1)]
         shown = await client.tasks.show(last.id.partition(".")[0])
-        assert shown.states == {"cancelled": MAX_COUNT, "pending": MAX_COUNT}  # The leader ends the others.
+        assert shown.states == {"cancelled": MAX_COUNT, "pending": MAX_COUNT}  # The leader cancels the rest.

@@ -1,4 +1,4 @@
-"""A client and an impostor that answers in place of a member: no token is ever sent to it."""
+"""The client verifies a member's certificate before it sends its token."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TOKEN = administrator(SECRET, pin_of(OWN.authorities_pem))
 
 
 class Host:
-    """Answers every request with the certificate of the cluster's authority, which is public."""
+    """A TLS server that responds to every request with the cluster's public CA certificate."""
 
     def __init__(self) -> None:
         self.received = b""
@@ -39,7 +39,7 @@ class Host:
             head = f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
             writer.write(head.encode() + body)
         except asyncio.IncompleteReadError:
-            pass  # It went away without a question.
+            pass  # The client disconnected without sending a request.
         writer.close()
 
 
@@ -54,7 +54,7 @@ async def hosting(certificates: Certificates) -> AsyncIterator[Host]:
 
 @pytest.mark.parametrize("defended", [True, False])
 async def test_an_impostor_is_sent_no_token(monkeypatch: pytest.MonkeyPatch, defended: bool) -> None:
-    """It has the right certificate of the authority, and none that is signed by it."""
+    """The impostor serves the real CA certificate, but its own certificate is not signed by that CA."""
     if not defended:
         monkeypatch.setattr(tls, "trusting", lambda _pem: tls.believing_anybody())
     async with hosting(Certificates([b"an impostor's".ljust(32)])) as host:
@@ -66,15 +66,14 @@ async def test_an_impostor_is_sent_no_token(monkeypatch: pytest.MonkeyPatch, def
 
 
 async def test_a_member_of_the_cluster_is_sent_the_token() -> None:
-    """With no more than the pin that stands in it."""
+    """The client has only the pin in its token."""
     async with hosting(OWN) as host, AsyncClient([host.endpoint], token=str(TOKEN), timeout_s=1) as client:
         with pytest.raises(RaftosError):
             await client.kv.get("a")
         assert TOKEN.secret.encode() in host.received
 
 
-async def test_members_that_are_all_slow_are_reached_nonetheless() -> None:
-    """A handshake that takes longer than one attempt goes on for the next."""
+async def test_slow_handshake_continues_across_attempts() -> None:
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while piece := await reader.read(4096):
@@ -97,8 +96,7 @@ async def test_members_that_are_all_slow_are_reached_nonetheless() -> None:
         await core.close()
 
 
-async def test_a_token_of_another_cluster_goes_nowhere() -> None:
-    """Its pin is that of another authority."""
+async def test_token_of_another_cluster_is_not_sent() -> None:
     foreign = administrator(SECRET, pin_of(Certificates([b"another".ljust(32)]).authorities_pem))
     async with hosting(OWN) as host, AsyncClient([host.endpoint], token=str(foreign)) as client:
         with pytest.raises(Denied, match="does not belong to the cluster"):
@@ -106,8 +104,8 @@ async def test_a_token_of_another_cluster_goes_nowhere() -> None:
         assert foreign.secret.encode() not in host.received
 
 
-async def test_without_a_pin_nothing_is_asked() -> None:
-    """A token of a cluster without TLS says nothing about one with it."""
+async def test_no_request_is_sent_without_a_pin() -> None:
+    """A token from a cluster without TLS has no pin."""
     async with hosting(OWN) as host:
         async with AsyncClient([host.endpoint], token=str(administrator(SECRET, PLAIN))) as client:
             with pytest.raises(InvalidInput, match="cannot verify"):

@@ -1,4 +1,4 @@
-"""Claims about each verb of the SDK, against the real API, service and state of three members."""
+"""The SDK's key-value and cluster methods, against three members with the real API."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from raftos.state.domains.kv import Compare, Put, TxnDelete, TxnDeleted, TxnPut,
 pytestmark = [pytest.mark.timeout(30), pytest.mark.usefixtures("cluster")]
 
 
-async def test_what_was_put_is_what_get_gives() -> None:
-    """Text and bytes alike, with versions and revisions."""
+async def test_get_returns_the_last_put() -> None:
     async with AsyncClient() as client:
         first = await client.kv.put("a", "grüße")
         second = await client.kv.put("a", b"\x00\xff")
@@ -25,8 +24,7 @@ async def test_what_was_put_is_what_get_gives() -> None:
         assert await client.kv.get("a") == Item("a", 2, second.revision, b"\x00\xff")
 
 
-async def test_a_default_stands_for_a_key_that_does_not_exist() -> None:
-    """Any value, None too; without one the key is missed."""
+async def test_get_returns_default_for_a_missing_key() -> None:
     async with AsyncClient() as client:
         assert await client.kv.get("a", default=None) is None
         assert await client.kv.get_json("a", default=[1]) == [1]
@@ -42,10 +40,9 @@ async def test_a_default_stands_for_a_key_that_does_not_exist() -> None:
             await client.kv.get_json("a")
 
 
-async def test_a_value_of_another_type_is_named() -> None:
-    """A TypeError that says which argument it was, whichever verb was called."""
+async def test_type_error_names_the_argument() -> None:
     async with AsyncClient() as client:
-        verbs: list[tuple[Any, tuple[Any, ...], str]] = [
+        cases: list[tuple[Any, tuple[Any, ...], str]] = [
             (client.kv.put, ("a", 5), "bytes or str, not int.*put_json"),
             (client.kv.put, ("a", {}), "bytes or str, not dict"),
             (client.kv.put, (5, "a"), "`key` of kv.put: expected `str`, got `int`"),
@@ -54,21 +51,19 @@ async def test_a_value_of_another_type_is_named() -> None:
             (client.chat.send, ("r", 5), "`text` of chat.post"),
             (client.kv.txn, (), "missing"),
         ]
-        for verb, arguments, sentence in verbs:
-            with pytest.raises(TypeError, match=sentence):
-                await verb(*arguments)
+        for method, arguments, pattern in cases:
+            with pytest.raises(TypeError, match=pattern):
+                await method(*arguments)
         with pytest.raises(TypeError, match="`key`"):
             client.kv.watch(cast("str", 5))
 
 
-async def test_a_client_says_where_it_leads(cluster: list[str]) -> None:
-    """The cluster and its endpoints, and never the token."""
+async def test_repr_shows_cluster_and_endpoints_but_no_token(cluster: list[str]) -> None:
     assert repr(AsyncClient()) == f"<AsyncClient of cluster 'test' at {' '.join(cluster)}>"
     assert repr(Client(["127.0.0.1:9"], token="abc")) == "<Client of http://127.0.0.1:9>"
 
 
-async def test_versions_guard_writes() -> None:
-    """A conditional write that does not meet its condition raises Conflict and changes nothing."""
+async def test_write_with_wrong_expected_version_conflicts() -> None:
     async with AsyncClient() as client:
         await client.kv.put("a", "1", expect_version=0)
         with pytest.raises(Conflict):
@@ -81,16 +76,14 @@ async def test_versions_guard_writes() -> None:
             await client.kv.get("a")
 
 
-async def test_a_time_to_live_is_kept_with_the_key() -> None:
-    """Seconds here, milliseconds of cluster time in the state."""
+async def test_put_with_ttl_sets_an_expiry() -> None:
     async with AsyncClient() as client:
         await client.kv.put("a", "1", ttl_s=60)
         expires_ms = (await client.kv.get("a")).expires_ms
         assert expires_ms is not None
 
 
-async def test_delete_prefix_takes_as_many_steps_as_it_needs() -> None:
-    """More keys than one command may touch are still all deleted, and counted."""
+async def test_delete_prefix_deletes_more_than_one_batch() -> None:
     async with AsyncClient() as client:
         await client.batch([Put(f"many/{number}", b"") for number in range(2_100)])
         await client.kv.put("other", "1")
@@ -99,8 +92,7 @@ async def test_delete_prefix_takes_as_many_steps_as_it_needs() -> None:
         assert await client.kv.delete_prefix("many/") == 0
 
 
-async def test_list_goes_through_all_pages_and_stops_at_its_limit() -> None:
-    """In key order, whatever the page size of the members."""
+async def test_list_spans_pages_and_respects_limit() -> None:
     async with AsyncClient() as client:
         await client.batch([Put(f"k/{number:04}", b"v") for number in range(1_500)])
         keys = [item.key async for item in client.kv.list("k/", keys_only=True)]
@@ -111,7 +103,6 @@ async def test_list_goes_through_all_pages_and_stops_at_its_limit() -> None:
 
 
 async def test_txn_is_all_or_nothing() -> None:
-    """All comparisons hold and all writes happen, or Conflict and none does."""
     async with AsyncClient() as client:
         await client.kv.put("a", "1")
         done = await client.kv.txn(
@@ -124,14 +115,12 @@ async def test_txn_is_all_or_nothing() -> None:
 
 
 async def test_a_batch_of_commands_has_typed_values() -> None:
-    """The outcome of a command looks like that of its verb."""
     async with AsyncClient() as client:
         (written,) = await client.batch([Put("a", b"1")])
         assert isinstance(written, Written)
 
 
-async def test_the_cluster_describes_itself() -> None:
-    """Members, status and leader agree with each other."""
+async def test_members_status_and_leader_are_consistent() -> None:
     async with AsyncClient() as client:
         members, status, leader = await asyncio.gather(
             client.members.list(), client.status(), client.leader.show()
@@ -141,8 +130,7 @@ async def test_the_cluster_describes_itself() -> None:
         assert status.leader == leader.leader == "n1"
 
 
-async def test_leadership_is_handed_over() -> None:
-    """By name; a name that nobody has is refused."""
+async def test_leadership_is_transferred_by_name() -> None:
     async with AsyncClient() as client:
         assert (await client.leader.transfer("n2")).leader == "n2"
         assert (await client.leader.show()).leader == "n2"
@@ -150,17 +138,15 @@ async def test_leadership_is_handed_over() -> None:
             await client.leader.transfer("nobody")
 
 
-async def test_every_member_serves(cluster: list[str]) -> None:
-    """Endpoints given, the credential still comes from the context."""
+async def test_explicit_endpoints_use_the_context_token(cluster: list[str]) -> None:
     for number, endpoint in enumerate(cluster):
         async with AsyncClient([endpoint]) as client:
             assert (await client.kv.put("a", "1")).version == number + 1
 
 
-async def test_a_wrong_credential_is_refused_at_once(
+async def test_missing_credential_raises_unauthorized(
     cluster: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Unauthorized is not worth a second attempt."""
     monkeypatch.setenv("RAFTOS_HOME", "/nonexistent")
     async with AsyncClient(cluster) as client:
         with pytest.raises(Unauthorized):
