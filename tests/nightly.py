@@ -22,7 +22,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 BUDGET_S = 600
 REST = "daemons"
-TESTS = ("pytest", "-m", "nightly", "--dist", "loadfile", "--no-loadscope-reorder")
+TESTS = ("pytest", "-m", "nightly", "--no-loadscope-reorder")
 
 
 @dataclass(frozen=True)
@@ -37,6 +37,8 @@ class Part:
     modules: tuple[tuple[str, ...], ...] = ()
     packages: tuple[str, ...] = ()
     workers: int = 2
+    distribution: str = "loadfile"
+    """How xdist spreads the tests: by file, or `load` for each test."""
 
 
 CONTAINERS = (
@@ -100,8 +102,11 @@ PARTS = {
     "damage": Part(
         "500 kinds of damage to a member's state, journal and snapshots",
         ("tests/damage",),
+        distribution="load",
     ),
-    "chunks": Part("500 kinds of damage to small and large chunks", ("tests/damage/test_chunks.py",)),
+    "chunks": Part(
+        "500 kinds of damage to small and large chunks", ("tests/damage/test_chunks.py",), distribution="load"
+    ),
     "space": Part(
         "small disks, purging and compaction",
         (
@@ -281,7 +286,15 @@ def commands(name: str) -> list[tuple[str, ...]]:
     paths = ("tests",) if name == REST else part.paths
     others = [path for other in PARTS.values() if other is not part for path in other.paths]
     elsewhere = [path for path in others if any(path.startswith(f"{folder}/") for folder in paths)]
-    tests = (*TESTS, "-n", str(part.workers), *paths, *(f"--ignore={path}" for path in elsewhere))
+    tests = (
+        *TESTS,
+        "--dist",
+        part.distribution,
+        "-n",
+        str(part.workers),
+        *paths,
+        *(f"--ignore={path}" for path in elsewhere),
+    )
     return [*([tests] if paths else []), *part.modules]
 
 

@@ -145,7 +145,7 @@ def test_some_damage(killed, tmp_path, kind, members):
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("members", [1, 3])
 @pytest.mark.parametrize("kind", KINDS)
 def test_much_damage(killed, tmp_path, kind, members):

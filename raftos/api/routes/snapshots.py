@@ -8,6 +8,7 @@ connection, and the Content-Length lets the client detect the truncation.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import structlog
 
@@ -47,15 +48,20 @@ class SnapshotService:
             await consensus.read_barrier(until)
         snapshot = await consensus.snapshot(until)
 
-        async def run(outlet: Outlet) -> None:
-            try:
-                with snapshot:
-                    await _send(snapshot, outlet)
-            finally:
+        def close() -> None:
+            with snapshot:
                 self._readers -= 1
 
         headers = f"Raftos-Snapshot-Index: {snapshot.index}\r\n"
-        return StreamAnswer(200, b"", SAVE.media, headers, run=run, size_bytes=snapshot.size_bytes)
+        return StreamAnswer(
+            200,
+            b"",
+            SAVE.media,
+            headers,
+            run=partial(_send, snapshot),
+            size_bytes=snapshot.size_bytes,
+            close=close,
+        )
 
 
 async def _send(snapshot: Snapshot, outlet: Outlet) -> None:
