@@ -1,8 +1,8 @@
-"""Clusters of real daemons for the tests of this folder (`daemons.py`).
+"""Fixtures with clusters of real daemons (`harness/daemons.py`).
 
-`cluster` runs and is this test's own; `idle` is the same, not started yet; `shared` serves a whole file
-of tests that leave it as they found it. Whatever happens, no daemon outlives its fixture, and the report
-of a failed test ends with the daemons' logs.
+`cluster` is a running cluster for one test, and `idle` is one that is not started yet. `shared` serves a
+whole module, whose tests must leave it as they found it. No daemon outlives its fixture, and the report of a
+failed test includes the daemons' logs.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ CALM_S = 1.5
 
 @pytest.fixture
 def idle(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """A cluster that does not run yet; `parametrize("idle", [1], indirect=True)` gives another size."""
+    """A three-member cluster, not yet started; `parametrize("idle", [1], indirect=True)` sets the size."""
     with running_cluster(tmp_path, getattr(request, "param", 3)) as made:
         yield made
 
@@ -50,12 +50,12 @@ def any_cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Clus
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three members for all tests of a file, ready and quiet: each has registered itself, and its agent."""
+    """Three members shared by a test module, with all members and agents registered and the log idle."""
     with running_cluster(tmp_path_factory.mktemp("shared"), 3) as made:
         made.start()
         made.wait_registered()
         made.settle()
-        wait_until("nothing more is agreed on", lambda: is_calm(made))
+        wait_until("nothing more is committed", lambda: is_calm(made))
         yield made
 
 
@@ -70,14 +70,14 @@ def node(tmp_path_factory):
 
 
 def is_calm(cluster: Cluster) -> bool:
-    """Whether the log rests: a new cluster has members, machines and places for files to agree on."""
+    """Whether the commit index has stopped rising, as it does once a new cluster has finished its setup."""
     before = cluster.status(cluster.members[0])["commit_index"]
     time.sleep(CALM_S)
     return bool(cluster.status(cluster.members[0])["commit_index"] == before)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    # Continuous integration has the right: there, a test that cannot mount fails.
+    # CI can mount, so there a test that cannot mount fails instead of being skipped.
     if item.get_closest_marker("root") and not may_mount() and "CI" not in os.environ:
         pytest.skip("needs the right to mount a disk: run it as root")
 

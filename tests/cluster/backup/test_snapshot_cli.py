@@ -1,4 +1,4 @@
-"""Back up, look, restore, and go on after a majority is lost: with real daemons and the command line."""
+"""Saving, inspecting and restoring snapshots, and recovery from a lost quorum, through the CLI."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def growing(cluster: Cluster) -> Growing:
 
 @pytest.mark.nightly
 def test_a_cluster_is_saved_inspected_and_restored_into_another(growing: Growing, tmp_path: Path) -> None:
-    """The new cluster has all keys and other ids; the old one goes on beside it."""
+    """The new cluster has all saved keys and new member ids, and the old one keeps running."""
     with growing.cluster.client() as client:
         for number in range(200):
             client.kv.put(f"k/{number}", str(number))
@@ -29,9 +29,9 @@ def test_a_cluster_is_saved_inspected_and_restored_into_another(growing: Growing
     saved = growing.json("snapshot", "save", backup)
     assert saved["size_bytes"] == backup.stat().st_size
     growing.ok("kv", "put", "later", "1")
-    said = growing.json("snapshot", "inspect", backup)
-    assert (said["ok"], said["index"]) == (True, saved["index"])
-    assert said["revision"] >= revision
+    report = growing.json("snapshot", "inspect", backup)
+    assert (report["ok"], report["index"]) == (True, saved["index"])
+    assert report["revision"] >= revision
     other = tmp_path / "other"
     try:
         growing.ok("snapshot", "restore", backup, "--nodes", "5", "--detach", home=other)
@@ -46,20 +46,19 @@ def test_a_cluster_is_saved_inspected_and_restored_into_another(growing: Growing
         stamps = {
             (stamp["index"], stamp["hash"]) for node in status["nodes"] if (stamp := node["state_hash"])
         }
-        assert len(stamps) == len(dict(stamps)), "members that stand at one index have one hash"
-        refused = growing.run("snapshot", "restore", backup, home=other)
-        assert (refused.returncode, "already running" in refused.stderr) == (4, True)
+        assert len(stamps) == len(dict(stamps)), "members at the same index have the same hash"
+        rejected = growing.run("snapshot", "restore", backup, home=other)
+        assert (rejected.returncode, "already running" in rejected.stderr) == (4, True)
         growing.ok("dev", "stop", home=other)
-        refused = growing.run("snapshot", "restore", backup, home=other)
-        assert (refused.returncode, "not empty" in refused.stderr) == (2, True)
+        rejected = growing.run("snapshot", "restore", backup, home=other)
+        assert (rejected.returncode, "not empty" in rejected.stderr) == (2, True)
     finally:
         growing.run("dev", "stop", "--purge", home=other)
     assert growing.ok("kv", "get", "later") == "1\n"
 
 
 @pytest.mark.nightly
-def test_a_damaged_backup_is_found_out(growing: Growing, tmp_path: Path) -> None:
-    """By inspect, and by restore before there is a cluster of it."""
+def test_inspect_and_restore_reject_a_damaged_snapshot(growing: Growing, tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     growing.ok("snapshot", "save", backup)
     raw = bytearray(backup.read_bytes())
@@ -71,20 +70,20 @@ def test_a_damaged_backup_is_found_out(growing: Growing, tmp_path: Path) -> None
 
 
 @pytest.mark.nightly
-def test_one_member_goes_on_after_a_majority_is_lost(growing: Growing) -> None:
-    """What it had stays, it takes writes, and the others come back under new ids with one command each."""
+def test_cluster_is_recovered_from_one_member(growing: Growing) -> None:
+    """The survivor keeps its data and accepts writes, and the others rejoin with new ids."""
     growing.ok("kv", "put", "a", "1")
     growing.cluster.settle()
     first, *others = growing.cluster.members
     growing.cluster.kill(*others)
-    refused = growing.run("dev", "recover", "1")
-    assert (refused.returncode, "--yes" in refused.stderr) == (2, True)
+    rejected = growing.run("dev", "recover", "1")
+    assert (rejected.returncode, "--yes" in rejected.stderr) == (2, True)
     wrong = growing.run("dev", "recover", "1", "--yes", "prod")
     assert (wrong.returncode, "nothing was changed" in wrong.stderr) == (2, True)
     growing.ok("dev", "recover", "1", "--yes", "dev")
     assert growing.ok("kv", "get", "a") == "1\n"
     growing.ok("kv", "put", "b", "2")
-    wait_until("the lost ones are forgotten", lambda: growing.roles() == {first.name: "leader"})
+    wait_until("the lost members are removed", lambda: growing.roles() == {first.name: "leader"})
     assert growing.run("dev", "restart", "2").returncode == 4
     for other in others:
         growing.ok("dev", "rejoin", other.name)
@@ -95,9 +94,9 @@ def test_one_member_goes_on_after_a_majority_is_lost(growing: Growing) -> None:
 
 
 @pytest.mark.nightly
-def test_recovery_is_refused_while_others_run(growing: Growing) -> None:
-    """Two parts of one cluster must never go on apart."""
-    refused = growing.run("dev", "recover", "1", "--yes", "dev")
-    assert refused.returncode == 4
-    assert "still run" in refused.stderr
+def test_recovery_is_rejected_while_other_members_run(growing: Growing) -> None:
+    """Recovering next to running members would split the cluster in two."""
+    rejected = growing.run("dev", "recover", "1", "--yes", "dev")
+    assert rejected.returncode == 4
+    assert "still run" in rejected.stderr
     wait_until("the cluster serves", lambda: growing.run("kv", "put", "a", "1").returncode == 0)

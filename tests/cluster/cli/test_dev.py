@@ -1,4 +1,4 @@
-"""`raftos dev` with real daemons: the main job of a new user, and everything that can be done to it."""
+"""`raftos dev` and the basic CLI commands, with real daemons."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Terminal:
         return [node["state"] for node in self.nodes()]
 
     def daemons(self) -> list[psutil.Process]:
-        """Every living process that serves a configuration of this home."""
+        """Return the live daemon processes whose configuration is in this home."""
         return [
             process
             for process in psutil.process_iter(["cmdline", "status"])
@@ -85,7 +85,7 @@ def clean_up(terminal: Terminal) -> None:
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
-    """One running cluster for the tests that leave it whole."""
+    """A running cluster shared by the tests that leave it intact."""
     terminal = Terminal(tmp_path_factory.mktemp("shared"))
     try:
         terminal.ok("dev", "start", "--detach")
@@ -96,7 +96,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
 
 @pytest.fixture
 def terminal(tmp_path: Path) -> Iterator[Terminal]:
-    """A terminal in which nothing runs yet; whatever a test starts ends with it."""
+    """A terminal without a cluster. The daemons that a test starts are killed afterwards."""
     made = Terminal(tmp_path)
     try:
         yield made
@@ -104,8 +104,8 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
         clean_up(made)
 
 
-def test_the_main_job_of_a_new_user(terminal: Terminal) -> None:
-    """Start, write, lose the leader, read on with the same context, bring it back, stop: nothing is lost."""
+def test_quickstart_survives_losing_the_leader(terminal: Terminal) -> None:
+    """Start a cluster, write, kill the leader, read with the same context, restart it, and stop."""
     terminal.ok("dev", "start", "--nodes", "3", "--detach")
     terminal.ok("kv", "put", "a", "1")
     status = terminal.json("dev", "status")
@@ -126,8 +126,8 @@ def test_the_main_job_of_a_new_user(terminal: Terminal) -> None:
 
 
 @pytest.mark.nightly
-def test_a_cluster_that_starts_again_has_its_data_and_addresses(terminal: Terminal) -> None:
-    """Stop and start lose nothing; --fresh begins anew; --purge leaves nothing behind."""
+def test_restarted_cluster_keeps_its_data_and_addresses(terminal: Terminal) -> None:
+    """Also, --fresh discards the data, and --purge removes the files and the context."""
     terminal.ok("dev", "start", "--nodes", "1", "--detach")
     terminal.ok("kv", "put", "a", "1")
     endpoints = [node["endpoint"] for node in terminal.nodes()]
@@ -147,16 +147,14 @@ def test_a_cluster_that_starts_again_has_its_data_and_addresses(terminal: Termin
 
 
 @pytest.mark.nightly
-def test_a_second_start_is_a_conflict_that_says_what_to_do(shared: Terminal) -> None:
-    """The running cluster goes on."""
+def test_second_start_conflicts_and_suggests_stop(shared: Terminal) -> None:
     before = shared.nodes()
     assert "raftos dev stop" in shared.fails(4, "dev", "start", "--detach")
     assert shared.nodes() == before
 
 
 @pytest.mark.nightly
-def test_a_second_cluster_runs_beside_the_first_under_its_own_name(shared: Terminal) -> None:
-    """Commands mean that of the current context; ended, the first is as it was."""
+def test_second_cluster_runs_under_its_own_context(shared: Terminal) -> None:
     before = shared.nodes()
     shared.ok("kv", "put", "whose", "dev")
     try:
@@ -171,8 +169,7 @@ def test_a_second_cluster_runs_beside_the_first_under_its_own_name(shared: Termi
 
 
 @pytest.mark.nightly
-def test_of_two_starts_at_once_one_wins(terminal: Terminal) -> None:
-    """The other waits for it, then says that a cluster is running."""
+def test_only_one_of_two_concurrent_starts_succeeds(terminal: Terminal) -> None:
     command = [*terminal.command, "dev", "start", "--nodes", "1", "--detach"]
     both = [
         subprocess.Popen(
@@ -186,7 +183,6 @@ def test_of_two_starts_at_once_one_wins(terminal: Terminal) -> None:
 
 @pytest.mark.nightly
 def test_a_member_is_killed_paused_resumed_and_restarted(shared: Terminal) -> None:
-    """Each verb does to the process what it says, and says so again when there is nothing to do."""
     pid = shared.nodes()[1]["pid"]
     assert shared.json("dev", "pause", "2")["state"] == "paused"
     assert psutil.Process(pid).status() == psutil.STATUS_STOPPED
@@ -202,8 +198,7 @@ def test_a_member_is_killed_paused_resumed_and_restarted(shared: Terminal) -> No
 
 
 @pytest.mark.nightly
-def test_a_paused_member_is_stopped_in_good_order(terminal: Terminal) -> None:
-    """SIGTERM reaches it although it sleeps, and quickly."""
+def test_paused_member_stops_gracefully(terminal: Terminal) -> None:
     terminal.ok("dev", "start", "--nodes", "1", "--detach")
     terminal.ok("dev", "pause", "1")
     began = time.monotonic()
@@ -214,15 +209,13 @@ def test_a_paused_member_is_stopped_in_good_order(terminal: Terminal) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("verb", ["kill", "pause", "resume", "restart", "logs"])
-def test_a_number_out_of_range_is_bad_input(shared: Terminal, verb: str) -> None:
-    """The sentence says which members there are."""
+def test_invalid_member_number_is_rejected(shared: Terminal, verb: str) -> None:
     assert "members 1 to 3" in shared.fails(2, "dev", verb, "4")
     assert "numbered from 1" in shared.fails(2, "dev", verb, "one")
 
 
 @pytest.mark.nightly
-def test_logs_show_the_last_lines_readably_or_as_written(shared: Terminal) -> None:
-    """People get a line for each event, programs the JSON."""
+def test_logs_prints_the_last_lines_as_text_or_json(shared: Terminal) -> None:
     assert b"serving" in shared.ok("dev", "logs", "1", "--lines", "1000")
     lines = shared.ok("dev", "logs", "1", "--lines", "3", "-o", "json").splitlines()
     assert len(lines) == 3
@@ -231,7 +224,6 @@ def test_logs_show_the_last_lines_readably_or_as_written(shared: Terminal) -> No
 
 @pytest.mark.nightly
 def test_a_log_can_be_followed(shared: Terminal) -> None:
-    """New lines appear as they are written, until Ctrl-C."""
     with subprocess.Popen(
         [*shared.command, "dev", "logs", "1", "--follow", "--lines", "0"],
         env=shared.environment,
@@ -244,19 +236,18 @@ def test_a_log_can_be_followed(shared: Terminal) -> None:
             shared.ok("dev", "restart", "2")
             time.sleep(0.5)
             following.send_signal(signal.SIGINT)
-            lines, complaint = following.communicate(timeout=10)
+            lines, stderr = following.communicate(timeout=10)
         finally:
             following.kill()
     assert b"peer linked" in lines
-    assert complaint.strip() == b""
+    assert stderr.strip() == b""
 
 
 @pytest.mark.nightly
 def test_every_command_works_through_every_member(shared: Terminal) -> None:
-    """It is the same cluster whichever member is asked, and a dead first endpoint does not matter."""
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
-        dead = f"http://127.0.0.1:{nobody.getsockname()[1]}"
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        dead = f"http://127.0.0.1:{unused.getsockname()[1]}"
         for endpoint in [node["endpoint"] for node in shared.nodes()]:
             for chosen in (["--endpoint", endpoint], ["--endpoint", dead, "--endpoint", endpoint]):
                 shared.ok("kv", "put", "through", endpoint, *chosen)
@@ -267,8 +258,7 @@ def test_every_command_works_through_every_member(shared: Terminal) -> None:
 
 
 @pytest.mark.nightly
-def test_values_are_bytes_and_come_back_as_they_went(shared: Terminal) -> None:
-    """From an argument, from stdin, from a file; printed with a newline, or raw."""
+def test_binary_values_round_trip(shared: Terminal) -> None:
     content = bytes(range(256))
     shared.ok("kv", "put", "bytes", "-", stdin=content)
     assert shared.ok("kv", "get", "bytes", "--raw") == content
@@ -282,8 +272,8 @@ def test_values_are_bytes_and_come_back_as_they_went(shared: Terminal) -> None:
 
 
 @pytest.mark.nightly
-def test_expected_versions_decide_who_wins(shared: Terminal) -> None:
-    """The shape of put and get, and exit 4 for the loser, 3 for what is not there."""
+def test_expect_version_guards_put_and_del(shared: Terminal) -> None:
+    """A version conflict exits with 4, and a missing key with 3."""
     written = shared.json("kv", "put", "race", "first", "--expect-version", "0")
     assert (written["key"], written["version"]) == ("race", 1)
     shared.fails(4, "kv", "put", "race", "second", "--expect-version", "0")
@@ -297,7 +287,6 @@ def test_expected_versions_decide_who_wins(shared: Terminal) -> None:
 
 @pytest.mark.nightly
 def test_keys_are_listed_and_deleted_by_prefix(shared: Terminal) -> None:
-    """In order, one a line for scripts, and all of them where a prefix says so."""
     for name in ("b", "a", "c"):
         shared.ok("kv", "put", f"list/{name}", name.upper())
     assert shared.ok("kv", "ls", "list/", "--keys-only") == b"list/a\nlist/b\nlist/c\n"
@@ -310,7 +299,6 @@ def test_keys_are_listed_and_deleted_by_prefix(shared: Terminal) -> None:
 
 @pytest.mark.nightly
 def test_a_transaction_is_all_or_nothing(shared: Terminal) -> None:
-    """As options and as a document; a failed comparison exits 4 and changes nothing."""
     shared.ok("kv", "txn", "--if-version", "txn/a=0", "--put", "txn/a=1", "--put", "txn/b=x=y")
     assert shared.ok("kv", "get", "txn/b") == b"x=y\n"
     shared.fails(4, "kv", "txn", "--if-version", "txn/a=9", "--put", "txn/a=2", "--del", "txn/b")
@@ -332,8 +320,7 @@ def test_a_transaction_is_all_or_nothing(shared: Terminal) -> None:
 
 
 @pytest.mark.nightly
-def test_a_time_to_live_ends(shared: Terminal) -> None:
-    """The key goes by itself."""
+def test_key_with_ttl_expires(shared: Terminal) -> None:
     shared.ok("kv", "put", "brief", "1", "--ttl", "0.5")
     deadline = time.monotonic() + 10
     while shared.run("kv", "get", "brief").returncode == 0:
@@ -342,18 +329,16 @@ def test_a_time_to_live_ends(shared: Terminal) -> None:
 
 
 @pytest.mark.nightly
-def test_leadership_is_handed_over(shared: Terminal) -> None:
-    """To the member that was named; a stranger is refused."""
+def test_leadership_is_transferred_by_name(shared: Terminal) -> None:
     leader = shared.json("leader", "show")["leader"]
-    heir = next(name for name in ("n1", "n2", "n3") if name != leader)
-    assert shared.json("leader", "transfer", heir) == {"leader": heir}
-    assert shared.ok("leader", "show").decode().strip() == heir
+    successor = next(name for name in ("n1", "n2", "n3") if name != leader)
+    assert shared.json("leader", "transfer", successor) == {"leader": successor}
+    assert shared.ok("leader", "show").decode().strip() == successor
     assert "n9" in shared.fails(3, "leader", "transfer", "n9")
 
 
 @pytest.mark.nightly
 def test_a_node_is_shown_by_name_and_by_id(shared: Terminal) -> None:
-    """The same facts either way; an unknown name exits 3."""
     by_name = shared.json("node", "show", "n1")
     assert shared.json("node", "show", by_name["id"])["name"] == "n1"
     assert b"applied_index" in shared.ok("node", "show", "n1")
@@ -362,7 +347,6 @@ def test_a_node_is_shown_by_name_and_by_id(shared: Terminal) -> None:
 
 @pytest.mark.nightly
 def test_a_wrong_token_is_denied(shared: Terminal) -> None:
-    """Exit 6, whatever the command."""
     other = Terminal(shared.home / "other")
     other.home.mkdir()
     endpoint = shared.nodes()[0]["endpoint"]
@@ -372,7 +356,6 @@ def test_a_wrong_token_is_denied(shared: Terminal) -> None:
 
 @pytest.mark.nightly
 def test_without_a_majority_writes_exit_5_and_stale_reads_work(terminal: Terminal) -> None:
-    """JSON stays JSON, members that do not answer are listed, and all is well again after a restart."""
     terminal.ok("dev", "start", "--detach")
     terminal.ok("kv", "put", "a", "1")
     for number in ("2", "3"):
@@ -390,7 +373,7 @@ def test_without_a_majority_writes_exit_5_and_stale_reads_work(terminal: Termina
 
 
 def damage(*nodes: dict[str, Any]) -> None:
-    """From now on these members cannot use their data directories."""
+    """Corrupt the members' identity files, so that they cannot start."""
     for node in nodes:
         identity = Path(node["data_dir"]) / "identity.json"
         identity.write_text(identity.read_text().replace('"', '"x', 4))
@@ -398,7 +381,7 @@ def damage(*nodes: dict[str, Any]) -> None:
 
 @pytest.mark.nightly
 def test_a_start_that_fails_leaves_no_process_and_the_old_context(terminal: Terminal) -> None:
-    """Here two of three cannot use their data; their own words become the error, and what helps is named."""
+    """Two of three members cannot start. The error quotes their messages and suggests a recovery."""
     terminal.ok("dev", "start", "--nodes", "3", "--detach")
     terminal.ok("dev", "stop")
     damage(*terminal.nodes()[1:])
@@ -411,8 +394,8 @@ def test_a_start_that_fails_leaves_no_process_and_the_old_context(terminal: Term
 
 
 @pytest.mark.nightly
-def test_one_damaged_member_does_not_keep_a_majority_down(terminal: Terminal) -> None:
-    """The start says which and fails, the others take writes, and the command it names brings it back."""
+def test_majority_starts_despite_one_damaged_member(terminal: Terminal) -> None:
+    """The start fails and names the member, but the others serve, and `dev rejoin` restores it."""
     terminal.ok("dev", "start", "--nodes", "3", "--detach")
     terminal.ok("kv", "put", "a", "1")
     terminal.ok("dev", "stop")
@@ -429,7 +412,7 @@ def test_one_damaged_member_does_not_keep_a_majority_down(terminal: Terminal) ->
 
 @pytest.mark.nightly
 def test_a_voter_whose_data_is_gone_is_not_started_empty(terminal: Terminal) -> None:
-    """With another that had not received a write yet, it would be a majority that knows nothing of it."""
+    """An empty voter and a lagging one could form a quorum that has lost an acknowledged write."""
     terminal.ok("dev", "start", "--nodes", "3", "--detach")
     terminal.ok("kv", "put", "a", "1")
     terminal.ok("dev", "stop")
@@ -455,8 +438,8 @@ def test_a_voter_whose_data_is_gone_is_not_started_empty(terminal: Terminal) -> 
 
 
 @pytest.mark.nightly
-def test_the_last_voter_itself_says_that_it_has_to_stay(terminal: Terminal) -> None:
-    """Only a learner is there beside it, and is dead: nobody else could be asked."""
+def test_last_voter_cannot_be_removed(terminal: Terminal) -> None:
+    """The only other member is a dead learner, so the rejection must come from the voter itself."""
     terminal.ok("dev", "start", "--nodes", "1", "--detach")
     terminal.ok("dev", "add", "--learner")
     terminal.ok("dev", "kill", "2")
@@ -466,8 +449,7 @@ def test_the_last_voter_itself_says_that_it_has_to_stay(terminal: Terminal) -> N
 
 
 @pytest.mark.nightly
-def test_a_chosen_port_in_use_is_one_sentence(terminal: Terminal) -> None:
-    """Nothing is started."""
+def test_start_fails_cleanly_if_port_is_in_use(terminal: Terminal) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
         assert port in terminal.fails(1, "dev", "start", "--nodes", "1", "--port", port, "--detach")
@@ -476,7 +458,6 @@ def test_a_chosen_port_in_use_is_one_sentence(terminal: Terminal) -> None:
 
 @pytest.mark.nightly
 def test_in_the_foreground_ctrl_c_ends_the_whole_cluster(terminal: Terminal) -> None:
-    """What happens to members is reported meanwhile."""
     with subprocess.Popen(
         [*terminal.command, "dev", "start", "--nodes", "3"],
         env=terminal.environment,
@@ -490,17 +471,16 @@ def test_in_the_foreground_ctrl_c_ends_the_whole_cluster(terminal: Terminal) -> 
             terminal.ok("dev", "kill", "1")
             time.sleep(1)
             foreground.send_signal(signal.SIGINT)
-            _, said = foreground.communicate(timeout=20)
+            _, stderr = foreground.communicate(timeout=20)
         finally:
             foreground.kill()
-    assert foreground.returncode == 0, said
-    assert b"n1 is dead" in said
+    assert foreground.returncode == 0, stderr
+    assert b"n1 is dead" in stderr
     assert terminal.daemons() == []
 
 
 @pytest.mark.nightly
 def test_a_foreground_start_ends_when_the_cluster_is_stopped_elsewhere(terminal: Terminal) -> None:
-    """Two terminals, one cluster."""
     with subprocess.Popen(
         [*terminal.command, "dev", "start", "--nodes", "1"],
         env=terminal.environment,
@@ -517,7 +497,6 @@ def test_a_foreground_start_ends_when_the_cluster_is_stopped_elsewhere(terminal:
 
 @pytest.mark.nightly
 def test_an_interrupted_start_leaves_no_process(terminal: Terminal) -> None:
-    """SIGTERM in the middle of it cleans up as Ctrl-C does."""
     with subprocess.Popen(
         [*terminal.command, "dev", "start", "--detach"],
         env=terminal.environment,

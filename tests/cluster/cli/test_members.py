@@ -1,6 +1,6 @@
-"""Every command of the command line through every member, and with a dead member listed first.
+"""CLI commands through every member, also with a dead endpoint listed first.
 
-It is one cluster: which member is asked must not be seen in any answer.
+The result must not depend on which member serves the command.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ Run = Callable[..., str]
 
 @pytest.fixture(scope="module")
 def nobody() -> Iterator[str]:
-    """An endpoint at which nobody listens, and nobody can: its port is held."""
+    """An endpoint that refuses connections: its port is bound but not listening."""
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         yield f"http://127.0.0.1:{held.getsockname()[1]}"
@@ -27,7 +27,7 @@ def nobody() -> Iterator[str]:
 
 @pytest.fixture(params=["n1", "n2", "n3", "nobody, n1", "nobody, n2", "nobody, n3"])
 def run(request: pytest.FixtureRequest, shared: Cluster, nobody: str) -> Run:
-    """Runs a command line that has to succeed through the endpoints of one case; returns its stdout."""
+    """A function that runs a CLI command on this case's endpoints, asserts success and returns stdout."""
     known = {member.name: member.endpoint for member in shared.members} | {"nobody": nobody}
     options = [word for name in request.param.split(", ") for word in ("--endpoint", known[name])]
 
@@ -44,7 +44,6 @@ def as_json(output: str) -> Any:
 
 
 def test_keys_are_written_read_listed_and_deleted(run: Run) -> None:
-    """put, get, ls, txn and both kinds of del."""
     first = as_json(run("kv", "put", "test/a", "1", "-o", "json"))
     assert first["version"] == 1
     assert run("kv", "get", "test/a") == "1\n"
@@ -58,8 +57,7 @@ def test_keys_are_written_read_listed_and_deleted(run: Run) -> None:
     assert run("kv", "ls", "test/", "--keys-only") == ""
 
 
-def test_the_cluster_is_described(run: Run, shared: Cluster) -> None:
-    """status, node ls and node show list all members alive, under the leader they agree on."""
+def test_status_and_node_commands_list_all_members(run: Run, shared: Cluster) -> None:
     leader = shared.leader()
     status = as_json(run("status", "-o", "json"))
     assert status["leader"] == leader.name
@@ -74,19 +72,17 @@ def test_the_cluster_is_described(run: Run, shared: Cluster) -> None:
         assert (shown["id"], shown["endpoint"]) == (member.id, member.endpoint)
 
 
-def test_leadership_is_shown_and_handed_over(run: Run, shared: Cluster) -> None:
-    """To the member that was named, to the best one, and back."""
+def test_leader_is_shown_and_transferred(run: Run, shared: Cluster) -> None:
     leader = shared.leader()
     assert as_json(run("leader", "show", "-o", "json"))["endpoint"] == leader.endpoint
-    heir = next(member for member in shared.members if member is not leader)
-    assert run("leader", "transfer", heir.name) == f"{heir.name}\n"
-    assert shared.leader() is heir
-    assert run("leader", "show") == f"{heir.name}\n"
-    assert run("leader", "transfer") != f"{heir.name}\n"
-    assert run("leader", "transfer", heir.name) == f"{heir.name}\n"
+    successor = next(member for member in shared.members if member is not leader)
+    assert run("leader", "transfer", successor.name) == f"{successor.name}\n"
+    assert shared.leader() is successor
+    assert run("leader", "show") == f"{successor.name}\n"
+    assert run("leader", "transfer") != f"{successor.name}\n"
+    assert run("leader", "transfer", successor.name) == f"{successor.name}\n"
 
 
-def test_what_needs_no_member_works_too(run: Run, shared: Cluster) -> None:
-    """Neither asks anybody, but both take the same options."""
+def test_local_commands_accept_endpoint_options(run: Run, shared: Cluster) -> None:
     assert run("token", "show") == f"{shared.dev.context().token}\n"
     assert as_json(run("version", "-o", "json"))["version"]

@@ -1,4 +1,4 @@
-"""`raftos status --watch` while real members die, all of them, and come back."""
+"""`raftos status --watch` while real members are killed and restarted."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ INTERRUPTED = 130
 
 @contextmanager
 def watching(cluster: Cluster, *options: str) -> Iterator[subprocess.Popen[str]]:
-    """The command in a pipe."""
+    """Run `raftos status --watch` with its output piped, and kill it on exit."""
     pipe = subprocess.PIPE
     with (
         cluster.environment(),
@@ -36,40 +36,40 @@ def watching(cluster: Cluster, *options: str) -> Iterator[subprocess.Popen[str]]
 
 
 def until(run: subprocess.Popen[str], holds: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
-    """The first of the statuses that come now for which it holds."""
+    """Read JSON statuses until one satisfies `holds`, and return it."""
     assert run.stdout is not None
     for line in run.stdout:
         value: dict[str, Any] = json.loads(line)
         if holds(value):
             return value
-    pytest.fail("it ended")
+    pytest.fail("the watch exited")
 
 
 def states(value: dict[str, Any]) -> list[str]:
     return [node["state"] for node in value["nodes"]]
 
 
-def test_watching_outlives_the_cluster(cluster: Cluster) -> None:
-    """In JSON one object a line: a member dies, all die, all come back; Ctrl-C ends it with 130."""
+def test_watch_survives_a_full_outage(cluster: Cluster) -> None:
+    """With `-o json` it prints one object per line, and Ctrl-C exits with 130."""
     cluster.settle()
     with watching(cluster, "-o", "json") as run:
-        whole = until(run, lambda value: states(value) == ["alive"] * 3)
+        healthy = until(run, lambda value: states(value) == ["alive"] * 3)
         cluster.kill(cluster.members[0])
         until(run, lambda value: states(value).count("alive") == 2)
         cluster.kill(*cluster.members[1:])
-        nobody = until(run, lambda value: states(value) == ["unreachable"] * 3)
+        all_down = until(run, lambda value: states(value) == ["unreachable"] * 3)
         cluster.start()
         again = until(run, lambda value: states(value) == ["alive"] * 3 and value["leader"])
         run.send_signal(signal.SIGINT)
         assert run.wait(10) == INTERRUPTED
         assert run.stderr is not None
         assert run.stderr.read().strip() == ""
-    assert whole.keys() == nobody.keys() == again.keys()
-    assert {node["endpoint"] for node in nobody["nodes"]} == set(cluster.dev.endpoints)
+    assert healthy.keys() == all_down.keys() == again.keys()
+    assert {node["endpoint"] for node in all_down["nodes"]} == set(cluster.dev.endpoints)
 
 
-def test_a_terminal_is_drawn_in_place_and_left_as_it_was(cluster: Cluster) -> None:
-    """One status is to be seen at any time; the screen that editors use is left again, the last one stays."""
+def test_watch_redraws_in_place_and_restores_the_terminal(cluster: Cluster) -> None:
+    """The watch uses the alternate screen, and prints the last status after leaving it."""
     cluster.settle()
     home = {"RAFTOS_HOME": str(cluster.directory / "home")}
     with Terminal(WATCH, home) as terminal:
@@ -89,8 +89,8 @@ def test_a_terminal_is_drawn_in_place_and_left_as_it_was(cluster: Cluster) -> No
     assert b"\x1b[?25h" in drawn
 
 
-def test_in_a_pipe_one_status_follows_the_other(shared: Cluster) -> None:
-    """Each under a line with the time; no escape sequence; a reader that leaves ends it quietly."""
+def test_watch_appends_statuses_in_a_pipe(shared: Cluster) -> None:
+    """Each status has a timestamp line and no escape sequences. Closing the pipe ends the watch quietly."""
     with watching(shared) as run:
         assert run.stdout is not None
         lines = [next(run.stdout) for _ in range(14)]
@@ -102,12 +102,11 @@ def test_in_a_pipe_one_status_follows_the_other(shared: Cluster) -> None:
     assert "\x1b" not in "".join(lines)
 
 
-def test_a_wrong_credential_ends_the_watching(shared: Cluster, tmp_path: Path) -> None:
-    """What no waiting cures is an error, at once."""
+def test_watch_exits_without_a_credential(shared: Cluster, tmp_path: Path) -> None:
     endpoint = shared.members[0].endpoint
     foreign = {"RAFTOS_HOME": str(tmp_path)}
     with Terminal([*WATCH, "--endpoint", endpoint], foreign) as terminal:
-        # With TLS there has to be a credential before anybody is asked.
+        # With TLS, a missing credential is rejected before any request.
         assert terminal.end() == (2 if shared.members[0].tls else 6)
         assert "Error: " in terminal.seen
         assert terminal.raw.rstrip().startswith(b"\x1b[?1049h")

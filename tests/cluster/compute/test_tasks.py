@@ -1,4 +1,4 @@
-"""Tasks on real daemons, as somebody at a command line has them."""
+"""Tasks and remote commands on real daemons, through the CLI and the SDK."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.timeout(120)
 SCRIPT = ("sh", "-c", "echo hi; echo no >&2; exit 3")
 
 
-def test_a_command_prints_and_exits_as_if_it_ran_here(shared: Cluster) -> None:
-    """`task submit --wait` and `exec`, asked of each member, keep streams and exit codes apart."""
+def test_remote_command_behaves_like_a_local_one(shared: Cluster) -> None:
+    """`task submit --wait` and `exec` pass on stdout, stderr and the exit code, through any member."""
     for member in shared.members:
         for words in (["task", "submit", "--wait"], ["exec", member.name]):
             ran = shared.cli("--endpoint", member.endpoint, *words, "--", *SCRIPT)
@@ -32,8 +32,7 @@ def test_a_command_prints_and_exits_as_if_it_ran_here(shared: Cluster) -> None:
     assert (ran.exit_code, ran.stdout, ran.stderr) == (0, "1\n2\n3\n", "3 succeeded\n")
 
 
-def test_a_long_array_is_sent_in_parts_and_mapped_in_order(shared: Cluster) -> None:
-    """2 300 tasks become one submission; `map` yields results in the order of the items."""
+def test_large_array_is_one_submission_and_map_keeps_order(shared: Cluster) -> None:
     with shared.client(timeout_s=30) as client:
         many = client.tasks.submit(["true"], count=2_300, needs={"gpu": 1})
         assert client.tasks.show(many.id).count == many.count == 2_300
@@ -45,8 +44,8 @@ def test_a_long_array_is_sent_in_parts_and_mapped_in_order(shared: Cluster) -> N
 
 
 @pytest.mark.nightly
-def test_processes_of_all_machines_say_which_task_they_belong_to(shared: Cluster) -> None:
-    """Asked at another machine than the one where it runs."""
+def test_process_list_names_the_owning_task(shared: Cluster) -> None:
+    """The listing is requested from a node other than the task's."""
     with shared.client(shared.members[0]) as client:
         task = client.tasks.submit(["sleep", "60"], where={"node": "n2"}).id
 
@@ -59,10 +58,10 @@ def test_processes_of_all_machines_say_which_task_they_belong_to(shared: Cluster
         client.tasks.cancel(task)
 
 
-@pytest.mark.nightly  # Where three tests share two cores, the daemon may be back too late.
+@pytest.mark.nightly  # On a busy CI host the daemon may restart too late.
 @pytest.mark.parametrize("idle", [3], indirect=True)
-def test_a_daemon_that_is_killed_and_comes_back_keeps_its_tasks(idle: Cluster, tmp_path: Path) -> None:
-    """The same process ends as attempt 1, though the daemon was away for as long as a lease."""
+def test_task_survives_a_daemon_restart(idle: Cluster, tmp_path: Path) -> None:
+    """The task finishes as attempt 1, although its daemon was down for about a lease."""
     idle.start()
     with idle.client(timeout_s=30) as client:
         script = f"echo $$ >{tmp_path}/pid; while [ ! -e {tmp_path}/go ]; do sleep 0.05; done"
@@ -83,8 +82,8 @@ def test_a_daemon_that_is_killed_and_comes_back_keeps_its_tasks(idle: Cluster, t
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_no_two_attempts_run_at_once(cluster: Cluster, tmp_path: Path) -> None:
-    """A machine whose daemon is paused ends its task before another one begins it, ten times out of ten."""
+def test_attempts_never_overlap(cluster: Cluster, tmp_path: Path) -> None:
+    """A node whose daemon is paused stops its task before the next attempt starts elsewhere."""
     beats = tmp_path / "beats"
     script = f"while :; do echo $RAFTOS_TASK_ATTEMPT $(date +%s%N) >>{beats}; sleep 0.05; done"
     with cluster.client(timeout_s=30) as client:
@@ -99,31 +98,30 @@ def test_no_two_attempts_run_at_once(cluster: Cluster, tmp_path: Path) -> None:
             client.tasks.cancel(task)
             client.tasks.wait(task)
             lines = [tuple(map(int, line.split())) for line in beats.read_text(encoding="ascii").splitlines()]
-            assert lines == sorted(lines), "attempt 1 went on after attempt 2 had begun"
+            assert lines == sorted(lines), "attempt 1 kept running after attempt 2 started"
             beats.unlink()
             cluster.wait_ready()
 
 
 @pytest.mark.nightly
-def test_a_machine_that_does_not_listen_can_be_asked_for_everything(cluster: Cluster) -> None:
-    """An agent that is no member runs tasks and commands, and any member passes its output on."""
+def test_agent_runs_tasks_and_exec_through_any_member(cluster: Cluster) -> None:
     growing = Growing(cluster)
     [agent] = [node for node in growing.json("dev", "add", "--agent")["nodes"] if node["endpoint"] is None]
     assert growing.roles()[agent["name"]] == "agent"
     ran = cluster.cli("task", "submit", "--node", agent["name"], "--wait", "--", *SCRIPT)
     assert (ran.exit_code, ran.stdout, ran.stderr) == (3, "hi\n", "no\n")
     for member in cluster.members:
-        asked = cluster.cli(
+        result = cluster.cli(
             "--endpoint", member.endpoint, "exec", agent["name"], "--", "wc", "-c", stdin=b"12"
         )
-        assert asked.stdout.strip() == "2"
+        assert result.stdout.strip() == "2"
     growing.ok("dev", "remove", agent["name"][1:], "--yes")
     assert agent["name"] not in growing.roles()
 
 
 @pytest.mark.nightly
-def test_every_task_is_done_once_though_two_machines_die(cluster: Cluster) -> None:
-    """A follower and then the leader are killed under 200 tasks: each has one accepted attempt."""
+def test_each_task_has_one_accepted_attempt_despite_crashes(cluster: Cluster) -> None:
+    """A follower and then the leader are killed while 200 tasks run."""
     submitted = cluster.cli("task", "submit", "--count", "200", "-o", "json", "--", "sleep", "0.2")
     task = json.loads(submitted.stdout)["id"]
     leader = cluster.leader()
@@ -140,8 +138,8 @@ def test_every_task_is_done_once_though_two_machines_die(cluster: Cluster) -> No
 
 @pytest.mark.nightly
 def test_logs_of_a_dead_node_name_that_node(cluster):
-    dead, asked = cluster.followers()
-    with cluster.client(asked) as client:
+    dead, survivor = cluster.followers()
+    with cluster.client(survivor) as client:
         task = client.tasks.submit(["echo", "x"], where={"node": dead.name}).id
         client.tasks.wait(task)
         cluster.kill(dead)

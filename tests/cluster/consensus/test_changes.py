@@ -1,7 +1,7 @@
-"""A member comes and goes while others die, sleep and return: the whole history has an order.
+"""The history stays linearizable while a member joins and leaves during process faults.
 
-The short form has a change with each fault of the table; the long form draws sequences from more seeds.
-Faults choose among all members, so the guest is struck as well: while it arrives, and later.
+The short test makes one change under each fault; the long test uses longer random sequences. Faults target
+all members, including the guest while it joins.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MORE = 5
 
 @pytest.fixture
 def hosts(tmp_path: Path) -> Iterator[Cluster]:
-    """Three members at the newest level, and a guest that has not come yet."""
+    """Three members at the newest feature level, and a guest that has not joined yet."""
     with running_cluster(tmp_path, 3, guests=1) as made:
         outgrow_journals(made)
         yield made
@@ -33,11 +33,9 @@ def run(hosts: Cluster, seed: int, more: int | None) -> None:
 
 
 def test_a_change_under_each_process_fault(hosts: Cluster) -> None:
-    """Made in the end, whoever dies meanwhile; nothing acknowledged is lost."""
     run(hosts, 1, None)
 
 
 @pytest.mark.parametrize("seed", range(2, 4))
-def test_changes_under_process_faults_by_lot(hosts: Cluster, seed: int) -> None:
-    """The same in longer sequences."""
+def test_changes_under_random_process_faults(hosts: Cluster, seed: int) -> None:
     run(hosts, seed, MORE)

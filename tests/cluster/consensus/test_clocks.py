@@ -1,13 +1,12 @@
-"""Wall clocks that jump by hours, to and fro, on some members or all: nothing that matters follows them.
+"""The cluster is unaffected by wall clocks that jump by hours, on some or all members.
 
-Each daemon's wall clock is off by what the test says (`shim.py`); its monotonic clock is right, as it is on a
-machine whose time is corrected. While clocks jump, these hold besides the order of the history:
+The shim (`shim.py`) offsets each daemon's wall clock but not its monotonic clock, as a time correction would.
+Besides linearizability, these invariants hold while clocks jump:
 
 * a lock that is renewed is never lost;
-* a key with a time-to-live is there until its time has passed, be that two seconds or an hour, and gone
-  soon after;
-* cluster time goes no faster than time does, and never back by more than a new leader may not know;
-* no request is refused as too old, neither of a client with the right time nor of one without.
+* a key with a TTL, of two seconds or an hour, exists until it expires and is deleted soon after;
+* cluster time never outruns real time, and falls behind only by the gaps between leaders;
+* no request id is rejected as too old, even from a client with a wrong clock.
 """
 
 from __future__ import annotations
@@ -36,15 +35,15 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 MORE = 3
 TTL_S = 2.0
 LONG_TTL_S = 3600.0
-"""Of one key that outlives all faults: they make clocks jump by hours."""
+"""The TTL of a key that must outlive all faults, although they move clocks by hours."""
 SOONEST_S = 0.2
-"""By how much cluster time may be ahead where a new leader goes on from the time of the last one."""
+"""How early a key may expire, because cluster time can gain a little at a leader change."""
 LOCK_TTL_S = 20.0
 MAIN = "from raftos_cli.main import main; main()"
 AHEAD_MS = 500
-"""The same, seen from outside."""
+"""How far a member's reported cluster time may be ahead of real elapsed time."""
 BEHIND_MS = 60_000
-"""It stands still while nobody leads; a jump of a clock would be hours."""
+"""How far cluster time may fall behind. It stops without a leader, but a clock jump would be hours."""
 
 
 @dataclass
@@ -56,11 +55,11 @@ class ClockArena(Arena):
 
     @contextmanager
     def unharmed(self, name: str) -> Iterator[None]:
-        """A lock, keys with a short and a long time-to-live, and cluster time."""
-        with living_for_its_time(self.client, f"short/{len(self.load.windows)}"):
+        """Check the held lock, the short and long TTLs, and cluster time around each fault."""
+        with check_ttl_around(self.client, f"short/{len(self.load.windows)}"):
             yield
         self.times.check()
-        assert exists(self.client, "long"), f"{name} ended an hour"
+        assert exists(self.client, "long"), f"a key with a one-hour TTL expired during {name}"
         assert not self.held.lost, f"a lock was lost to {name}"
 
     def jump(self, member: Member, hours: float) -> None:
@@ -101,7 +100,7 @@ def jumps_every_moment(arena: ClockArena) -> Iterator[None]:
 
 @contextmanager
 def next_leader_is_ahead(arena: ClockArena) -> Iterator[None]:
-    """Started with a clock of tomorrow, and made to lead."""
+    """Restart a follower with its clock a day ahead, and make it the leader."""
     member = arena.follower()
     arena.jump(member, 24)
     arena.restart(member)
@@ -111,7 +110,7 @@ def next_leader_is_ahead(arena: ClockArena) -> Iterator[None]:
 
 @contextmanager
 def next_leader_is_behind(arena: ClockArena) -> Iterator[None]:
-    """Started with a clock of yesterday, and made to lead."""
+    """Restart a follower with its clock a day behind, and make it the leader."""
     member = arena.follower()
     arena.jump(member, -24)
     arena.restart(member)
@@ -121,7 +120,7 @@ def next_leader_is_behind(arena: ClockArena) -> Iterator[None]:
 
 @contextmanager
 def all_start_apart(arena: ClockArena) -> Iterator[None]:
-    """A power cut, after which every clock is somewhere else."""
+    """Restart all members with random clock offsets, as after a power failure."""
     for member in arena.cluster.members:
         arena.jump(member, arena.choice.uniform(-48, 48))
     arena.restart(*arena.cluster.members)
@@ -146,7 +145,7 @@ CLOCK_FAULTS: dict[str, Fault[ClockArena]] = {
 
 
 class ClusterTime:
-    """Cluster time as each member tells it, against the time that really passed."""
+    """Compares the cluster time that each member reports with real elapsed time."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -155,18 +154,18 @@ class ClusterTime:
     def check(self) -> None:
         for member in self._cluster.members:
             before_s = time.monotonic()
-            told = self._cluster.request(member, "/v1/kv/get?key=missing").headers.get("raftos-time")
+            reported = self._cluster.request(member, "/v1/kv/get?key=missing").headers.get("raftos-time")
             after_s = time.monotonic()
-            assert told is not None
+            assert reported is not None
             if self._offset_ms is None:
-                self._offset_ms = int(told) - before_s * 1000
-            off_ms = int(told) - after_s * 1000 - self._offset_ms
-            assert -BEHIND_MS < off_ms < AHEAD_MS, f"{member.name} tells a time {off_ms:+.0f} ms off"
+                self._offset_ms = int(reported) - before_s * 1000
+            off_ms = int(reported) - after_s * 1000 - self._offset_ms
+            assert -BEHIND_MS < off_ms < AHEAD_MS, f"{member.name} reports a time {off_ms:+.0f} ms off"
 
 
 @contextmanager
-def living_for_its_time(client: Client, key: str) -> Iterator[None]:
-    """A key with a time-to-live, written before the fault: not gone early, and gone in the end."""
+def check_ttl_around(client: Client, key: str) -> Iterator[None]:
+    """Write a key with a TTL before the block; afterwards assert that it expires, but not early."""
     began_s = time.monotonic()
     client.kv.put(key, "x", ttl_s=TTL_S)
     yield
@@ -191,26 +190,26 @@ def shimmed(tmp_path: Path) -> Iterator[ShimmedCluster]:
 
 
 def run(shimmed: ShimmedCluster, seed: int, more: int | None) -> None:
-    """Strike, and see that it was through the shim."""
+    """Inject the clock faults, and assert that the shim intercepted every member's clock."""
     with shimmed.client() as client, client.lock("held", ttl_s=LOCK_TTL_S) as held:
         client.kv.put("long", "x", ttl_s=LONG_TTL_S)
         arena = ClockArena(shimmed, seed, shimmed, client, held, ClusterTime(shimmed))
         inject_all(arena, CLOCK_FAULTS, more)
-    assert all(shim.count("clock_reads") for shim in shimmed.shims.values()), "the shim is not asked the time"
+    assert all(shim.count("clock_reads") for shim in shimmed.shims.values()), "the shim saw no clock reads"
 
 
 def test_each_clock_fault_once(shimmed: ShimmedCluster) -> None:
     run(shimmed, 1, None)
 
 
-def test_clock_faults_by_lot(shimmed: ShimmedCluster) -> None:
-    """The same in a longer sequence."""
+def test_random_clock_faults(shimmed: ShimmedCluster) -> None:
     run(shimmed, 2, MORE)
 
 
 @pytest.mark.parametrize("hours", [-30, 30])
-def test_a_client_whose_clock_is_wrong(cluster: Cluster, tmp_path: Path, hours: int) -> None:
-    """Its first request bears a time far off; it is answered all the same, and written once."""
+def test_write_from_client_with_wrong_clock_is_applied_once(
+    cluster: Cluster, tmp_path: Path, hours: int
+) -> None:
     shim = Shim(tmp_path / "client.control", tmp_path / "nothing", compiled(tmp_path))
     shim.set_clock_ahead(hours * HOUR_S)
     environment = os.environ | shim.environment | {"RAFTOS_HOME": str(cluster.directory / "home")}

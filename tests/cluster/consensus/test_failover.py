@@ -1,7 +1,7 @@
-"""One client that writes every five milliseconds while it loses its leader: the writes resume by themselves.
+"""A client that writes every 5 ms resumes automatically after it loses the leader.
 
-`bench/` measures how long the gap is; here only the behaviour counts, and the gap is merely printed
-(`pytest -rP`). The client is given what a user has: the cluster's endpoints, and no advice.
+`bench/` measures the gap; these tests only check the behaviour, and print the gap (`pytest -rP`). The client
+has the cluster's endpoints and default settings.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class SteadyClient(Load):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self.acknowledged_at: list[float] = []
-        """Monotonic seconds; the position in the list is the number of the write, less one."""
+        """The monotonic time of each acknowledgement; write N is at index N - 1."""
 
     @property
     def acknowledgements(self) -> int:
@@ -62,14 +62,14 @@ class SteadyClient(Load):
 
 @pytest.mark.parametrize("seed", range(1, 6))
 @pytest.mark.parametrize("fate", STRIKES)
-def test_a_steady_client_loses_its_leader(cluster: Cluster, fate: str, seed: int) -> None:
-    """No write fails, none is lost, none is doubled; neither when the leader goes nor when it returns."""
-    strike, undo = STRIKES[fate]
+def test_steady_writes_survive_leader_loss(cluster: Cluster, fate: str, seed: int) -> None:
+    """No write fails, is lost or is duplicated, either when the leader fails or when it returns."""
+    inject, undo = STRIKES[fate]
     with SteadyClient(cluster) as steady:
         steady.progress(WRITES)
         moment(seed)
         victim = cluster.leader()
-        strike(cluster, victim)
+        inject(cluster, victim)
         steady.progress(WRITES)
         print(f"largest gap, leader {fate}: {steady.largest_gap_s * 1000:.0f} ms")
         undo(cluster, victim)

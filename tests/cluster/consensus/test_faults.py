@@ -1,7 +1,6 @@
-"""Processes that die, sleep and return under every kind of operation: the whole history has an order.
+"""The history of a mixed workload stays linearizable while members are killed, paused and restarted.
 
-The short form strikes once with each fault of the table, on one cluster and in one history; the long
-form draws longer sequences from many seeds, and is nightly.
+The short test injects each fault once, on one cluster; the long tests use longer random sequences.
 """
 
 from __future__ import annotations
@@ -21,28 +20,25 @@ MORE = 3
 def run(
     cluster: Cluster, seed: int, more: int | None, faults: Mapping[str, Fault[Arena]] = PROCESS_FAULTS
 ) -> None:
-    """Strike, and see that some client was left without an answer."""
+    """Inject the faults, and assert that at least one write had an unknown outcome."""
     arena = Arena(cluster, seed)
     inject_all(arena, faults, more)
-    assert arena.load.counts["unknown"] > 0, "no outcome was unknown, which is what faults are for"
+    assert arena.load.counts["unknown"] > 0, "the faults caused no unknown outcome"
 
 
 @pytest.mark.nightly
 def test_each_process_fault_once(cluster: Cluster) -> None:
-    """Acknowledged where it says so, refused where not, and in the end one order of it all."""
     run(cluster, 1, None)
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(2, 4))
-def test_process_faults_by_lot(cluster: Cluster, seed: int) -> None:
-    """The same in longer sequences, the same fault perhaps twice in a row."""
+def test_random_process_faults(cluster: Cluster, seed: int) -> None:
     run(cluster, seed, MORE)
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("idle", [5], indirect=True)
-def test_five_members(idle: Cluster) -> None:
-    """While two are out, writes are acknowledged all the same."""
+def test_five_members_tolerate_two_failures(idle: Cluster) -> None:
     idle.start()
     run(idle, 6, MORE, OF_FIVE)

@@ -1,6 +1,6 @@
-"""Planned changes under concurrent writers: leadership handed round, members restarted one after another.
+"""Leadership transfers and rolling restarts under concurrent writers.
 
-Unlike a crash, none of this need cost anything: writes wait for a moment, and go on.
+Unlike a crash, a planned change should only delay writes briefly.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ WRITES = 40
 TRANSFERS = 9
 
 
-def test_leadership_goes_round_under_load(cluster: Cluster) -> None:
-    """Each transfer ends with the member that was named, and writes go on under it."""
+def test_leadership_transfers_under_load(cluster: Cluster) -> None:
     with Writers(cluster, 1) as writers, cluster.client() as client:
         for member in itertools.islice(itertools.cycle(cluster.members), TRANSFERS):
             writers.progress(WRITES)
@@ -28,7 +27,7 @@ def test_leadership_goes_round_under_load(cluster: Cluster) -> None:
 
 
 def test_a_rolling_restart_under_load(cluster: Cluster) -> None:
-    """Stopped in good order and started again, each in turn; the leader hands over before it ends."""
+    """Each member is stopped gracefully, so a leader transfers leadership before it exits."""
     with Writers(cluster, 2) as writers:
         for member in cluster.members:
             writers.progress(WRITES)

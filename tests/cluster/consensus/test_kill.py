@@ -1,7 +1,7 @@
-"""kill -9 under concurrent writers, then the reckoning: nothing acknowledged is lost, nothing doubled.
+"""SIGKILL under concurrent writers: no acknowledged write is lost or duplicated.
 
-A seed decides what the writers do and the moments at which members die and return; the machine's own timing
-does the rest.
+A seed determines the writers' choices and the delays before kills and restarts; other timing depends on the
+host.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ WRITES = 40
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_leader_dies(cluster: Cluster, seed: int) -> None:
-    """The others go on without it; it returns and catches up."""
+def test_writes_survive_leader_crash(cluster: Cluster, seed: int) -> None:
     with Writers(cluster, seed) as writers:
         writers.progress(WRITES)
         moment(seed)
@@ -32,8 +31,7 @@ def test_the_leader_dies(cluster: Cluster, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_follower_dies(cluster: Cluster, seed: int) -> None:
-    """Writes go on, those through the dead member's endpoint too."""
+def test_writes_survive_follower_crash(cluster: Cluster, seed: int) -> None:
     with Writers(cluster, seed) as writers:
         writers.progress(WRITES)
         victim = moment(seed).choice(cluster.followers())
@@ -45,8 +43,8 @@ def test_a_follower_dies(cluster: Cluster, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_of_three_die(cluster: Cluster, seed: int) -> None:
-    """Nothing is acknowledged until one of them returns; what was in flight happened once or not at all."""
+def test_writes_resume_after_two_of_three_crash(cluster: Cluster, seed: int) -> None:
+    """Nothing is acknowledged until one restarts. Writes in flight are applied at most once."""
     with Writers(cluster, seed) as writers:
         writers.progress(WRITES)
         victims = moment(seed).sample(cluster.members, 2)
@@ -62,8 +60,7 @@ def test_two_of_three_die(cluster: Cluster, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_all_die_at_once(cluster: Cluster, seed: int) -> None:
-    """A power cut: what was acknowledged is on a majority of the disks, in whatever order they return."""
+def test_writes_survive_crash_of_all_members(cluster: Cluster, seed: int) -> None:
     with Writers(cluster, seed) as writers:
         writers.progress(WRITES)
         choice = moment(seed)
@@ -76,8 +73,8 @@ def test_all_die_at_once(cluster: Cluster, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(1, 6))
-def test_one_after_another_dies(cluster: Cluster, seed: int) -> None:
-    """Ten deaths in a row, leaders preferred, some before the last one has caught up."""
+def test_writes_survive_repeated_crashes(cluster: Cluster, seed: int) -> None:
+    """Ten kills in a row, mostly of the leader, without waiting for the last victim to catch up."""
     with Writers(cluster, seed) as writers:
         for death in range(10):
             writers.progress(WRITES)

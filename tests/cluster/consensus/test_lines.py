@@ -1,7 +1,7 @@
-"""Slow, lossy, narrow and broken lines between members: the history of all operations has an order.
+"""The history stays linearizable over slow, lossy, rate-limited and broken links between members.
 
-Each pair of members talks over a line of our own (`lines.py`), so that every byte between them meets its
-conditions. One test measures that they really do: a fault that is not injected proves nothing.
+All traffic between members goes through proxies (`lines.py`) that inject the faults. One test checks that the
+proxies really do.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 MORE = 3
 CUTS = 8
 LONGER = 4
-"""Then a stalled link is silent for longer than links may be."""
+"""The duration factor of the long test, which makes a stall outlast the links' idle timeout."""
 LATE_S = 1.0
-"""What is not late arrives sooner than that, also on a machine with much else to do."""
+"""An injected delay that undelayed bytes always beat, even on a busy host."""
 LARGE_BYTES = 100_000
 FEW = 20
-"""Writes to wait for where each takes long."""
+"""The number of writes to wait for under faults that make each write slow."""
 
 
 @dataclass
@@ -38,7 +38,7 @@ class LinesArena(Arena):
     lines: Lines
 
     def ways_of_leader(self) -> list[Way]:
-        """What the leader sends and is sent."""
+        """Return the ways to and from the leader."""
         leader, followers = self.cluster.leader(), self.cluster.followers()
         return [
             way
@@ -48,7 +48,7 @@ class LinesArena(Arena):
 
 
 def all_slow(arena: LinesArena) -> AbstractContextManager[None]:
-    """A wide area: forty milliseconds each way, and up to forty more."""
+    """Simulate a WAN: 40 ms each way, plus up to 40 ms of jitter."""
     return arena.lines.under(arena.lines.all_ways(), delay_s=0.04, jitter_s=0.04)
 
 
@@ -66,20 +66,20 @@ def all_lossy(arena: LinesArena) -> AbstractContextManager[None]:
 
 
 def leader_narrow(arena: LinesArena) -> AbstractContextManager[None]:
-    """Less than the load needs by itself: entries gather."""
+    """Limit the leader's bandwidth to less than the workload needs, so that entries queue up."""
     return arena.lines.under(arena.ways_of_leader(), bytes_per_s=40_000)
 
 
 @contextmanager
 def leader_stalled_towards_one(arena: LinesArena) -> Iterator[None]:
-    """Nothing arrives at one follower; when it ends, everything of that time does."""
+    """Stall the leader's traffic to one follower; it is all delivered when the stall ends."""
     with arena.lines.under(arena.lines.ways(arena.cluster.leader(), arena.follower()), stalled=True):
         yield
 
 
 @contextmanager
 def leader_stalled_towards_all(arena: LinesArena) -> Iterator[None]:
-    """It hears all and is heard by nobody; later, the followers of a new leader hear its old words."""
+    """Stall all traffic from the leader until another is elected; its old messages then arrive late."""
     leader, followers = arena.cluster.leader(), arena.cluster.followers()
     ways = [way for follower in followers for way in arena.lines.ways(leader, follower)]
     with arena.lines.under(ways, stalled=True):
@@ -89,7 +89,7 @@ def leader_stalled_towards_all(arena: LinesArena) -> Iterator[None]:
 
 @contextmanager
 def lines_cut(arena: LinesArena) -> Iterator[None]:
-    """Connections are reset, one here, one there, in the middle of whatever was on its way."""
+    """Reset the connections of random lines, one after another."""
     for _ in range(CUTS):
         arena.choice.choice(arena.lines.all_lines()).cut()
         arena.moment(0.2)
@@ -112,14 +112,14 @@ LINE_FAULTS: dict[str, Fault[LinesArena]] = {
     "leader on a narrow line": Fault(leader_narrow, least_s=1),
     "leader stalled towards one": Fault(leader_stalled_towards_one, least_s=1),
     "leader stalled towards all": Fault(leader_stalled_towards_all),
-    "lines cut by lot": Fault(lines_cut),
+    "lines cut at random": Fault(lines_cut),
     "all lines cut at once": Fault(all_cut_at_once),
 }
 
 
 @pytest.fixture
 def lines(idle: Cluster) -> Iterator[Lines]:
-    """A running cluster (`idle`) with a line between each two members."""
+    """Start the `idle` cluster with a proxy between each pair of members."""
     with Exchange(1) as exchange:
         lines = Lines(idle, exchange)
         idle.start()
@@ -128,16 +128,16 @@ def lines(idle: Cluster) -> Iterator[Lines]:
 
 
 def run(cluster: Cluster, lines: Lines, seed: int, more: int | None) -> None:
-    """Strike, and see that it was over our lines."""
+    """Inject the link faults, and assert that the traffic went through the proxies."""
     longer = 1 if more is None else LONGER
     inject_all(LinesArena(cluster, seed, lines, longer=longer), LINE_FAULTS, more)
     check_paths(cluster, lines)
 
 
 def check_paths(cluster: Cluster, lines: Lines) -> None:
-    """Still everything goes over our lines: what is written, from the leader, and pings from all to all."""
+    """Assert that the proxies still carry the leader's writes and the pings between all members."""
     leader = cluster.leader()
-    wanted = [
+    expected = [
         (pair, lines.carried_bytes(*pair) + (LARGE_BYTES if pair[0] is leader else 1))
         for pair in itertools.permutations(cluster.members, 2)
     ]
@@ -145,23 +145,20 @@ def check_paths(cluster: Cluster, lines: Lines) -> None:
         client.kv.put("over the lines", random.Random(1).randbytes(LARGE_BYTES))
     wait_until(
         "each member talks to each other over our lines",
-        lambda: all(lines.carried_bytes(*pair) >= least for pair, least in wanted),
+        lambda: all(lines.carried_bytes(*pair) >= minimum for pair, minimum in expected),
     )
 
 
 def test_each_line_fault_once(idle: Cluster, lines: Lines) -> None:
-    """Writes are acknowledged under each of them."""
     run(idle, lines, 1, None)
 
 
 @pytest.mark.parametrize("seed", range(2, 4))
-def test_line_faults_by_lot(idle: Cluster, lines: Lines, seed: int) -> None:
-    """The same in longer sequences."""
+def test_random_line_faults(idle: Cluster, lines: Lines, seed: int) -> None:
     run(idle, lines, seed, MORE)
 
 
-def test_a_line_does_what_it_says() -> None:
-    """Late by its delay, slow by its rate, silent while stalled, and all bytes in their order."""
+def test_proxy_injects_delay_rate_limit_stall_and_reset() -> None:
     with Exchange(1) as exchange, listening(("127.0.0.1", 0)) as end:
         line = exchange.line(listening(("127.0.0.1", 0)), socket.socket, end.getsockname())
         near = socket.create_connection(("127.0.0.1", line.port))

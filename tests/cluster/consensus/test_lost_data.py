@@ -1,4 +1,4 @@
-"""A member whose data is gone may not begin anew under its id: it has promised what it no longer knows."""
+"""A member that lost its data must not restart under its old id, because its votes and log are gone."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ pytestmark = pytest.mark.nightly
 
 
 @pytest.mark.parametrize("lost", [["."], ["journal", "state"], ["journal"]], ids="+".join)
-def test_a_member_that_lost_its_journal_elects_nobody(cluster: Cluster, lost: list[str]) -> None:
-    """Of three, one acknowledged a write and forgot it, one never heard of it: they are no majority."""
+def test_member_that_lost_its_journal_does_not_start(cluster: Cluster, lost: list[str]) -> None:
+    """Otherwise it could form a quorum with a member that never received an acknowledged write."""
     cluster.forgive("the journal of this member is missing")
     cluster.settle()
     leader, (forgetful, absent) = cluster.leader(), cluster.followers()

@@ -1,4 +1,4 @@
-"""Members that come and go while a cluster serves, with real daemons and the command line of users."""
+"""Adding and removing members of a running cluster, with real daemons and the CLI."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ OTHER_PORTS = range(PORTS.stop, PORTS.stop + 2_000)
 
 @pytest.fixture
 def growing(cluster: Cluster) -> Growing:
-    """At the newest level, which is enabled once each member has told its own: until then none may go."""
+    """A cluster that has enabled the newest feature level; before that, no member can be removed."""
     cluster.settle()
     return Growing(cluster)
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("idle", [1], indirect=True)
-def test_grown_and_shrunk_under_load_nothing_is_lost(growing: Growing) -> None:
-    """1 -> 3 -> 5 -> 3 -> 1 members: every acknowledged write is there, and once."""
+def test_growing_and_shrinking_under_load_loses_nothing(growing: Growing) -> None:
+    """1 -> 3 -> 5 -> 3 -> 1 members: every acknowledged write is applied exactly once."""
     with Writers(growing.cluster, 4) as writers:
         for _ in range(4):
             writers.progress(WRITES)
@@ -50,9 +50,9 @@ def test_grown_and_shrunk_under_load_nothing_is_lost(growing: Growing) -> None:
 
 
 def test_the_leader_is_removed_under_load(growing: Growing) -> None:
-    """It hands over and stops by itself, nothing is lost, and a restart explains what to do.
+    """The leader transfers leadership and exits, no write is lost, and a restart suggests `dev rejoin`.
 
-    Whoever asks for it knows nobody but this member.
+    The removal is requested with the leader as the only endpoint.
     """
     leader = growing.cluster.leader()
     with Writers(growing.cluster, 5) as writers:
@@ -64,30 +64,30 @@ def test_the_leader_is_removed_under_load(growing: Growing) -> None:
     writers.check()
     states = {node["name"]: node["state"] for node in growing.json("dev", "status")["nodes"]}
     assert states[leader.name] == "removed"
-    refused = growing.run("dev", "restart", leader.name)
-    assert refused.returncode == 4
-    assert "dev rejoin" in refused.stderr
+    rejected = growing.run("dev", "restart", leader.name)
+    assert rejected.returncode == 4
+    assert "dev rejoin" in rejected.stderr
     again = growing.run("node", "remove", leader.name, "--yes")
     assert (again.returncode, "already" in again.stderr) == (0, True)
     growing.cluster.forgive(EXPELLED)
 
 
 @pytest.mark.nightly
-def test_a_member_that_was_removed_meanwhile_does_not_come_back(growing: Growing) -> None:
-    """It is told so by the others once it runs, and ends; so does the restart, with what it was told."""
+def test_member_removed_while_down_exits_on_restart(growing: Growing) -> None:
+    """The other members notify it of its removal at startup, and `dev restart` reports that."""
     member = growing.cluster.followers()[0]
     growing.cluster.kill(member)
     growing.ok("node", "remove", member.name, "--yes")
     growing.cluster.forgive(EXPELLED)
-    refused = growing.run("dev", "restart", member.name)
-    assert refused.returncode == 1, refused.stderr
-    assert f"{member.name} exited during startup" in refused.stderr
-    assert EXPELLED in refused.stderr
+    rejected = growing.run("dev", "restart", member.name)
+    assert rejected.returncode == 1, rejected.stderr
+    assert f"{member.name} exited during startup" in rejected.stderr
+    assert EXPELLED in rejected.stderr
 
 
 @pytest.mark.nightly
 def test_a_lost_leader_is_replaced_with_one_command(growing: Growing) -> None:
-    """Its data directory is deleted while it is dead; it comes back under its name and a new id."""
+    """Its data directory is deleted while it is down, and it rejoins with the same name and a new id."""
     leader = growing.cluster.leader()
     growing.ok("kv", "put", "a", "1")
     growing.cluster.kill(leader)
@@ -103,7 +103,7 @@ def test_a_lost_leader_is_replaced_with_one_command(growing: Growing) -> None:
 
 @pytest.mark.nightly
 def test_a_damaged_member_rejoins_and_its_data_is_kept(growing: Growing) -> None:
-    """It refuses to start; rejoined, it is whole, and what it had is still there for people."""
+    """The damaged data directory is renamed and retained for inspection."""
     member = growing.cluster.followers()[0]
     growing.cluster.kill(member)
     journal = growing.cluster.dev.home(member).data / "journal"
@@ -120,8 +120,8 @@ def test_a_damaged_member_rejoins_and_its_data_is_kept(growing: Growing) -> None
 
 
 @pytest.mark.nightly
-def test_a_learner_answers_reads_and_votes_once_promoted(growing: Growing) -> None:
-    """Stale and linearizable, a learner also while it is down; of four voters, three need its vote."""
+def test_learner_serves_reads_and_votes_once_promoted(growing: Growing) -> None:
+    """It stays a learner while it is down. After promotion, the quorum of three needs its vote."""
     growing.ok("dev", "add", "--learner")
     growing.ok("kv", "put", "a", "1")
     learner = growing.member("n4")
@@ -145,8 +145,8 @@ def test_a_learner_answers_reads_and_votes_once_promoted(growing: Growing) -> No
 
 
 @pytest.mark.nightly
-def test_a_removal_that_would_break_the_cluster_is_refused(growing: Growing) -> None:
-    """One of three is dead: the other follower has to stay, the dead one may go, and writes go on."""
+def test_removal_that_would_lose_quorum_is_rejected(growing: Growing) -> None:
+    """With one of three members dead, only the dead one can be removed."""
     dead, alive = growing.cluster.followers()
     growing.cluster.kill(dead)
     for force in ([], ["--force"]):
@@ -157,7 +157,6 @@ def test_a_removal_that_would_break_the_cluster_is_refused(growing: Growing) -> 
 
 @pytest.mark.nightly
 def test_addresses_may_change_over_a_restart_of_all(growing: Growing) -> None:
-    """Grown to four, stopped, and started at other ports: it is the same cluster."""
     growing.ok("dev", "add")
     growing.ok("kv", "put", "a", "1")
     before = growing.member("n4")
@@ -172,22 +171,22 @@ def test_addresses_may_change_over_a_restart_of_all(growing: Growing) -> None:
 
 
 def free_ports(number: int) -> int:
-    """The first of so many free ports in a row, where no other cluster of the tests looks for its own."""
+    """Return the first of `number` consecutive free ports, outside the range of other test clusters."""
     for first in random.sample(OTHER_PORTS, len(OTHER_PORTS)):
         with ExitStack() as held, suppress(StartupError):
             for port in range(first, first + number):
                 hold_port(held, 0, port)
             return first
-    pytest.fail("there are not so many free ports in a row")
+    pytest.fail("not enough consecutive free ports")
 
 
 @pytest.mark.nightly
-def test_a_member_of_its_own_joins_and_starts_again(
+def test_standalone_member_joins_and_restarts(
     growing: Growing, tmp_path: Path, running: Callable[[list[str]], subprocess.Popen[bytes]]
 ) -> None:
-    """`raftos start --join` in the foreground; the second time without --join, and without asking anybody.
+    """The first start uses `--join`; later starts need no join, even on another port.
 
-    Its folder is locked only until it runs: by then only another daemon is refused, by the daemon itself.
+    The CLI locks the directory only until the daemon runs, so `--prepare` succeeds next to it.
     """
     program = [sys.executable, "-c", "from raftos_cli.main import main; main()"]
     start = [*program, "start", "--data-dir", str(tmp_path / "mine")]
@@ -217,7 +216,7 @@ def _endpoint(growing: Growing, name: str) -> str | None:
 
 @pytest.fixture
 def running(growing: Growing) -> Iterator[Callable[[list[str]], subprocess.Popen[bytes]]]:
-    """Start a program in the cluster's home; whatever was started ends with the test."""
+    """A function that starts a process with the cluster's RAFTOS_HOME; all are killed after the test."""
     started: list[subprocess.Popen[bytes]] = []
 
     def run(command: list[str]) -> subprocess.Popen[bytes]:

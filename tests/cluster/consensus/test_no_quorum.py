@@ -1,4 +1,4 @@
-"""Two of three members are dead: what the third may say, what it must not, and that all ends well."""
+"""The behaviour of the surviving member when two of three are dead, and the recovery afterwards."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 
 TIMEOUT_S = 0.8
 LATE_S = 1.0
-"""How far past its deadline an answer may come on a machine with much else to do."""
+"""How long after its deadline a response may arrive on a busy host."""
 
 
 @pytest.fixture(scope="module", params=["a follower is left", "the leader is left"])
@@ -36,8 +36,7 @@ def left(
         yield cluster, survivor
 
 
-def test_a_write_is_refused_within_its_deadline(left: tuple[Cluster, Member]) -> None:
-    """Never acknowledged; `no_quorum` only where it certainly was not proposed."""
+def test_write_fails_within_its_deadline(left: tuple[Cluster, Member]) -> None:
     cluster, survivor = left
     with cluster.client(survivor, timeout_s=TIMEOUT_S) as client:
         for number in range(3):
@@ -48,7 +47,6 @@ def test_a_write_is_refused_within_its_deadline(left: tuple[Cluster, Member]) ->
 
 
 def test_the_command_line_exits_with_5(left: tuple[Cluster, Member]) -> None:
-    """For writes and linearizable reads, through the dead endpoints as well; JSON stays JSON."""
     cluster, survivor = left
     for command in (["kv", "put", "a", "1"], ["kv", "get", "kept"], ["kv", "ls"], ["kv", "del", "kept"]):
         failed = cluster.cli(*command, "--timeout", str(TIMEOUT_S), "-o", "json")
@@ -61,7 +59,7 @@ def test_the_command_line_exits_with_5(left: tuple[Cluster, Member]) -> None:
 
 
 def test_stale_reads_still_work(left: tuple[Cluster, Member]) -> None:
-    """From the command line and the API, which says how old they may be."""
+    """The API reports the growing age of a stale read."""
     cluster, survivor = left
     assert cluster.cli("kv", "get", "kept", "--stale").stdout == "1\n"
     assert cluster.cli("kv", "ls", "--stale", "--keys-only").stdout == "kept\n"
@@ -74,8 +72,8 @@ def test_stale_reads_still_work(left: tuple[Cluster, Member]) -> None:
     assert 0 < ages[0] < ages[1]
 
 
-def test_the_api_tells_a_write_from_a_read(left: tuple[Cluster, Member]) -> None:
-    """A read that cannot be confirmed is `no_quorum`; both are retryable and in time."""
+def test_api_errors_for_reads_and_writes(left: tuple[Cluster, Member]) -> None:
+    """A read fails with `no_quorum`; a write may also have an unknown outcome. Both are retryable."""
     cluster, survivor = left
     short: dict[str, str | None] = {"Raftos-Timeout-Ms": "700"}
     began = time.monotonic()
@@ -88,8 +86,7 @@ def test_the_api_tells_a_write_from_a_read(left: tuple[Cluster, Member]) -> None
     assert time.monotonic() - began < 2 * 0.7 + LATE_S
 
 
-def test_status_lists_who_cannot_be_reached(left: tuple[Cluster, Member]) -> None:
-    """Three members, one alive, no leader; ready it is not."""
+def test_status_shows_unreachable_members_and_no_leader(left: tuple[Cluster, Member]) -> None:
     cluster, survivor = left
     status = in_time(cluster, "status")
     states = {node["name"]: node["state"] for node in status["nodes"]}
@@ -112,8 +109,8 @@ def in_time(cluster: Cluster, *command: str) -> Any:
     return json.loads(done.stdout)
 
 
-def test_it_recovers_with_one_more_member(left: tuple[Cluster, Member]) -> None:
-    """No refused write turns up, unless it was one of unknown outcome: then once."""
+def test_cluster_recovers_when_one_member_returns(left: tuple[Cluster, Member]) -> None:
+    """A write whose outcome was unknown is applied at most once."""
     cluster, survivor = left
     first, second = [member for member in cluster.members if member is not survivor]
     cluster.start(first)
@@ -125,8 +122,7 @@ def test_it_recovers_with_one_more_member(left: tuple[Cluster, Member]) -> None:
     assert status["leader"] is not None
 
 
-def test_nobody_at_all_answers(left: tuple[Cluster, Member]) -> None:
-    """Even then `status -o json` is JSON that lists the members; exit 5."""
+def test_status_prints_json_when_all_members_are_down(left: tuple[Cluster, Member]) -> None:
     cluster, _ = left
     cluster.kill(*cluster.members)
     done = cluster.cli("status", "-o", "json", "--timeout", str(TIMEOUT_S))
@@ -147,6 +143,6 @@ def test_stale_age_includes_downtime(tmp_path):
         member = cluster.members[0]
         cluster.spawn(member)
         wait_until("the member answers", lambda: cluster.ask(member, "/livez") is not None)
-        least_ms = (time.monotonic() - killed_s) * 1000 - 200
+        min_age_ms = (time.monotonic() - killed_s) * 1000 - 200
         answer = cluster.request(member, "/v1/kv/list?consistency=stale")
-        assert int(answer.headers["raftos-age-ms"]) >= least_ms
+        assert int(answer.headers["raftos-age-ms"]) >= min_age_ms

@@ -1,8 +1,8 @@
-"""SIGSTOP: a member that is alive and silent, and wakes up believing that no time has passed.
+"""Members that are paused with SIGSTOP, and resume with outdated state.
 
-The dangerous one is a paused leader. When it wakes up it still thinks that it leads, and clients are
-connected to it: it must neither acknowledge a write of the past nor answer a read from it. Those tests
-speak plain HTTP to it, so that its own first answer counts and no client of ours stands between.
+A resumed leader still believes that it leads, and clients are connected to it. It must not serve a stale read
+or acknowledge an uncommitted write. Those tests use raw HTTP, so that they see its first response without any
+client retries.
 """
 
 from __future__ import annotations
@@ -28,30 +28,28 @@ def cluster(any_cluster: Cluster) -> Cluster:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_paused_leader_is_replaced(cluster: Cluster, seed: int) -> None:
-    """Writes go on under a new leader, and the old one follows when it wakes up."""
     with Writers(cluster, seed) as writers:
         writers.progress(WRITES)
         moment(seed)
-        sleeper = cluster.leader()
-        cluster.pause(sleeper)
+        paused = cluster.leader()
+        cluster.pause(paused)
         writers.progress(WRITES)
-        cluster.resume(sleeper)
+        cluster.resume(paused)
         writers.progress(WRITES)
     writers.check()
-    assert cluster.leader() is not sleeper
+    assert cluster.leader() is not paused
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_paused_follower_hinders_nobody(cluster: Cluster, seed: int) -> None:
-    """The leader stays in its term; the sleeper catches up without disturbing it."""
+def test_paused_follower_does_not_disturb_the_leader(cluster: Cluster, seed: int) -> None:
     with Writers(cluster, seed) as writers:
         writers.progress(WRITES)
         leader = cluster.leader()
         term = cluster.status(leader)["term"]
-        sleeper = moment(seed).choice(cluster.followers())
-        cluster.pause(sleeper)
+        paused = moment(seed).choice(cluster.followers())
+        cluster.pause(paused)
         writers.progress(WRITES)
-        cluster.resume(sleeper)
+        cluster.resume(paused)
         writers.progress(WRITES)
     writers.check()
     assert cluster.leader() is leader
@@ -60,38 +58,38 @@ def test_a_paused_follower_hinders_nobody(cluster: Cluster, seed: int) -> None:
 
 def skip_with_tls(cluster: Cluster) -> None:
     if cluster.members[0].tls:
-        pytest.skip("who sleeps shakes no hands, so nothing waits in its socket")
+        pytest.skip("a paused member completes no TLS handshake, so no request can be queued")
 
 
-def test_a_leader_that_wakes_up_never_answers_from_the_past(cluster: Cluster) -> None:
-    """Reads that wait in its socket when it wakes up see what was acknowledged while it slept."""
+def test_resumed_leader_serves_no_stale_read(cluster: Cluster) -> None:
+    """Reads queued in its socket must see the writes that were acknowledged during the pause."""
     skip_with_tls(cluster)
     for _ in range(3):
-        sleeper = cluster.leader()
-        with cluster.client(*(member for member in cluster.members if member is not sleeper)) as elsewhere:
+        paused = cluster.leader()
+        with cluster.client(*(member for member in cluster.members if member is not paused)) as elsewhere:
             elsewhere.kv.put("told", "before")
-            cluster.pause(sleeper)
+            cluster.pause(paused)
             newest = elsewhere.kv.put("told", "meanwhile").version
-            reads = [cluster.send(sleeper, "/v1/kv/get?key=told") for _ in range(READS)]
-            cluster.resume(sleeper)
+            reads = [cluster.send(paused, "/v1/kv/get?key=told") for _ in range(READS)]
+            cluster.resume(paused)
             answers = [cluster.receive(read) for read in reads]
         versions = [answer.json["version"] for answer in answers if answer.status == 200]
-        refusals = {answer.error_code() for answer in answers if answer.status != 200}
+        error_codes = {answer.error_code() for answer in answers if answer.status != 200}
         assert min(versions) >= newest, "a stale read through the deposed leader"
-        assert refusals <= {"no_quorum", "not_ready"}
+        assert error_codes <= {"no_quorum", "not_ready"}
     cluster.settle()
 
 
-def test_a_write_that_waits_for_a_sleeping_leader_is_answered_truly(cluster: Cluster) -> None:
-    """Acknowledged: it is there. Refused: it is not. What the new leader acknowledged stays in any case."""
+def test_write_queued_at_paused_leader_reports_its_true_outcome(cluster: Cluster) -> None:
+    """An acknowledged write is applied and a rejected one is not. The new leader's write survives."""
     skip_with_tls(cluster)
-    sleeper = cluster.leader()
+    paused = cluster.leader()
     body = json.dumps({"key": "late", "value": "from the past", "expect_version": 0}).encode()
-    with cluster.client(*(member for member in cluster.members if member is not sleeper)) as elsewhere:
-        cluster.pause(sleeper)
-        late = cluster.send(sleeper, "/v1/kv/put", body)
+    with cluster.client(*(member for member in cluster.members if member is not paused)) as elsewhere:
+        cluster.pause(paused)
+        late = cluster.send(paused, "/v1/kv/put", body)
         elsewhere.kv.put("meanwhile", "1")
-        cluster.resume(sleeper)
+        cluster.resume(paused)
         answer = cluster.receive(late)
         keys = {item.key for item in elsewhere.kv.list()}
     outcome = "acknowledged" if answer.status == 200 else answer.error_code()

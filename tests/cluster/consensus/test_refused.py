@@ -1,4 +1,4 @@
-"""Changes of the members that the cluster or a person refuses: whoever ran, runs on as before."""
+"""A rejected membership change leaves the running members unaffected."""
 
 from __future__ import annotations
 
@@ -12,19 +12,18 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 
 @pytest.fixture
 def growing(cluster: Cluster) -> Growing:
-    """At the newest level: until then every change is refused, for another reason."""
+    """A cluster that has enabled the newest feature level; before that, every change is rejected."""
     cluster.settle()
     return Growing(cluster)
 
 
-def test_a_member_is_not_stopped_before_the_others_agree_to_its_rejoining(growing: Growing) -> None:
-    """Without a majority nobody is removed: it goes on with its data, and the cluster with it."""
+def test_rejoin_without_quorum_leaves_the_member_running(growing: Growing) -> None:
     growing.ok("kv", "put", "a", "1")
     _, second, third = growing.cluster.members
     growing.cluster.kill(second)
     growing.cluster.pause(third)
-    refused = growing.run("dev", "rejoin", "1", "--yes", "--timeout", "2")
-    assert refused.returncode == 5, refused.stderr
+    rejected = growing.run("dev", "rejoin", "1", "--yes", "--timeout", "2")
+    assert rejected.returncode == 5, rejected.stderr
     assert growing.cluster.dev.state(growing.member("n1")) == "running"
     growing.cluster.resume(third)
     growing.ok("dev", "restart", "1")
@@ -32,15 +31,15 @@ def test_a_member_is_not_stopped_before_the_others_agree_to_its_rejoining(growin
 
 
 def test_a_recovery_under_a_wrong_name_leaves_the_member_running(growing: Growing) -> None:
-    """It was stopped to be looked at."""
+    """`dev recover` stops the member in order to inspect it, so it must restart it."""
     _, *others = growing.cluster.members
     growing.cluster.kill(*others)
     assert growing.run("dev", "recover", "1", "--yes", "prod").returncode == 2
     assert growing.cluster.dev.state(growing.member("n1")) == "running"
 
 
-def test_a_new_member_takes_a_name_that_nobody_has(growing: Growing) -> None:
-    """One that joined without `dev` has n4."""
+def test_dev_add_picks_an_unused_name(growing: Growing) -> None:
+    """The name n4 is taken by a member that was added without `raftos dev`."""
     growing.ok("kv", "put", "a", "1")
     with growing.cluster.client(growing.member("n1")) as client:
         client.members.add(

@@ -1,12 +1,11 @@
-"""A daemon that cannot start says why in one sentence, exits with 1, and changes nothing.
+"""A daemon that cannot start prints a one-line error, exits with 1, and changes nothing.
 
-Each case prepares one thing that is wrong, starts the daemon and compares its whole data directory before
-and after. The directory was used before: by a member that was stopped, or by one that was killed, whose
-SQLite still has a write-ahead log.
+Each case breaks one thing, starts the daemon, and compares its data directory before and after. The directory
+comes from a member that was stopped, or from one that was killed and left a SQLite write-ahead log.
 
-Files are compared byte by byte, except those of the state: SQLite folds the write-ahead log into the
-database whenever it may write to it, which changes both and the content of neither. So the content is
-compared; and the bytes as well where the state is somebody else's.
+Files are compared byte by byte, except the state's: SQLite may checkpoint the write-ahead log, which changes
+both files but not their logical content. So the state's content is compared, and also its bytes if it belongs
+to another cluster or version.
 """
 
 from __future__ import annotations
@@ -31,14 +30,14 @@ from tests.cluster.harness.disks import fill, mounted
 pytestmark = pytest.mark.nightly
 
 REFUSED_WITHIN_S = 20.0
-however_it_ended = pytest.mark.parametrize("origin", ["stopped", "killed"], indirect=True)
+stopped_or_killed = pytest.mark.parametrize("origin", ["stopped", "killed"], indirect=True)
 Tree = dict[str, bytes | None]
 
 
 def tree_of(folder: Path) -> Tree:
-    """Every file under a folder with its content, and every folder.
+    """Return every path under `folder` with its content; directories map to None.
 
-    Without SQLite's index of the write-ahead log, which any reader makes anew, and without an empty log.
+    SQLite's `-shm` file, which any reader recreates, and an empty write-ahead log are omitted.
     """
     found: Tree = {}
     for path in sorted(folder.rglob("*")):
@@ -49,7 +48,7 @@ def tree_of(folder: Path) -> Tree:
 
 
 def content_of(state: Path) -> list[str]:
-    """What a database and its write-ahead log hold together, read from a copy."""
+    """Dump a copy of the state database, including its write-ahead log."""
     with tempfile.TemporaryDirectory() as elsewhere:
         shutil.copytree(state, elsewhere, dirs_exist_ok=True)
         with closing(sqlite3.connect(Path(elsewhere) / "state.sqlite3")) as db:
@@ -67,7 +66,7 @@ class Used:
 
     @property
     def journal(self) -> Path:
-        """Its only segment."""
+        """The journal's only segment file."""
         [segment] = (self.data_dir / "journal").iterdir()
         return segment
 
@@ -76,24 +75,24 @@ class Used:
         return self.data_dir / "state" / "state.sqlite3"
 
     def configure(self, **changes: Any) -> Path:
-        """A second configuration that differs from the member's own."""
+        """Write a copy of the member's configuration with `changes`, and return its path."""
         other = self.config_file.with_name("other.json")
         other.write_text(json.dumps(json.loads(self.config_file.read_text()) | changes))
         return other
 
     def refuses(self, config: Path | None = None, *, same_bytes: bool = False) -> str:
-        """The sentence with which a start ends; the data directory is the same as before."""
+        """Assert that the daemon fails to start and leaves its data unchanged; return the error message."""
         before, content = tree_of(self.data_dir), content_of(self.state.parent)
-        sentence = refusal(config or self.config_file)
+        message = refusal(config or self.config_file)
         changed = set(dict(before.items() ^ tree_of(self.data_dir).items()))
         if not same_bytes:
             changed -= {f"state/{self.state.name}", f"state/{self.state.name}-wal"}
-        assert not changed, f"refused ({sentence}), but changed {sorted(changed)}"
-        assert content_of(self.state.parent) == content, sentence
-        return sentence
+        assert not changed, f"refused ({message}), but changed {sorted(changed)}"
+        assert content_of(self.state.parent) == content, message
+        return message
 
     def works_again(self) -> None:
-        """Once what was wrong is right, the member starts and has everything."""
+        """Assert that the member now starts and still has its data."""
         self.cluster.start()
         self.has_everything()
 
@@ -103,7 +102,7 @@ class Used:
 
 
 def refusal(config: Path) -> str:
-    """Start a daemon that has to refuse; returns its one sentence."""
+    """Run the daemon, assert that it exits with 1 and a one-line error, and return that line."""
     done = subprocess.run(
         [sys.executable, "-m", "raftos", "--config", str(config)],
         cwd=config.parent,
@@ -114,15 +113,15 @@ def refusal(config: Path) -> str:
     )
     assert done.returncode == 1, done
     assert done.stdout == ""
-    [sentence] = done.stderr.splitlines()
-    assert sentence.startswith("raftos: "), sentence
-    assert "Traceback" not in sentence
-    return sentence
+    [message] = done.stderr.splitlines()
+    assert message.startswith("raftos: "), message
+    assert "Traceback" not in message
+    return message
 
 
 @pytest.fixture(scope="module")
 def origin(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A member with a little data that was killed, or `stopped`; a copy of all its files lies beside it."""
+    """A member with some data that was killed, or `stopped`. A copy of its files is saved in `copy`."""
     with running_cluster(tmp_path_factory.mktemp("origin"), 1) as made:
         made.start()
         with made.client() as client:
@@ -139,15 +138,15 @@ def origin(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def used(origin: Cluster) -> Iterator[Used]:
-    """The files of that member as they were when it ended."""
+    """The `origin` member, with its files restored from the saved copy."""
     shutil.rmtree(origin.dev.directory)
     shutil.copytree(origin.directory / "copy", origin.dev.directory)
     yield Used(origin)
     origin.kill(*origin.members)
 
 
-def test_a_second_daemon_on_one_data_directory(used: Used) -> None:
-    """Whatever its ports are. The first, asleep meanwhile so that nothing else moves, is not disturbed."""
+def test_second_daemon_on_one_data_directory_is_rejected(used: Used) -> None:
+    """The first daemon is paused so that its files stay unchanged, and works afterwards."""
     used.works_again()
     used.cluster.pause(used.member)
     assert "another daemon uses the data directory" in used.refuses()
@@ -158,18 +157,16 @@ def test_a_second_daemon_on_one_data_directory(used: Used) -> None:
         assert client.kv.put("kept", "2").version == 2
 
 
-@however_it_ended
+@stopped_or_killed
 @pytest.mark.parametrize("port", ["api_port", "peer_port"])
-def test_a_port_in_use(used: Used, port: str) -> None:
-    """The sentence names it; once the port is free, all is as before."""
+def test_port_in_use_is_reported(used: Used, port: str) -> None:
     number = getattr(used.member, port)
     with socket.create_server(("127.0.0.1", number)):
         assert str(number) in used.refuses()
     used.works_again()
 
 
-def test_a_file_in_place_of_the_data_directory(used: Used, tmp_path: Path) -> None:
-    """It stays the file that it was."""
+def test_file_in_place_of_data_directory_is_reported(used: Used, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("precious")
     assert str(file) in used.refuses(used.configure(data_dir=str(file)))
@@ -178,20 +175,20 @@ def test_a_file_in_place_of_the_data_directory(used: Used, tmp_path: Path) -> No
 
 
 @pytest.mark.root
-def test_a_read_only_data_directory(used: Used, tmp_path: Path) -> None:
-    """Root may write anywhere but to a disk that is mounted read-only."""
+def test_read_only_data_directory_is_reported(used: Used, tmp_path: Path) -> None:
+    """A read-only mount is the only way to deny writes to root."""
     folder = tmp_path / "read-only"
     with mounted(folder, "ro"):
-        sentence = used.refuses(used.configure(data_dir=str(folder)))
-        assert "Read-only file system" in sentence
+        message = used.refuses(used.configure(data_dir=str(folder)))
+        assert "Read-only file system" in message
         assert list(folder.iterdir()) == []
 
 
 @pytest.mark.root
 @pytest.mark.parametrize("spare_kib", [0, 8, 64])
-def test_a_full_disk_for_a_new_member(used: Used, spare_kib: int) -> None:
-    """No space for anything, or for the beginning only; once there is space, it starts."""
-    used.config_file.with_suffix(".begun").unlink()  # As if it had never been there.
+def test_new_member_reports_a_full_disk(used: Used, spare_kib: int) -> None:
+    """The disk has no space, or only enough for the first files. The member starts once space is freed."""
+    used.config_file.with_suffix(".begun").unlink()  # Make it a member that has never started.
     with mounted(used.data_dir, "size=1m"):
         filler = used.data_dir / "filler"
         fill(filler, spare_bytes=spare_kib * 1024)
@@ -202,24 +199,24 @@ def test_a_full_disk_for_a_new_member(used: Used, spare_kib: int) -> None:
 
 
 @pytest.mark.root
-def test_a_disk_that_is_not_the_members_own(used: Used) -> None:
-    """Its own was not mounted, or is a new one: there it would begin anew, without what it promised."""
+def test_empty_replacement_disk_is_rejected(used: Used) -> None:
+    """With its disk unmounted or replaced, the member would start without its log and votes."""
     with mounted(used.data_dir, "size=4m"):
         assert "the journal of this member is missing" in refusal(used.config_file)
     used.works_again()
 
 
 @pytest.mark.root
-@however_it_ended
-def test_a_full_disk_for_a_member_with_data(used: Used, tmp_path: Path) -> None:
-    """It refuses, or it runs and says that it cannot serve; with space it has all that it had."""
+@stopped_or_killed
+def test_existing_member_reports_a_full_disk(used: Used, tmp_path: Path) -> None:
+    """The daemon exits or reports that it is not ready. Once space is freed, it has all its data."""
     moved = shutil.move(used.data_dir, tmp_path / "moved")
     with mounted(used.data_dir, "size=4m"):
         shutil.copytree(moved, used.data_dir, dirs_exist_ok=True)
         filler = used.data_dir / "filler"
         fill(filler)
         used.cluster.spawn(used.member)
-        wait_until("it refuses or says why it cannot serve", lambda: complains(used))
+        wait_until("the daemon exits or reports a full disk", lambda: reports_failure(used))
         filler.unlink()
         if used.cluster.is_running(used.member):
             used.cluster.wait_ready()
@@ -229,8 +226,8 @@ def test_a_full_disk_for_a_member_with_data(used: Used, tmp_path: Path) -> None:
         used.cluster.kill(used.member)
 
 
-def complains(used: Used) -> bool:
-    """Whether the daemon has ended with a sentence, or runs and tells of the full disk."""
+def reports_failure(used: Used) -> bool:
+    """Whether the daemon has exited with an error message, or is running and reports a full disk."""
     if not used.cluster.is_running(used.member):
         last = used.cluster.log(used.member).splitlines()[-1]
         assert last.startswith("raftos: "), last
@@ -239,67 +236,63 @@ def complains(used: Used) -> bool:
     return answer is not None and answer.status == 503 and b"full" in answer.body
 
 
-@however_it_ended
+@stopped_or_killed
 @pytest.mark.parametrize("part", [0.3, 0.9])
-def test_a_corrupt_journal(used: Used, part: float) -> None:
-    """One wrong byte in the middle: the sentence names the file and says how to go on."""
+def test_corrupt_journal_is_rejected(used: Used, part: float) -> None:
+    """One byte is corrupt. The error names the file and the remedy."""
     content = bytearray(used.journal.read_bytes())
     written = len(content.rstrip(b"\0"))
     content[int(written * part)] ^= 0xFF
     used.journal.write_bytes(content)
-    sentence = used.refuses()
-    assert used.journal.name in sentence
-    assert "new id" in sentence
+    message = used.refuses()
+    assert used.journal.name in message
+    assert "new id" in message
 
 
-@however_it_ended
-def test_a_lost_journal(used: Used) -> None:
-    """A member without its log has forgotten its votes: it does not start with an empty one."""
-    kept = used.journal.read_bytes()
+@stopped_or_killed
+def test_missing_journal_is_rejected(used: Used) -> None:
+    """A member without its journal has lost its votes, so it must not start with an empty one."""
+    original = used.journal.read_bytes()
     segment = used.journal
     segment.unlink()
     assert "the journal of this member is missing" in used.refuses()
-    segment.write_bytes(kept)
+    segment.write_bytes(original)
     used.works_again()
 
 
 @pytest.mark.parametrize("field", ["cluster_id", "member_id"])
-def test_the_data_directory_of_another(used: Used, field: str) -> None:
-    """Of another cluster, or of another member of this one."""
+def test_data_directory_of_another_cluster_or_member_is_rejected(used: Used, field: str) -> None:
     config = json.loads(used.config_file.read_text())
     own = config["voters"][0]
     voters = [own, {**own, "id": "another", "name": "n9"}]
-    sentence = used.refuses(used.configure(voters=voters, **{field: "another"}))
-    assert "belongs to" in sentence
+    message = used.refuses(used.configure(voters=voters, **{field: "another"}))
+    assert "belongs to" in message
     used.works_again()
 
 
-@however_it_ended
-def test_the_state_of_another_cluster_beside_the_right_identity(used: Used) -> None:
-    """A folder that was copied together by hand."""
+@stopped_or_killed
+def test_state_of_another_cluster_is_rejected(used: Used) -> None:
     change_state(used, "UPDATE machine SET cluster_id = 'another'")
     assert "belongs to cluster 'another'" in used.refuses(same_bytes=True)
 
 
-def test_a_newer_data_directory(used: Used) -> None:
-    """The sentence says which version is needed; the newer version's files are not touched."""
+def test_newer_data_directory_format_is_rejected(used: Used) -> None:
     identity = used.data_dir / "identity.json"
-    kept = identity.read_text()
-    identity.write_text(json.dumps(json.loads(kept) | {"format": 99, "and": "something new"}))
+    original = identity.read_text()
+    identity.write_text(json.dumps(json.loads(original) | {"format": 99, "and": "something new"}))
     assert "format 99" in used.refuses()
-    identity.write_text(kept)
+    identity.write_text(original)
     used.works_again()
 
 
-@however_it_ended
-def test_a_newer_state(used: Used) -> None:
-    """The same for the format of the state alone."""
+@stopped_or_killed
+def test_newer_state_format_is_rejected(used: Used) -> None:
     change_state(used, "UPDATE machine SET format = 99")
     assert "format 99" in used.refuses(same_bytes=True)
 
 
 def change_state(used: Used, statement: str) -> None:
-    """Change the state, leaving a write-ahead log beside it exactly if there was one."""
+    """Run SQL on the state database, and leave a write-ahead log only if there was one before."""
     before = tree_of(used.data_dir / "state")
     with closing(sqlite3.connect(used.state, isolation_level=None)) as db:
         db.execute(statement)
@@ -309,35 +302,34 @@ def change_state(used: Used, statement: str) -> None:
             (used.state.parent / name).write_bytes(content or b"")
 
 
-def test_an_identity_that_is_missing_or_damaged(used: Used) -> None:
-    """Data without an owner is nobody's to take."""
+def test_missing_or_damaged_identity_is_rejected(used: Used) -> None:
     identity = used.data_dir / "identity.json"
-    kept = identity.read_bytes()
+    original = identity.read_bytes()
     identity.unlink()
     assert "identity.json" in used.refuses()
     for damaged in (b"", b"{}", b"\xff"):
         identity.write_bytes(damaged)
         assert "identity.json" in used.refuses()
-    identity.write_bytes(kept)
+    identity.write_bytes(original)
     used.works_again()
 
 
-def test_a_secret_that_is_missing_open_or_wrong(used: Used) -> None:
-    """The sentence says what to do; the secret itself is in none of them."""
+def test_missing_exposed_or_malformed_secret_is_rejected(used: Used) -> None:
+    """The error never contains the secret."""
     secret = used.cluster.dev.secret_file
-    kept = secret.read_text()
+    original = secret.read_text()
     secret.chmod(0o644)
     assert f"chmod 600 {secret}" in used.refuses()
     secret.chmod(0o600)
-    for wrong in ("", kept[:-2], "zz" * 32):
+    for wrong in ("", original[:-2], "zz" * 32):
         secret.write_text(wrong)
-        sentence = used.refuses()
-        assert "32 bytes as hex" in sentence
-        assert len(wrong) < 3 or wrong not in sentence
+        message = used.refuses()
+        assert "32 bytes as hex" in message
+        assert len(wrong) < 3 or wrong not in message
     secret.unlink()
     assert str(secret) in used.refuses()
     secret.touch(mode=0o600)
-    secret.write_text(kept)
+    secret.write_text(original)
     used.works_again()
 
 
@@ -355,13 +347,11 @@ def test_a_secret_that_is_missing_open_or_wrong(used: Used) -> None:
         ({"log_level": "loud"}, "log_level"),
     ],
 )
-def test_a_wrong_configuration(used: Used, changes: dict[str, Any], says: str) -> None:
-    """The sentence names what is wrong."""
+def test_invalid_setting_is_named(used: Used, changes: dict[str, Any], says: str) -> None:
     assert says in used.refuses(used.configure(**changes))
 
 
-def test_a_configuration_that_cannot_be_read(used: Used) -> None:
-    """Missing, empty, not JSON, not an object."""
+def test_unreadable_configuration_is_reported(used: Used) -> None:
     missing = used.config_file.with_name("missing.json")
     assert str(missing) in used.refuses(missing)
     other = used.configure()

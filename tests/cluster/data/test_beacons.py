@@ -1,4 +1,4 @@
-"""Presence on real daemons: announced at one member, seen at all, faded with its member or its time."""
+"""Beacons on real daemons: they spread to all members and expire with their TTL."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TOPIC = "chat/general"
 
 
 def states(cluster: Cluster, member: Member) -> dict[str, str]:
-    """Name -> state, as one member lists it."""
+    """Return each beacon's state by name, as one member lists it."""
     with cluster.client(member) as client:
         return {beacon.name: beacon.state for beacon in client.beacons.list(TOPIC)}
 
@@ -26,13 +26,15 @@ def announce(cluster: Cluster, member: Member, name: str, state: str, ttl_s: flo
         client.beacons.announce(TOPIC, name, state, ttl_s=ttl_s)
 
 
-def wait_for(cluster: Cluster, wanted: dict[str, str], *members: Member) -> None:
+def wait_for(cluster: Cluster, expected: dict[str, str], *members: Member) -> None:
     for member in members or cluster.members:
-        wait_until(f"{member.name} lists {wanted}", lambda member=member: states(cluster, member) == wanted)  # type: ignore[misc]
+        wait_until(
+            f"{member.name} lists {expected}", lambda member=member: states(cluster, member) == expected
+        )  # type: ignore[misc]
 
 
-def test_beacons_outlive_leaders_but_not_their_time(cluster: Cluster) -> None:
-    """They need no leader; a member that comes back learns them, and its own clients' fade."""
+def test_beacons_survive_quorum_loss_and_expire(cluster: Cluster) -> None:
+    """Beacons need no quorum, and a restarted member receives them from its peers."""
     one, two, three = cluster.members
     with cluster.client() as client:
         wait_until("every machine is known", lambda: len(client.machines.list()) == len(cluster.members))
@@ -52,8 +54,7 @@ def test_beacons_outlive_leaders_but_not_their_time(cluster: Cluster) -> None:
     wait_for(cluster, {"ada": "moved", "cyd": "alone"})
 
 
-def test_a_paused_member_holds_up_neither_beacons_nor_writes(cluster: Cluster) -> None:
-    """A stream of announcements beside writes, while one peer answers nothing."""
+def test_paused_member_delays_neither_beacons_nor_writes(cluster: Cluster) -> None:
     paused, *others = cluster.followers()
     cluster.pause(paused)
     leader = cluster.leader()
@@ -66,9 +67,9 @@ def test_a_paused_member_holds_up_neither_beacons_nor_writes(cluster: Cluster) -
         for number in range(50):
             client.kv.put("a", str(number))
         announcing.result(30)
-        assert time.monotonic() - started < 10, "nothing waits the second that a message to it waits"
-    wait_until("the others know all", lambda: len(states(cluster, others[0])) == 200)
+        assert time.monotonic() - started < 10, "no request waits for the paused member"
+    wait_until("the other follower has all beacons", lambda: len(states(cluster, others[0])) == 200)
     cluster.resume(paused)
     with cluster.client(leader) as client:
         client.beacons.announce(TOPIC, "last", "")
-    wait_until("so does who was paused", lambda: "last" in states(cluster, paused))
+    wait_until("the resumed member receives beacons", lambda: "last" in states(cluster, paused))

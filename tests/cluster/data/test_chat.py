@@ -1,8 +1,8 @@
-"""Chat on real daemons: what writers were told is what everybody reads and hears, whoever dies.
+"""Chat on real daemons: readers and followers see exactly the acknowledged messages, despite crashes.
 
-Three writers speak through a member each, and the leader is killed twice. A process that follows the room
-was there before. In the end its output, and the history that every member gives, is one list: numbered
-without gaps, with each message once, and each under the number that its writer was told.
+Three writers post through one member each, while a CLI process follows the room and the leader is killed
+twice. The follower's output and every member's history must be identical: numbered without gaps or
+duplicates, with the sequences that the writers received.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 
 ROOM = "general"
 REST_S = 0.005
-BETWEEN_DEATHS = 150
-"""Messages acknowledged before and after each death."""
+BETWEEN_KILLS = 150
+"""The number of messages to acknowledge before and after each kill."""
 
 
-class Speakers:
-    """Three writers on a thread of their own, each preferring another member, and what they were told."""
+class ChatWriters:
+    """Three chat writers on a background thread, each preferring a different member."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._stop = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
         self.told: dict[str, int] = {}
-        """Text -> its sequence."""
+        """The sequence of each acknowledged message, by its text."""
         self.unknown: set[str] = set()
 
     async def _run(self) -> None:
@@ -57,7 +57,7 @@ class Speakers:
         except OutcomeUnknown:
             self.unknown.add(text)
         except Unavailable:
-            pass  # Certainly not said.
+            pass  # Certainly not posted.
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -70,29 +70,28 @@ class Speakers:
 
     def wait_for_more(self, count: int) -> None:
         before = len(self.told)
-        wait_until(f"{count} more messages are told", lambda: len(self.told) >= before + count)
+        wait_until(f"{count} more messages are acknowledged", lambda: len(self.told) >= before + count)
 
 
 def history_of(cluster: Cluster, member: Member) -> list[dict[str, Any]]:
-    """`raftos chat history ROOM -o json`, asked of one member."""
+    """Return the output of `raftos chat history ROOM -o json` from one member."""
     shown = cluster.cli("chat", "history", ROOM, "-o", "json", "--endpoint", member.endpoint)
     assert shown.exit_code == 0, shown.stderr
     messages: list[dict[str, Any]] = json.loads(shown.stdout)
     return messages
 
 
-def test_three_writers_one_history_though_the_leader_dies_twice(cluster: Cluster) -> None:
-    """The same on all members, without a gap, each message once; and a follower saw exactly that."""
+def test_history_is_consistent_across_two_leader_crashes(cluster: Cluster) -> None:
     assert cluster.cli("chat", "create", ROOM).exit_code == 0
     with running(cluster, "chat", "follow", ROOM, "--since", "0", "-o", "json") as following:
-        with Speakers(cluster) as speakers:
+        with ChatWriters(cluster) as speakers:
             for _ in range(2):
-                speakers.wait_for_more(BETWEEN_DEATHS)
+                speakers.wait_for_more(BETWEEN_KILLS)
                 leader = cluster.leader()
                 cluster.kill(leader)
-                speakers.wait_for_more(BETWEEN_DEATHS)
+                speakers.wait_for_more(BETWEEN_KILLS)
                 cluster.start(leader)
-            speakers.wait_for_more(BETWEEN_DEATHS)
+            speakers.wait_for_more(BETWEEN_KILLS)
         cluster.settle()
         history = history_of(cluster, cluster.members[0])
         followed = [json.loads(line) for line in lines_of(following, len(history))]
@@ -101,15 +100,14 @@ def test_three_writers_one_history_though_the_leader_dies_twice(cluster: Cluster
     for member in cluster.members[1:]:
         assert history_of(cluster, member) == history
     assert [message["sequence"] for message in history] == list(range(1, len(history) + 1))
-    said = {message["text"]: message["sequence"] for message in history}
-    assert len(said) == len(history), "a message is there twice"
-    assert {text: said.get(text) for text in speakers.told} == speakers.told
-    assert said.keys() - speakers.told.keys() <= speakers.unknown
-    assert len(history) >= 5 * BETWEEN_DEATHS
+    sequences = {message["text"]: message["sequence"] for message in history}
+    assert len(sequences) == len(history), "a message is there twice"
+    assert {text: sequences.get(text) for text in speakers.told} == speakers.told
+    assert sequences.keys() - speakers.told.keys() <= speakers.unknown
+    assert len(history) >= 5 * BETWEEN_KILLS
 
 
-def test_the_leader_forgets_and_indexes_whoever_it_is(cluster: Cluster) -> None:
-    """Retention by count and by age, and the index of words, go on after a change of leaders."""
+def test_retention_and_search_continue_after_leader_change(cluster: Cluster) -> None:
     with cluster.client() as client:
         client.chat.create("counted", keep_messages=5)
         client.chat.create("aging", keep_s=1)
@@ -128,26 +126,24 @@ def test_the_leader_forgets_and_indexes_whoever_it_is(cluster: Cluster) -> None:
         assert found == [21, 20, 19, 18, 17]
 
 
-def test_a_follower_hears_of_changes_at_whichever_member(shared: Cluster) -> None:
-    """Said through one member, heard at another, and again when it is edited or redacted."""
+def test_follower_on_another_member_receives_edits_and_redactions(shared: Cluster) -> None:
     speaker, listener = shared.members[0], shared.members[2]
     with shared.client(speaker) as speaking, shared.client(listener) as listening:
         speaking.chat.create("changes")
-        with listening.chat.follow("changes", changes=True) as heard:
+        with listening.chat.follow("changes", changes=True) as messages:
             sent = speaking.chat.send("changes", "helo", sender="ann")
-            assert next(heard).text == "helo"
-            assert heard.member == listener.name
+            assert next(messages).text == "helo"
+            assert messages.member == listener.name
             speaking.chat.edit("changes", sent.sequence, "hello", sender="ann")
-            edited = next(heard)
+            edited = next(messages)
             assert (edited.text, edited.edited_at is not None) == ("hello", True)
             speaking.chat.redact("changes", sent.sequence, sender="ann")
-            redacted = next(heard)
+            redacted = next(messages)
             assert isinstance(redacted, Message)
             assert (redacted.text, redacted.redacted) == ("", True)
 
 
-def test_the_command_line_speaks_and_reads(shared: Cluster) -> None:
-    """Shapes, exit codes and lines, as scripts and people rely on them."""
+def test_cli_output_and_exit_codes(shared: Cluster) -> None:
     cli = shared.cli
     assert json.loads(cli("chat", "create", "shapes", "-o", "json").stdout).keys() == {"room", "revision"}
     assert cli("chat", "create", "shapes").exit_code == 4
@@ -172,8 +168,8 @@ def test_the_command_line_speaks_and_reads(shared: Cluster) -> None:
 
     found = json.loads(cli("chat", "search", "hel*", "--room", "shapes", "-o", "json").stdout)
     assert ([each["sequence"] for each in found["items"]], found["more"]) == ([1], False)
-    refused = cli("chat", "search", '"open')
-    assert (refused.exit_code, "quotation mark" in refused.stderr) == (2, True)
+    rejected = cli("chat", "search", '"open')
+    assert (rejected.exit_code, "quotation mark" in rejected.stderr) == (2, True)
 
     assert cli("chat", "read", "shapes", "--as", "ann").stdout == "shapes: ann has read up to #2\n"
     assert cli("chat", "read", "shapes", "--as", "eve", "--up-to", "0").stdout.endswith(
@@ -194,8 +190,7 @@ def test_the_command_line_speaks_and_reads(shared: Cluster) -> None:
     assert "shapes" in cli("chat", "rooms").stdout
 
 
-def test_the_api_speaks_chat_as_well(shared: Cluster) -> None:
-    """Routes and shapes follow from the domain; a wrong search is the caller's mistake."""
+def test_api_responses_and_errors(shared: Cluster) -> None:
     member = shared.members[1]
 
     def post(verb: str, **fields: object) -> Any:

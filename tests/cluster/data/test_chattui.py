@@ -1,4 +1,4 @@
-"""The terminal chat in a real terminal, on real daemons, while the member it follows and the leader die."""
+"""The chat TUI in a real terminal, while the member that it follows and the leader are killed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def terminal(cluster: Cluster, *arguments: str, **environment: str) -> Terminal:
 
 
 def followed(cluster: Cluster, chat: Terminal, *, but: Member | None = None) -> Member:
-    """The member that the footer names, once it names one with its age."""
+    """Wait until the footer names a connected member other than `but`, and return that member."""
 
     def names_one(seen: str) -> bool:
         found = FOLLOWS.search(seen)
@@ -35,7 +35,7 @@ def followed(cluster: Cluster, chat: Terminal, *, but: Member | None = None) -> 
 
 
 def say(cluster: Cluster, text: str) -> None:
-    """Bob says something, as soon as the cluster lets him."""
+    """Post a message as bob, with a timeout that outlasts an election."""
     assert cluster.cli("chat", "send", "general", text, "--as", "bob", "--timeout", "20").exit_code == 0
 
 
@@ -53,7 +53,7 @@ def room(cluster: Cluster) -> Cluster:
 
 
 def lose(cluster: Cluster, chat: Terminal, victim: Member, text: str) -> None:
-    """Kill a member; say something at once, and let bob say something as well; both arrive, once."""
+    """Kill a member, post from the TUI and as bob, wait for both messages, and restart the member."""
     cluster.kill(victim)
     chat.type(text + ENTER)
     say(cluster, f"bob on {text}")
@@ -62,8 +62,8 @@ def lose(cluster: Cluster, chat: Terminal, victim: Member, text: str) -> None:
     cluster.start(victim)
 
 
-def test_it_survives_the_member_it_follows_and_the_leader(room: Cluster) -> None:
-    """What others say goes on appearing, what is typed meanwhile is sent once, and the footer tells."""
+def test_tui_survives_loss_of_its_member_and_the_leader(room: Cluster) -> None:
+    """Messages keep arriving, and text typed during a failover is sent exactly once."""
     with terminal(room, "general") as chat:
         chat.wait_for("hello, ada")
         victim = followed(room, chat)
@@ -74,16 +74,15 @@ def test_it_survives_the_member_it_follows_and_the_leader(room: Cluster) -> None
         chat.type(CTRL_Q)
         assert chat.end() == 0
         assert "Traceback" not in chat.raw.decode(errors="replace")
-    said = texts(room)
-    assert sorted(said) == sorted(
+    messages = texts(room)
+    assert sorted(messages) == sorted(
         [("bob", "hello, ada")]
         + [(who, text) for each in ("first loss", "second loss") for who, text in
            (("ada", each), ("bob", f"bob on {each}"))]
     )  # fmt: skip
 
 
-def test_the_footer_tells_what_happens_to_the_member(room: Cluster) -> None:
-    """Which one is gone and which one is followed instead; and, without any, that it looks for one."""
+def test_footer_shows_failover_and_reconnecting(room: Cluster) -> None:
     with terminal(room, "general") as chat:
         victim = followed(room, chat)
         room.kill(victim)
@@ -102,8 +101,8 @@ def test_the_footer_tells_what_happens_to_the_member(room: Cluster) -> None:
     assert texts(room) == [("bob", "hello, ada"), ("ada", "in the dark")]
 
 
-def test_a_terminal_without_colours_gets_none(room: Cluster) -> None:
-    """And a plain one tells Alt-Enter from Enter: the first makes a line, the second sends it."""
+def test_no_color_disables_colours(room: Cluster) -> None:
+    """Also, Alt-Enter inserts a line break and Enter sends."""
     with terminal(room, "general", NO_COLOR="1") as chat:
         chat.wait_for("hello, ada")
         chat.type("two" + ALT_ENTER + "lines")
@@ -116,8 +115,7 @@ def test_a_terminal_without_colours_gets_none(room: Cluster) -> None:
         assert not re.search(rb"\x1b\[[0-9;]*\b(3[0-8]|4[0-8]|9[0-7]|10[0-7])\b[0-9;]*m", chat.raw)
 
 
-def test_it_ends_as_other_commands_do_when_nobody_is_there(idle: Cluster) -> None:
-    """With their sentence and exit code, and the terminal as it was."""
+def test_tui_exits_with_5_if_cluster_is_unreachable(idle: Cluster) -> None:
     with terminal(idle, "general", "--timeout", "1") as chat:
         assert chat.end() == 5
         assert "no member could be reached" in chat.seen

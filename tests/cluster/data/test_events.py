@@ -1,8 +1,7 @@
-"""Watchers of a real cluster: whatever happens to lines and members, they hear all of it, in order, once.
+"""Watchers of a real cluster receive every event once and in order, despite disconnects and crashes.
 
-What a watcher heard is compared with what writers were told, and with the log as it stands in the end, read
-anew from each member. The lines to the members are cut a hundred times; the member that is watched is killed,
-paused and restarted as well.
+The received events are compared with the writers' acknowledgements and with each member's final event log.
+The watcher's connections are reset a hundred times, and the watched member is killed, paused and restarted.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ async def until(what: str, condition: Callable[[], bool]) -> None:
 
 
 class Watching:
-    """A watcher of everything since the beginning, and what it has heard."""
+    """A watcher of all events since revision 0, and the events that it has received."""
 
     def __init__(self, cluster: Cluster, client: AsyncClient, choice: random.Random) -> None:
         self._cluster = cluster
@@ -54,17 +53,17 @@ class Watching:
         self.stream = client.events(since=0)
 
     async def listen(self) -> None:
-        """Take events, now and then slowly, until the stream is closed."""
+        """Collect events, with occasional pauses, until the stream is closed."""
         async for event in self.stream:
             self.events.append(event)
             if self._choice.random() < 0.01:
                 await asyncio.sleep(self._choice.uniform(0, 0.1))
 
     async def reach(self, revision: int) -> None:
-        await until(f"revision {revision} is heard", lambda: (self.stream.position or 0) >= revision)
+        await until(f"revision {revision} is received", lambda: (self.stream.position or 0) >= revision)
 
     async def strike(self, number: int) -> None:
-        """Something happens to the member that is watched: it dies, or falls silent for a while."""
+        """Pause the watched member if `number` is odd; otherwise kill and restart it."""
         await until("a member is watched", lambda: self.stream.member is not None)
         victim = next(member for member in self._cluster.members if member.name == self.stream.member)
         if number % 2:
@@ -77,8 +76,8 @@ class Watching:
             await asyncio.to_thread(self._cluster.start, victim)
 
 
-async def watch_through_trouble(cluster: Cluster, seed: int) -> tuple[Writers, list[Event]]:
-    """The writers, and what a watcher heard of them while lines and members failed."""
+async def watch_under_faults(cluster: Cluster, seed: int) -> tuple[Writers, list[Event]]:
+    """Run writers and a watcher under faults, and return the writers and the received events."""
     choice = random.Random(seed)
     async with (
         cutters(cluster.members, choice) as lines,
@@ -93,39 +92,38 @@ async def watch_through_trouble(cluster: Cluster, seed: int) -> tuple[Writers, l
                 await watching.strike(number)
         for line in lines:
             line.calm = True
-        newest = (await asyncio.to_thread(the_log, cluster, cluster.members[0]))[-1].revision
+        newest = (await asyncio.to_thread(read_all_events, cluster, cluster.members[0]))[-1].revision
         await watching.reach(newest)
         await watching.stream.aclose()
         await listening
         return writers, watching.events
 
 
-def the_log(cluster: Cluster, member: Member) -> list[Event]:
-    """All events up to the present, as one member tells them anew."""
+def read_all_events(cluster: Cluster, member: Member) -> list[Event]:
+    """Read all events up to the present from one member."""
     found: list[Event] = []
     with cluster.client(member) as client, client.events(since=0) as stream:
         while True:
             for item in stream.news():
                 if isinstance(item, Bookmark):
                     return found
-                # A busy machine may interrupt the stream; it goes on where it was.
+                # Skip interruptions: on a busy host the stream may reconnect, and then resumes.
                 if isinstance(item, Event):
                     found.append(item)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_watcher_hears_everything_once_through_a_hundred_disconnects(cluster: Cluster, seed: int) -> None:
-    """Every event in order, none twice, none missing: by the log of each member and the writers' ledger."""
-    writers, heard = asyncio.run(watch_through_trouble(cluster, seed))
+def test_watcher_receives_each_event_once_across_disconnects(cluster: Cluster, seed: int) -> None:
+    writers, received = asyncio.run(watch_under_faults(cluster, seed))
     writers.check()
     for member in cluster.members:
-        # Afterwards the cluster may still have marked a member as alive again.
-        assert heard == the_log(cluster, member)[: len(heard)]
-    revisions = [event.revision for event in heard]
+        # The log may have later events, such as a member being marked alive again.
+        assert received == read_all_events(cluster, member)[: len(received)]
+    revisions = [event.revision for event in received]
     assert revisions == sorted(revisions)
-    told = {
+    written = {
         (event.fields["key"], event.fields["version"], event.revision)
-        for event in heard
+        for event in received
         if event.type == "kv.written"
     }
     own = {(key, each.version, each.revision) for key, each in writers.acknowledged.items()}
@@ -134,7 +132,7 @@ def test_a_watcher_hears_everything_once_through_a_hundred_disconnects(cluster: 
         for counter, versions in writers.counted.items()
         for version, revision in versions.items()
     }
-    assert own | counted <= told
+    assert own | counted <= written
     assert len(own | counted) > CUTS
 
 
@@ -143,7 +141,7 @@ def test_a_watcher_hears_everything_once_through_a_hundred_disconnects(cluster: 
 
 @contextmanager
 def running(cluster: Cluster, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """A command line as a process of its own, with its output in a pipe."""
+    """Run a CLI command as a subprocess with piped output, and kill it on exit."""
     command = [sys.executable, "-c", "from raftos_cli.main import main; main()", *arguments]
     environment = {**os.environ, "RAFTOS_HOME": str(cluster.directory / "home")}
     process = subprocess.Popen(
@@ -162,14 +160,14 @@ def lines_of(process: subprocess.Popen[str], count: int) -> list[str]:
 
 
 def interrupted(process: subprocess.Popen[str]) -> tuple[int, str, str]:
-    """How it ends on Ctrl-C: its exit code, and what else it wrote, but for the end of the line with ^C."""
+    """Send Ctrl-C, and return the exit code and remaining stdout and stderr, without the newline after ^C."""
     process.send_signal(signal.SIGINT)
     output, messages = process.communicate(timeout=10)
     return process.returncode, output, messages.removeprefix("\n")
 
 
 def test_kv_watch_shows_each_change_with_its_value(shared: Cluster) -> None:
-    """A line for each, as it happens; Ctrl-C ends it with 130 and without a word."""
+    """Ctrl-C ends the watch silently with exit code 130."""
     with running(shared, "kv", "watch", "w/", "--prefix", "--since", "0") as watching:
         first = json.loads(shared.cli("kv", "put", "w/a", "1", "-o", "json").stdout)["revision"]
         assert lines_of(watching, 1) == [f"PUT w/a version=1 revision={first} 1"]
@@ -182,8 +180,8 @@ def test_kv_watch_shows_each_change_with_its_value(shared: Cluster) -> None:
         assert interrupted(watching) == (130, "", "")
 
 
-def test_kv_watch_in_json_has_whole_values(shared: Cluster) -> None:
-    """One object a line, bytes as base64, and no value where it was overwritten before it was read."""
+def test_kv_watch_prints_one_json_object_per_change(shared: Cluster) -> None:
+    """A value that was overwritten before the watcher read it is omitted."""
     with shared.client() as client:
         client.kv.put("j/a", "old")
         begin = client.kv.put("j/a", b"\xff").revision
@@ -197,8 +195,7 @@ def test_kv_watch_in_json_has_whole_values(shared: Cluster) -> None:
     assert expired["kind"] == "expire"
 
 
-def test_events_end_at_the_present_unless_they_are_followed(shared: Cluster) -> None:
-    """What is kept, chosen by revision, topic and prefix; in JSON one object a line."""
+def test_events_without_follow_prints_filtered_history(shared: Cluster) -> None:
     with shared.client() as client:
         revision = client.kv.put("e/a", "1").revision
         client.kv.put("e/b", "1")
@@ -210,13 +207,13 @@ def test_events_end_at_the_present_unless_they_are_followed(shared: Cluster) -> 
     assert table.split()[2:] == ["kv.written", "e/a", "version=1"]
     newest = shared.cli("events", "--since", "-1", "-o", "json").stdout.splitlines()
     assert [json.loads(line)["revision"] for line in newest] == [revision + 1]
-    refused = shared.cli("events", "--since", "999999")
-    assert (refused.exit_code, refused.stdout) == (2, "")
-    assert "in the future" in refused.stderr
+    rejected = shared.cli("events", "--since", "999999")
+    assert (rejected.exit_code, rejected.stdout) == (2, "")
+    assert "in the future" in rejected.stderr
 
 
-def test_a_command_nobody_reads_any_more_ends(shared: Cluster) -> None:
-    """Quietly, and soon, even if nothing happens that it could print."""
+def test_follow_exits_when_its_stdout_is_closed(shared: Cluster) -> None:
+    """The command exits quietly even if it has nothing to print."""
     with running(shared, "events", "-f") as following:
         assert len(lines_of(following, 1)) == 1
         assert following.stdout
@@ -227,8 +224,7 @@ def test_a_command_nobody_reads_any_more_ends(shared: Cluster) -> None:
         assert following.stderr.read() == ""
 
 
-def test_a_follower_survives_the_death_of_each_member(cluster: Cluster) -> None:
-    """The lines go on, without a gap and without a trace of what happened."""
+def test_kv_watch_survives_the_crash_of_each_member(cluster: Cluster) -> None:
     with running(cluster, "kv", "watch", "k", "--since", "0", "-o", "json") as watching:
         for number, victim in enumerate(cluster.members, 1):
             cluster.kill(victim)

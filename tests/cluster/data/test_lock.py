@@ -1,4 +1,4 @@
-"""Locks with real daemons, real processes and real time: exclusion, expiry, fencing, and the command line."""
+"""Locks with real daemons, processes and time: exclusion, expiry, fencing and the CLI."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ with Client(timeout_s=20) as client:
                 print(held.token, file=lines)
 """
 
-SLEEPER = """
+PAUSED_HOLDER = """
 import sys
 from raftos import Client
 from raftos.errors import Conflict
@@ -59,7 +59,7 @@ with Client() as client, client.lock("sleeper", ttl_s=2) as held:
 
 
 def started(cluster: Cluster, code: str, *arguments: str) -> subprocess.Popen[str]:
-    """Another Python program, with this cluster as its current context."""
+    """Start a Python subprocess that runs `code`, with this cluster as its current context."""
     with cluster.environment():
         return subprocess.Popen(
             [sys.executable, "-W", "error", "-c", code, *arguments],
@@ -69,7 +69,7 @@ def started(cluster: Cluster, code: str, *arguments: str) -> subprocess.Popen[st
 
 @contextmanager
 def ended(*processes: subprocess.Popen[str]) -> Iterator[None]:
-    """Whatever happens, none of them is left."""
+    """Kill the processes when the block exits."""
     try:
         yield
     finally:
@@ -79,7 +79,7 @@ def ended(*processes: subprocess.Popen[str]) -> Iterator[None]:
 
 
 def raftos(cluster: Cluster, *words: str) -> subprocess.CompletedProcess[str]:
-    """A command line in a process of its own, to its end."""
+    """Run a CLI command in a subprocess and wait for it to finish."""
     process = started(cluster, RAFTOS, *words)
     with ended(process):
         out, err = process.communicate(timeout=END_S)
@@ -96,8 +96,8 @@ def line_of(process: subprocess.Popen[str]) -> str:
 
 
 @pytest.mark.nightly
-def test_one_process_at_a_time_while_the_leader_dies(cluster: Cluster, tmp_path: Path) -> None:
-    """A counter in a file that nothing else protects loses no increment, and every tenure has a new token."""
+def test_lock_stays_exclusive_across_a_leader_crash(cluster: Cluster, tmp_path: Path) -> None:
+    """A counter file protected only by the lock loses no increment, and tokens strictly increase."""
     counter, journal = tmp_path / "counter", tmp_path / "journal"
     counter.write_text("0")
     journal.touch()
@@ -122,9 +122,9 @@ def test_one_process_at_a_time_while_the_leader_dies(cluster: Cluster, tmp_path:
 
 
 @pytest.mark.nightly
-def test_a_holder_that_was_stopped_is_fenced_off(shared: Cluster) -> None:
-    """It sleeps past its lease, another gets the lock with a greater token, and its late write is refused."""
-    sleeper = started(shared, SLEEPER)
+def test_paused_holder_is_fenced_off(shared: Cluster) -> None:
+    """The holder is paused past its lease and loses the lock, so its late write is rejected."""
+    sleeper = started(shared, PAUSED_HOLDER)
     with ended(sleeper), shared.client() as client:
         token = int(line_of(sleeper))
         sleeper.send_signal(signal.SIGSTOP)
@@ -138,8 +138,7 @@ def test_a_holder_that_was_stopped_is_fenced_off(shared: Cluster) -> None:
 
 
 @pytest.mark.nightly
-def test_a_lock_outlives_the_time_to_live_only_by_renewal(shared: Cluster) -> None:
-    """Held for three of them; a lease that nobody renews is over after one, and is then somebody else's."""
+def test_lock_outlives_its_ttl_only_if_renewed(shared: Cluster) -> None:
     with shared.client() as client:
         with client.lock("renewed", ttl_s=1) as held:
             time.sleep(3)
@@ -156,16 +155,15 @@ def test_a_lock_outlives_the_time_to_live_only_by_renewal(shared: Cluster) -> No
 
 
 @pytest.mark.nightly
-def test_a_script_takes_renews_shows_and_releases_by_token(shared: Cluster) -> None:
-    """What is printed is what the next command needs; exit codes tell who has it."""
+def test_cli_acquires_renews_shows_and_releases_by_token(shared: Cluster) -> None:
     taken = shared.cli("lock", "acquire", "deploy", "--ttl", "20", "--owner", "ci", "-o", "json")
     lease = json.loads(taken.stdout)
     assert (lease["name"], lease["owner"]) == ("deploy", "ci")
     assert 15 < lease["expires_in_s"] <= 20
     token = str(lease["token"])
-    refused = shared.cli("lock", "acquire", "deploy", "--wait", "0")
-    assert (refused.exit_code, refused.stdout) == (4, "")
-    assert f"held by 'ci' with token {token}" in refused.stderr
+    rejected = shared.cli("lock", "acquire", "deploy", "--wait", "0")
+    assert (rejected.exit_code, rejected.stdout) == (4, "")
+    assert f"held by 'ci' with token {token}" in rejected.stderr
     renewed = shared.cli("lock", "renew", "deploy", "--token", token, "--ttl", "500", "-o", "json")
     assert json.loads(renewed.stdout)["expires_in_s"] > 400
     shown = json.loads(shared.cli("lock", "show", "deploy", "-o", "json").stdout)
@@ -183,8 +181,7 @@ def test_a_script_takes_renews_shows_and_releases_by_token(shared: Cluster) -> N
 
 
 @pytest.mark.nightly
-def test_waiting_is_said_and_ends_with_the_lease(shared: Cluster) -> None:
-    """On stderr, so that stdout is the token alone."""
+def test_cli_reports_waiting_on_stderr_until_lease_expires(shared: Cluster) -> None:
     assert shared.cli("lock", "acquire", "slow", "--ttl", "1", "--owner", "me").exit_code == 0
     waited = shared.cli("lock", "acquire", "slow", "--ttl", "1", "--wait", "20")
     assert waited.exit_code == 0
@@ -207,18 +204,17 @@ def test_waiting_is_said_and_ends_with_the_lease(shared: Cluster) -> None:
         (["show", "nobody's"], 3, "is not held"),
     ],
 )
-def test_bad_input_is_a_sentence(
+def test_invalid_input_gives_an_error_message(
     shared: Cluster, arguments: list[str], exit_code: int, sentence: str
 ) -> None:
-    """Nothing is changed, nothing is printed on stdout."""
-    refused = shared.cli("lock", *arguments)
-    assert (refused.exit_code, refused.stdout) == (exit_code, "")
-    assert sentence in refused.stderr
+    rejected = shared.cli("lock", *arguments)
+    assert (rejected.exit_code, rejected.stdout) == (exit_code, "")
+    assert sentence in rejected.stderr
 
 
 @pytest.mark.nightly
 def test_a_command_runs_while_the_lock_is_held(shared: Cluster) -> None:
-    """It knows the lock and the token, nobody else gets in, its output and its exit code come through."""
+    """The command gets the lock's name and token, and its output and exit code are passed on."""
     inside = (
         f"{sys.executable} -c '{RAFTOS}' lock show job -o json && echo $RAFTOS_LOCK_NAME $RAFTOS_LOCK_TOKEN; "
         f"{sys.executable} -c '{RAFTOS}' lock acquire job --wait 0 2>/dev/null; test $? = 4 && exit 7"
@@ -247,7 +243,7 @@ def test_a_command_runs_while_the_lock_is_held(shared: Cluster) -> None:
 def test_the_exit_code_is_that_of_the_command(
     shared: Cluster, words: list[str], exit_code: int, sentence: str
 ) -> None:
-    """Or says why there was none; the lock is free in any case."""
+    """A command that cannot be run gives 126 or 127. The lock is released in every case."""
     done = raftos(shared, "lock", "acquire", "job", "--", *words)
     assert (done.returncode, done.stdout) == (exit_code, "")
     assert sentence in done.stderr
@@ -256,8 +252,8 @@ def test_the_exit_code_is_that_of_the_command(
 
 
 @pytest.mark.nightly
-def test_a_lock_that_is_not_to_be_had_runs_no_command(shared: Cluster, tmp_path: Path) -> None:
-    """125, so that it is not taken for an exit code of the command."""
+def test_command_is_not_run_without_the_lock(shared: Cluster, tmp_path: Path) -> None:
+    """The exit code is 125, to distinguish it from the command's own."""
     with shared.client() as client, client.lock("taken", owner="somebody"):
         words = ["--wait", "0.2", "--", "touch", str(tmp_path / "ran")]
         done = raftos(shared, "lock", "acquire", "taken", *words)
@@ -271,8 +267,8 @@ def test_a_lock_that_is_not_to_be_had_runs_no_command(shared: Cluster, tmp_path:
 
 
 @pytest.mark.nightly
-def test_a_signal_that_comes_while_the_command_is_being_started_goes_to_it(shared: Cluster) -> None:
-    """It is the command's first act to send one; left alone, it would run on without its lock."""
+def test_signal_during_command_startup_is_forwarded(shared: Cluster) -> None:
+    """The command signals its parent immediately. If that killed raftos, it would run on without the lock."""
     script = "trap 'echo told; exit 3' TERM; kill -TERM $PPID; sleep 1; echo untold"
     process = started(shared, RAFTOS, "lock", "acquire", "job", "--", "sh", "-c", script)
     with ended(process):
@@ -282,14 +278,11 @@ def test_a_signal_that_comes_while_the_command_is_being_started_goes_to_it(share
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-def test_signals_go_to_the_command_and_the_lock_stays_until_it_has_ended(
-    shared: Cluster, number: signal.Signals
-) -> None:
-    """It may take its time to clean up."""
+def test_signals_are_forwarded_and_lock_is_held_until_exit(shared: Cluster, number: signal.Signals) -> None:
     program = (
         "import os, signal, sys, time\n"
         "def end(*_):\n"
-        "    os.write(1, b'told\\n')\n"  # It may come while `print` below has not returned: no second one.
+        "    os.write(1, b'told\\n')\n"  # `print` below may still be running, and is not reentrant.
         "    time.sleep(0.5)\n"
         "    sys.exit(3)\n"
         f"signal.signal({int(number)}, end)\n"
@@ -309,8 +302,8 @@ def test_signals_go_to_the_command_and_the_lock_stays_until_it_has_ended(
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("stubborn", [False, True])
-def test_a_lost_lock_ends_the_command(shared: Cluster, stubborn: bool) -> None:
-    """With SIGTERM, and where that is ignored with SIGKILL; the next holder is left alone."""
+def test_losing_the_lock_stops_the_command(shared: Cluster, stubborn: bool) -> None:
+    """It gets SIGTERM, then SIGKILL if it ignores that. The next holder is unaffected."""
     trap = "trap '' TERM; " if stubborn else "trap 'echo told; exit 0' TERM; "
     program = f"{trap}echo ready; while :; do sleep 0.1; done"
     process = started(shared, RAFTOS, "lock", "acquire", "job", "--ttl", "1", "--", "sh", "-c", program)
@@ -327,8 +320,7 @@ def test_a_lost_lock_ends_the_command(shared: Cluster, stubborn: bool) -> None:
 
 
 @pytest.mark.nightly
-def test_a_holder_that_was_killed_leaves_the_lock_to_run_out(shared: Cluster) -> None:
-    """SIGKILL of raftos itself: the next one waits for the time-to-live."""
+def test_lock_of_a_killed_holder_expires(shared: Cluster) -> None:
     process = started(
         shared, RAFTOS, "lock", "acquire", "job", "--ttl", "2", "--", "sh", "-c", "echo $$; read x"
     )
@@ -343,7 +335,6 @@ def test_a_holder_that_was_killed_leaves_the_lock_to_run_out(shared: Cluster) ->
 
 @pytest.mark.nightly
 def test_a_shell_completes_the_names_of_locks(shared: Cluster) -> None:
-    """Of those that are held; an unreachable cluster completes nothing, quietly."""
     with shared.client() as client, client.lock("nightly"), shared.environment():
         for words, offered in (("raftos lock show nig", "nightly"), ("raftos lock release nig", "nightly")):
             assert f"plain,{offered}" in completions(words)
@@ -351,18 +342,17 @@ def test_a_shell_completes_the_names_of_locks(shared: Cluster) -> None:
 
 
 def completions(words: str) -> list[str]:
-    asked = {"_RAFTOS_COMPLETE": "bash_complete", "COMP_LINE": words, "COMP_WORDBREAKS": " "}
+    variables = {"_RAFTOS_COMPLETE": "bash_complete", "COMP_LINE": words, "COMP_WORDBREAKS": " "}
     done = subprocess.run(
         [sys.executable, "-c", RAFTOS],
-        env={**os.environ, **asked}, check=True, capture_output=True, text=True,
+        env={**os.environ, **variables}, check=True, capture_output=True, text=True,
     )  # fmt: skip
     assert done.stderr == ""
     return done.stdout.split()
 
 
 @pytest.mark.nightly
-def test_revisions_guard_keys_from_the_command_line(shared: Cluster) -> None:
-    """`kv del` and `kv txn` can mean this very write of a key, as a fence has to."""
+def test_kv_del_and_txn_accept_revision_conditions(shared: Cluster) -> None:
     revision = json.loads(shared.cli("kv", "put", "guarded", "1", "-o", "json").stdout)["revision"]
     assert shared.cli("kv", "del", "guarded", "--expect-revision", str(revision + 1)).exit_code == 4
     assert shared.cli("kv", "del", "--prefix", "guarded", "--expect-revision", "1").exit_code == 2
@@ -379,13 +369,13 @@ def test_revisions_guard_keys_from_the_command_line(shared: Cluster) -> None:
 
 
 @pytest.mark.nightly
-def test_a_line_in_every_crontab_runs_once(shared: Cluster, tmp_path: Path) -> None:
-    """Three machines at the same moment; those that come too late exit 0, and may be told to run again."""
+def test_once_per_runs_the_command_once(shared: Cluster, tmp_path: Path) -> None:
+    """Of three concurrent runs, one executes the command, and all exit with 0."""
     ran = tmp_path / "ran"
     words = ["lock", "acquire", "nightly", "--once-per", "24h", "--", "sh", "-c", f"echo once >> {ran}"]
-    at_once = [started(shared, RAFTOS, *words) for _ in range(3)]
-    assert [process.wait(END_S) for process in at_once] == [0, 0, 0]
-    for process in at_once:
+    processes = [started(shared, RAFTOS, *words) for _ in range(3)]
+    assert [process.wait(END_S) for process in processes] == [0, 0, 0]
+    for process in processes:
         process.communicate()
     assert ran.read_text() == "once\n"
     with shared.client() as client:

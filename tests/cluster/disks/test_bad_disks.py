@@ -1,9 +1,8 @@
-"""Disks that fail, refuse and dawdle: a member that cannot trust its disk stops, and the others go on.
+"""Failing, slow, full and read-only disks: a member that cannot trust its disk stops, and the rest continue.
 
-After a sync that failed nobody knows what is on the disk, so nothing may follow it: the daemon says so and
-ends. A disk that takes long for a sync is no failure; but a leader with one has to give way. Both are done
-to the shipped daemon by a library in front of its C library (`shim.py`). Disks that are full or read-only
-are real ones, small and mounted for the test (`disks.py`).
+After a failed fsync the disk's contents are unknown, so the daemon logs that and exits. A slow fsync is not a
+failure, but a leader with a slow disk must step down. Both are injected with a preloaded library (`shim.py`).
+Full and read-only disks are small real filesystems (`disks.py`).
 """
 
 from __future__ import annotations
@@ -29,9 +28,9 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 
 MORE = 3
 FEW = 20
-"""Writes to wait for where each takes long."""
-LAST_WORDS = "could lose data"
-REFUSAL = "^raftos: .*([Rr]ead-only file system|readonly database).*"
+"""The number of writes to wait for under faults that make each write slow."""
+FATAL_MESSAGE = "could lose data"
+READ_ONLY_ERROR = "^raftos: .*([Rr]ead-only file system|readonly database).*"
 LONG_MS = 2_500
 SMALL = "64m"
 
@@ -45,8 +44,8 @@ class DiskArena(Arena):
 
 
 @contextmanager
-def dies_of(arena: DiskArena, victim: Member, *, sync: int = 0, write: int = 0) -> Iterator[None]:
-    """The member's disk fails, and it ends by itself with its last words; later it starts on a good disk."""
+def disk_fails(arena: DiskArena, victim: Member, *, sync: int = 0, write: int = 0) -> Iterator[None]:
+    """Fail the member's disk and wait until it exits with a critical message; restart it after the block."""
     deaths = last_words(arena.cluster, victim)
     arena.shimmed.of(victim).fail_syncs(sync)
     arena.shimmed.of(victim).fail_writes(write)
@@ -58,29 +57,29 @@ def dies_of(arena: DiskArena, victim: Member, *, sync: int = 0, write: int = 0) 
 
 
 def last_words(cluster: Cluster, member: Member) -> int:
-    """How often a member has stopped by itself, and said so as something critical."""
+    """Count the critical log messages with which the member stopped because of its disk."""
     entries = [json.loads(line) for line in cluster.log(member).splitlines() if line.startswith("{")]
-    return sum(entry["level"] == "critical" and LAST_WORDS in entry["event"] for entry in entries)
+    return sum(entry["level"] == "critical" and FATAL_MESSAGE in entry["event"] for entry in entries)
 
 
 def leader_sync_fails(arena: DiskArena) -> AbstractContextManager[None]:
-    return dies_of(arena, arena.cluster.leader(), sync=errno.EIO)
+    return disk_fails(arena, arena.cluster.leader(), sync=errno.EIO)
 
 
 def follower_sync_fails(arena: DiskArena) -> AbstractContextManager[None]:
-    return dies_of(arena, arena.follower(), sync=errno.EIO)
+    return disk_fails(arena, arena.follower(), sync=errno.EIO)
 
 
 def leader_writes_fail(arena: DiskArena) -> AbstractContextManager[None]:
-    return dies_of(arena, arena.cluster.leader(), write=errno.EIO)
+    return disk_fails(arena, arena.cluster.leader(), write=errno.EIO)
 
 
 def leader_turns_read_only(arena: DiskArena) -> AbstractContextManager[None]:
-    """As a file system does after an error: what was open for writing refuses it."""
-    return dies_of(arena, arena.cluster.leader(), write=errno.EROFS)
+    """Fail writes to open files with EROFS, as a filesystem does after an error."""
+    return disk_fails(arena, arena.cluster.leader(), write=errno.EROFS)
 
 
-# Disks that dawdle.
+# Slow disks.
 
 
 @contextmanager
@@ -94,7 +93,7 @@ def syncs_take(arena: DiskArena, members: list[Member], milliseconds: int) -> It
 
 @contextmanager
 def leader_syncs_for_long(arena: DiskArena) -> Iterator[None]:
-    """Longer than any election takes: another leads, and it does not come back while its disk is so slow."""
+    """Delay the leader's syncs beyond the election timeout; assert that it is replaced and not re-elected."""
     leader = arena.cluster.leader()
     with syncs_take(arena, [leader], LONG_MS):
         arena.another_leads(leader)
@@ -107,7 +106,7 @@ def follower_syncs_for_long(arena: DiskArena) -> AbstractContextManager[None]:
 
 
 def all_sync_slowly(arena: DiskArena) -> AbstractContextManager[None]:
-    """As a worn-out hard disk: eighty milliseconds each."""
+    """Make every sync on every member take 80 ms, like a worn hard disk."""
     return syncs_take(arena, list(arena.cluster.members), 80)
 
 
@@ -124,32 +123,30 @@ DISK_FAULTS: dict[str, Fault[DiskArena]] = {
 
 @pytest.fixture
 def shimmed(tmp_path: Path) -> Iterator[ShimmedCluster]:
-    with shimmed_cluster(tmp_path) as made:
-        made.forgive(LAST_WORDS)
-        made.start()
-        yield made
+    with shimmed_cluster(tmp_path) as cluster:
+        cluster.forgive(FATAL_MESSAGE)
+        cluster.start()
+        yield cluster
 
 
 def run(shimmed: ShimmedCluster, seed: int, more: int | None) -> None:
-    """Strike, and see that it was through the shim."""
+    """Inject the disk faults, and assert that the shim intercepted every member's syncs."""
     inject_all(DiskArena(shimmed, seed, shimmed), DISK_FAULTS, more)
     assert all(shim.count("syncs") for shim in shimmed.shims.values()), "the shim sees no syncs"
 
 
 def test_each_disk_fault_once(shimmed: ShimmedCluster) -> None:
-    """What a member acknowledged before its disk failed is there, and the others acknowledge meanwhile."""
     run(shimmed, 1, None)
 
 
 @pytest.mark.parametrize("seed", range(2, 4))
-def test_disk_faults_by_lot(shimmed: ShimmedCluster, seed: int) -> None:
-    """The same in longer sequences."""
+def test_random_disk_faults(shimmed: ShimmedCluster, seed: int) -> None:
     run(shimmed, seed, MORE)
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.EROFS], ids=["EIO", "EROFS"])
-def test_an_idle_leader_whose_disk_fails_ends(shimmed: ShimmedCluster, number: int) -> None:
-    """Nobody is connected to it, and it still believes that it leads: it stops at once all the same."""
+def test_idle_leader_exits_when_its_disk_fails(shimmed: ShimmedCluster, number: int) -> None:
+    """No client is connected to the leader itself."""
     shimmed.settle()
     leader = shimmed.leader()
     with shimmed.client(*shimmed.followers()) as client:
@@ -163,27 +160,26 @@ def test_an_idle_leader_whose_disk_fails_ends(shimmed: ShimmedCluster, number: i
     shimmed.settle()
 
 
-def test_a_member_whose_state_alone_cannot_be_synced_ends(tmp_path: Path) -> None:
-    """The journal is durable and takes writes, yet nobody knows what becomes of the state in a power cut."""
-    with shimmed_cluster(tmp_path, "state") as made:
-        made.forgive(LAST_WORDS)
-        made.start()
-        made.settle()
-        leader = made.leader()
-        made.of(leader).fail_syncs()
-        with made.client(*made.followers()) as client:
+def test_member_exits_when_its_state_cannot_be_synced(tmp_path: Path) -> None:
+    """The journal still works, but the state might not survive a power failure."""
+    with shimmed_cluster(tmp_path, "state") as cluster:
+        cluster.forgive(FATAL_MESSAGE)
+        cluster.start()
+        cluster.settle()
+        leader = cluster.leader()
+        cluster.of(leader).fail_syncs()
+        with cluster.client(*cluster.followers()) as client:
             client.kv.put("the last straw", "1")
-            wait_until(f"{leader.name} stops", lambda: not made.is_running(leader))
+            wait_until(f"{leader.name} stops", lambda: not cluster.is_running(leader))
             assert client.kv.get("the last straw").version == 1
-        assert last_words(made, leader) == 1
-        assert "cannot sync the state" in made.log(leader)
-        made.of(leader).heal()
-        made.start(leader)
-        made.settle()
+        assert last_words(cluster, leader) == 1
+        assert "cannot sync the state" in cluster.log(leader)
+        cluster.of(leader).heal()
+        cluster.start(leader)
+        cluster.settle()
 
 
-def test_all_disks_fail_at_once(shimmed: ShimmedCluster) -> None:
-    """Nobody is left, and everything that was acknowledged is there once the disks are good again."""
+def test_acknowledged_writes_survive_failure_of_all_disks(shimmed: ShimmedCluster) -> None:
     with Workload(shimmed, 6) as load:
         load.progress(WRITES)
         for member in shimmed.members:
@@ -211,7 +207,7 @@ def says_full(cluster: Cluster, member: Member) -> bool:
 
 @contextmanager
 def full(arena: Arena, *victims: Member) -> Iterator[None]:
-    """All space is taken until the end of the block; then they find back by themselves."""
+    """Fill the victims' disks during the block, then wait until they recover automatically."""
     fillers = [folder_of(arena, victim) / "filler" for victim in victims]
     for filler in fillers:
         fill(filler)
@@ -246,15 +242,15 @@ def killed_while_full(arena: Arena) -> Iterator[None]:
 
 @contextmanager
 def starts_on_read_only(arena: Arena) -> Iterator[None]:
-    """It says in one sentence what is wrong, ends, and leaves everything as it is."""
+    """Restart a member on a read-only disk, and assert that it exits with a one-line error."""
     victim = arena.any_member()
     arena.cluster.kill(victim)
-    said = len(arena.cluster.log(victim))
+    log_length = len(arena.cluster.log(victim))
     remount(folder_of(arena, victim), "ro")
     arena.cluster.spawn(victim)
     wait_until(f"{victim.name} refuses to start", lambda: not arena.cluster.is_running(victim))
-    [sentence] = arena.cluster.log(victim)[said:].splitlines()
-    assert re.search(REFUSAL, sentence), sentence
+    [message] = arena.cluster.log(victim)[log_length:].splitlines()
+    assert re.search(READ_ONLY_ERROR, message), message
     yield
     remount(folder_of(arena, victim), "rw")
     arena.cluster.start(victim)
@@ -284,12 +280,10 @@ def mounts(idle: Cluster) -> Iterator[Cluster]:
 
 
 @pytest.mark.root
-def test_each_lack_of_space_once(mounts: Cluster) -> None:
-    """A member that cannot write acknowledges nothing, and says so."""
+def test_each_space_fault_once(mounts: Cluster) -> None:
     inject_all(Arena(mounts, 1), SPACE_FAULTS, None)
 
 
 @pytest.mark.root
-def test_lack_of_space_by_lot(mounts: Cluster) -> None:
-    """The same in a longer sequence."""
+def test_random_space_faults(mounts: Cluster) -> None:
     inject_all(Arena(mounts, 2), SPACE_FAULTS, MORE)

@@ -1,4 +1,4 @@
-"""A member whose state is not that of the others: it is found out, stops serving, and stays out."""
+"""A member whose state differs from the others' is detected, and stops serving permanently."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ pytestmark = pytest.mark.nightly
 
 
 def spoil(cluster: Cluster, member: Member) -> None:
-    """Change the hash, as if something had been applied in another way, while the member is stopped."""
+    """Overwrite a stopped member's state hash, as if it had applied an entry differently."""
     db = sqlite3.connect(cluster.dev.home(member).data / "state" / FILE_NAME)
     db.execute("UPDATE machine SET state_hash = zeroblob(16)")
     db.commit()
     db.close()
 
 
-def is_out(cluster: Cluster, member: Member) -> bool:
+def is_quarantined(cluster: Cluster, member: Member) -> bool:
     answer = cluster.ask(member, "/readyz")
     return answer is not None and answer.status == 503 and b"raftos dev rejoin" in answer.body
 
 
 def alarms(cluster: Cluster, asked: Member) -> list[tuple[str, str | None]]:
-    """By the raw answer: the hashes differ here, as they never may elsewhere."""
+    """Return a member's alarms as (alarm, node). `Cluster.status` would fail on the differing hashes."""
     found = cluster.request(asked, "/v1/status").json["alarms"]
     return [(alarm["alarm"], alarm.get("node")) for alarm in found]
 
 
-def test_a_member_with_another_state_stops_serving_also_after_a_restart(cluster: Cluster) -> None:
-    """The others go on and say whom to replace; nobody gets a wrong answer from it."""
+def test_diverged_member_stops_serving_across_restarts(cluster: Cluster) -> None:
+    """The other members keep serving, and raise a CORRUPT alarm that names it."""
     cluster.forgive("be trusted", "to different states")
     cluster.settle()
     corrupt = cluster.followers()[0]
@@ -48,7 +48,7 @@ def test_a_member_with_another_state_stops_serving_also_after_a_restart(cluster:
     spoil(cluster, corrupt)
     cluster.spawn(corrupt)
     for _ in range(2):
-        wait_until("it is found out", lambda: is_out(cluster, corrupt))
+        wait_until("the corruption is detected", lambda: is_quarantined(cluster, corrupt))
         assert (cluster.dev.home(corrupt).data / VERDICT).exists()
         for path in ("/v1/kv/list", "/v1/kv/list?consistency=stale", "/v1/events?consistency=stale"):
             answer = cluster.request(corrupt, path)
@@ -56,13 +56,13 @@ def test_a_member_with_another_state_stops_serving_also_after_a_restart(cluster:
         with cluster.client(*others) as client:
             client.kv.put("key", b"value")
         for asked in cluster.members:
-            wait_until("that is all", lambda asked=asked: alarms(cluster, asked) == expected)  # type: ignore[misc]
+            wait_until("CORRUPT is the only alarm", lambda asked=asked: alarms(cluster, asked) == expected)  # type: ignore[misc]
         cluster.kill(corrupt)
         cluster.spawn(corrupt)
-    wait_until("it is out again", lambda: is_out(cluster, corrupt))
+    wait_until("it is out again", lambda: is_quarantined(cluster, corrupt))
     cluster.kill(next(member for member in others if member is cluster.leader()))
     assert cluster.dev.state(corrupt) == "running"
-    wait_until("the sound one leads", lambda: any(cluster.leads(member) for member in others))
+    wait_until("the remaining healthy member leads", lambda: any(cluster.leads(member) for member in others))
 
 
 def change_value(cluster: Cluster, member: Member) -> None:
@@ -84,14 +84,14 @@ def test_changed_value_is_found_under_load(idle: Cluster) -> None:
     with Writers(idle, 1) as writers:
         writers.progress(20)
         idle.spawn(corrupt)
-        wait_until("it stops serving", lambda: is_out(idle, corrupt))
+        wait_until("it stops serving", lambda: is_quarantined(idle, corrupt))
         writers.progress(200)
     assert alarms(idle, idle.leader()) == [("CORRUPT", corrupt.name)]
     assert idle.cli("status", "--check").exit_code == 1
 
 
 def test_lone_member_finds_a_changed_value_and_is_rebuilt(tmp_path: Path) -> None:
-    """The repair is that of the alarm's page."""
+    """The repair follows the documentation of the CORRUPT alarm."""
     with running_cluster(tmp_path, 1) as cluster:
         [member] = cluster.members
         cluster.forgive("be trusted")
@@ -102,7 +102,7 @@ def test_lone_member_finds_a_changed_value_and_is_rebuilt(tmp_path: Path) -> Non
             cluster.stop(member)
             change_value(cluster, member)
             cluster.spawn(member)
-            wait_until("it stops serving", lambda: is_out(cluster, member))
+            wait_until("it stops serving", lambda: is_quarantined(cluster, member))
             cluster.stop(member)
             data = cluster.dev.home(member).data
             (data / "state").rename(data / "state.damaged")
@@ -121,5 +121,5 @@ def test_damaged_page_is_corrupt_immediately_and_not_backed_up(cluster: Cluster)
     overwrite(cluster.dev.home(corrupt).data / "state" / FILE_NAME, "chat_markers")
     cluster.start(corrupt)
     assert cluster.request(corrupt, "/v1/snapshot").error_code() == "not_ready"
-    assert is_out(cluster, corrupt)
+    assert is_quarantined(cluster, corrupt)
     assert alarms(cluster, cluster.members[1]) == [("CORRUPT", corrupt.name)]

@@ -1,8 +1,7 @@
-"""A disk that fills up under load: that member stops making promises, the cluster goes on, nothing is lost.
+"""A disk fills up under load: that member stops acknowledging, the cluster continues, and nothing is lost.
 
-One member's data directory is a small tmpfs of its own, which gives ENOSPC exactly as a full disk does.
-Writers run all the time. Once the member has said what is wrong with it, the disk grows, and the member
-has to find back by itself.
+The member's data directory is a small tmpfs, which returns ENOSPC like a real disk. Once the member has
+reported the problem, the disk is enlarged, and the member must recover automatically.
 """
 
 from __future__ import annotations
@@ -20,13 +19,13 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 
 WRITES = 40
 PAGE_OF_WRITES = 200
-"""What may still fit into the last page of the journal, which the disk has given it already."""
+"""An upper bound on the writes that still fit in the journal's last allocated page."""
 TIGHT, ROOMY = "3m", "64m"
 
 
 @pytest.fixture
 def tight(idle: Cluster) -> Iterator[Member]:
-    """A member of a running cluster, whose disk is small."""
+    """A member of a running cluster whose data directory is on a small disk."""
     member = idle.members[0]
     with mounted(idle.dev.home(member).data, f"size={TIGHT}"):
         idle.start()
@@ -37,13 +36,13 @@ def tight(idle: Cluster) -> Iterator[Member]:
 
 
 def fill_disk(cluster: Cluster, member: Member) -> None:
-    """Take all the space that is left, and then be told of it by the member itself."""
+    """Fill the member's disk, and wait until the member reports that."""
     fill(cluster.dev.home(member).data / "filler")
     wait_until(f"{member.name} says that its disk is full", lambda: says_full(cluster, member))
 
 
 def says_full(cluster: Cluster, member: Member) -> bool:
-    """In `/readyz`, and in the status as its peers give it."""
+    """Whether the member's full disk is reported both in its `/readyz` and in a peer's status."""
     answer = cluster.request(member, "/readyz")
     if answer.status == 200:
         return False
@@ -67,8 +66,7 @@ def hand_leadership_to(cluster: Cluster, member: Member) -> None:
 
 
 @pytest.mark.nightly
-def test_a_follower_whose_disk_fills_up(idle: Cluster, tight: Member) -> None:
-    """It acknowledges nothing and disturbs nobody; with space it catches up."""
+def test_follower_with_full_disk_stops_syncing_then_catches_up(idle: Cluster, tight: Member) -> None:
     with Writers(idle, 1) as writers:
         if idle.leader() is tight:
             hand_leadership_to(idle, idle.members[1])
@@ -86,8 +84,8 @@ def test_a_follower_whose_disk_fills_up(idle: Cluster, tight: Member) -> None:
 
 
 @pytest.mark.nightly
-def test_a_leader_whose_disk_fills_up(idle: Cluster, tight: Member) -> None:
-    """It steps down, another leads, and it does not campaign while its disk is full."""
+def test_leader_with_full_disk_steps_down(idle: Cluster, tight: Member) -> None:
+    """It does not campaign while its disk is full."""
     with Writers(idle, 2) as writers:
         hand_leadership_to(idle, tight)
         writers.progress(WRITES)
@@ -102,8 +100,7 @@ def test_a_leader_whose_disk_fills_up(idle: Cluster, tight: Member) -> None:
 
 
 @pytest.mark.nightly
-def test_a_full_disk_and_a_kill(idle: Cluster, tight: Member) -> None:
-    """A member that is killed while its disk is full keeps what it promised before."""
+def test_member_killed_with_a_full_disk_loses_nothing(idle: Cluster, tight: Member) -> None:
     with Writers(idle, 3) as writers:
         writers.progress(WRITES)
         fill_disk(idle, tight)
@@ -116,8 +113,8 @@ def test_a_full_disk_and_a_kill(idle: Cluster, tight: Member) -> None:
 
 
 @pytest.mark.nightly
-def test_a_disk_filled_by_the_members_own_writes(idle: Cluster, tight: Member) -> None:
-    """Nobody else takes the space: the journal and the state themselves run into the end of the disk."""
+def test_member_recovers_after_filling_its_own_disk(idle: Cluster, tight: Member) -> None:
+    """The journal and the state use up the space, without a filler file."""
     with idle.client(*idle.members[1:]) as client, Writers(idle, 4) as writers:
         filled = 0
         while not says_full(idle, tight):
@@ -130,8 +127,8 @@ def test_a_disk_filled_by_the_members_own_writes(idle: Cluster, tight: Member) -
 
 
 @pytest.mark.nightly
-def test_all_disks_fill_up(idle: Cluster) -> None:
-    """Nothing is acknowledged then, and everything acknowledged before is there after."""
+def test_cluster_recovers_after_all_disks_fill_up(idle: Cluster) -> None:
+    """No write is acknowledged meanwhile, and no earlier one is lost."""
     folders = [idle.dev.home(member).data for member in idle.members]
     with mounted(folders[0], "size=3m"), mounted(folders[1], "size=3m"), mounted(folders[2], "size=3m"):
         idle.start()

@@ -1,4 +1,4 @@
-"""A small quota on real daemons: filled, refused, emptied and written again, whoever leads."""
+"""Quotas on real daemons, including across a leader change."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def put(cluster: Cluster, key: str, value: bytes = b"x") -> Result:
 
 
 def assert_full(cluster: Cluster) -> None:
-    """Growing writes are refused with the right code, everything else goes on."""
-    refused = put(cluster, "more")
-    assert (refused.exit_code, refused.stdout) == (1, "")
-    assert json.loads(refused.stderr)["error"]["code"] == "no_space"
+    """Assert that writes fail with `no_space`, while reads and status still work."""
+    rejected = put(cluster, "more")
+    assert (rejected.exit_code, rejected.stdout) == (1, "")
+    assert json.loads(rejected.stderr)["error"]["code"] == "no_space"
     assert cluster.cli("kv", "txn", "--put", "more=1").exit_code == 1
     assert cluster.cli("kv", "get", "b", "--raw").stdout_bytes == HALF
     assert "b" in cluster.cli("kv", "ls", "--keys-only").stdout.splitlines()
@@ -32,20 +32,20 @@ def assert_full(cluster: Cluster) -> None:
     assert "raftos quota ls" in status.stderr
 
 
-def test_a_full_state_can_be_read_and_emptied_and_then_written_again(cluster: Cluster) -> None:
-    """Every member refuses alike before and after the leader's death and the return of the dead."""
+def test_full_state_allows_reads_and_deletes_then_writes_again(cluster: Cluster) -> None:
+    """The quota is enforced in the same way after the leader is killed."""
     assert cluster.cli("quota", "set", "state.bytes", "1MiB").exit_code == 0
     for key in "ab":
         assert put(cluster, key, HALF).exit_code == 0
     assert_full(cluster)
     used = json.loads(cluster.cli("quota", "ls", "-o", "json").stdout)["items"]
-    kept = next(item for item in used if item["name"] == "state.bytes")
-    assert kept["value"] > kept["most"] == 1024 * 1024
+    quota = next(item for item in used if item["name"] == "state.bytes")
+    assert quota["value"] > quota["most"] == 1024 * 1024
 
     leader = cluster.leader()
     cluster.kill(leader)
     alive = [member for member in cluster.members if member is not leader]
-    wait_until("somebody leads again", lambda: put(cluster, "more").exit_code == 1)
+    wait_until("a new leader is elected", lambda: put(cluster, "more").exit_code == 1)
     assert_full(cluster)
     for member in alive:
         raised = {alarm["alarm"] for alarm in cluster.status(member)["alarms"]}
@@ -61,12 +61,11 @@ def test_a_full_state_can_be_read_and_emptied_and_then_written_again(cluster: Cl
         assert answer.json["items"] == json.loads(cluster.cli("quota", "ls", "-o", "json").stdout)["items"]
 
 
-def test_a_quota_that_cannot_be(cluster: Cluster) -> None:
-    """Unknown names are not found and the known ones named; a state of less than 1 MiB is bad input."""
+def test_invalid_quotas_are_rejected_and_zero_is_enforced(cluster: Cluster) -> None:
     unknown = cluster.cli("quota", "set", "kv.nothing", "5")
     assert unknown.exit_code == 3
     assert "kv.keys" in unknown.stderr
     assert cluster.cli("quota", "set", "state.bytes", "1KiB").exit_code == 2
     assert cluster.cli("quota", "set", "kv.keys", "0").exit_code == 0
-    refused = put(cluster, "a")
-    assert (refused.exit_code, json.loads(refused.stderr)["error"]["code"]) == (1, "limit_reached")
+    rejected = put(cluster, "a")
+    assert (rejected.exit_code, json.loads(rejected.stderr)["error"]["code"]) == (1, "limit_reached")

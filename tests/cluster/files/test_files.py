@@ -1,4 +1,4 @@
-"""Files on real disks of real daemons, while these die, lie and fill up: no acknowledged byte is lost."""
+"""No acknowledged file is lost when real daemons crash, or their disks are corrupted or full."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ from tests.cluster.harness.disks import fill, mounted
 pytestmark = pytest.mark.timeout(150)
 
 
-def test_whoever_dies_and_whatever_rots_files_stay(cluster: Cluster) -> None:
-    """Kill -9 of each member in turn under writers; then flipped bits, and one disk without any chunk."""
+def test_files_survive_crashes_and_corruption(cluster: Cluster) -> None:
+    """Each member is killed in turn under load; then one gets flipped bits and another loses its chunks."""
     wait_clean(cluster, cluster.members[0])
     with FileWriters(cluster, 1) as writers:
         for member in cluster.members:
@@ -86,8 +86,8 @@ def test_moved_files_gain_copies_and_nothing_is_dropped_while_a_member_is_down(c
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("idle", [4], indirect=True)
-def test_a_member_that_is_gone_for_ever_is_replaced(idle: Cluster) -> None:
-    """Its copies are made again without a command; when it comes back, nothing is lost either."""
+def test_replicas_of_a_dead_member_are_repaired_automatically(idle: Cluster) -> None:
+    """Nothing is lost if the member returns later either."""
     idle.start()
     with FileWriters(idle, 2) as writers:
         writers.progress(10)
@@ -105,8 +105,8 @@ def test_a_member_that_is_gone_for_ever_is_replaced(idle: Cluster) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("idle", [4], indirect=True)
-def test_a_member_that_leaves_during_an_upload_leaves_two_copies(idle: Cluster) -> None:
-    """What it had of a file that is not there yet is on two others before that is acknowledged."""
+def test_removing_a_member_during_an_upload_keeps_two_replicas(idle: Cluster) -> None:
+    """Chunks of the uncommitted file that it held are on two other members before the commit."""
     idle.start()
     idle.forgive("this member was removed")
     first, *others = idle.members
@@ -137,8 +137,8 @@ def test_a_member_that_leaves_during_an_upload_leaves_two_copies(idle: Cluster) 
 
 
 @pytest.mark.nightly
-def test_a_member_that_hangs_holds_no_upload_up(cluster: Cluster) -> None:
-    """SIGSTOP of a holder: two of three are enough, and it fetches what it missed."""
+def test_paused_member_does_not_block_uploads(cluster: Cluster) -> None:
+    """Two of three replicas are enough, and the paused member fetches its chunks after it resumes."""
     wait_clean(cluster, cluster.members[0])
     victim = cluster.followers()[0]
     others = [member for member in cluster.members if member is not victim]
@@ -154,8 +154,8 @@ def test_a_member_that_hangs_holds_no_upload_up(cluster: Cluster) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.root
-def test_a_full_disk_of_one_holder_stops_nobody(idle: Cluster) -> None:
-    """Uploads go to the others; once there is room, the copy is made."""
+def test_one_full_disk_does_not_block_uploads(idle: Cluster) -> None:
+    """The missing replica is created once there is space."""
     victim = idle.members[0]
     with mounted(folder_of(idle, victim), "size=64m"):
         idle.start()
@@ -173,8 +173,8 @@ def test_a_full_disk_of_one_holder_stops_nobody(idle: Cluster) -> None:
 
 
 @pytest.mark.nightly
-def test_a_new_disk_is_filled_before_its_member_is_ready(cluster: Cluster) -> None:
-    """So disks may be exchanged one after the other, as fast as members are ready, and every file stays."""
+def test_member_with_a_new_disk_is_ready_only_after_repair(cluster: Cluster) -> None:
+    """So disks can be replaced one after another, waiting only for readiness, without losing a file."""
     contents = {f"/{number}": content_of(number, 3_000_000) for number in range(12)}
     for path, content in contents.items():
         put(cluster, cluster.members[0], path, content)
@@ -188,7 +188,7 @@ def test_a_new_disk_is_filled_before_its_member_is_ready(cluster: Cluster) -> No
 
 
 @pytest.mark.nightly
-def test_chunks_on_a_member_that_is_no_holder_are_read_and_repaired(cluster: Cluster) -> None:
+def test_misplaced_chunks_are_read_and_repaired(cluster: Cluster) -> None:
     wait_clean(cluster, cluster.members[0])
     contents = {"/one/small": b"small", "/one/large": content_of(1, 300_000)}
     with cluster.client(timeout_s=30) as client:

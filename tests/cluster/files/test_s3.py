@@ -1,4 +1,4 @@
-"""Programs that speak S3, while a member dies under them."""
+"""Real S3 clients against a cluster, in some tests while a member is killed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MIB = 1024 * 1024
 
 @pytest.fixture
 def keys(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Member:
-    """The keys of the administrator in the environment; the member that is spoken to, which is a follower."""
+    """Put the administrator's S3 keys in the environment, and return the follower that serves them."""
     member = cluster.followers()[0]
     with cluster.client(member) as client:
         found = client.access.s3_keys()
@@ -40,8 +40,7 @@ def keys(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> M
     return member
 
 
-def test_an_upload_in_parts_outlives_the_leader(cluster: Cluster, keys: Member) -> None:
-    """And another member has it."""
+def test_multipart_upload_survives_a_leader_crash(cluster: Cluster, keys: Member) -> None:
     body = os.urandom(60 * MIB)
     s3 = boto3.client("s3")
     s3.create_bucket(Bucket="docs")
@@ -54,8 +53,7 @@ def test_an_upload_in_parts_outlives_the_leader(cluster: Cluster, keys: Member) 
         assert client.files.cat("/docs/big") == body
 
 
-def test_fsspec_keeps_tables_and_trees(keys: Member) -> None:
-    """s3fs writes in parts, reads by ranges, appends, copies, and leaves nothing behind."""
+def test_s3fs_writes_reads_appends_moves_and_deletes(keys: Member) -> None:
     s3fs = pytest.importorskip("s3fs", reason="`tox -e s3` has it")
     space = s3fs.S3FileSystem()
     body = os.urandom(11 * MIB)
@@ -67,7 +65,7 @@ def test_fsspec_keeps_tables_and_trees(keys: Member) -> None:
         assert file.read() == body[-10:]
         file.seek(6 * MIB - 1)
         assert file.read(2) == body[6 * MIB - 1 : 6 * MIB + 1]
-    with space.open("lake/big", "ab") as file:  # The old bytes become a part without travelling.
+    with space.open("lake/big", "ab") as file:  # The existing bytes become a part through a server-side copy.
         file.write(b"tail")
     space.pipe({f"lake/a/{number}": b"%d" % number for number in range(20)})
     assert space.cat("lake/big") == body + b"tail"
@@ -81,8 +79,8 @@ def test_fsspec_keeps_tables_and_trees(keys: Member) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("s3cmd"), reason="needs s3cmd")
-def test_s3cmd_syncs_there_and_back(keys: Member, tmp_path: Path) -> None:
-    """With a file that goes in parts; a bucket that is not empty stays."""
+def test_s3cmd_sync_round_trips(keys: Member, tmp_path: Path) -> None:
+    """One file needs a multipart upload, and a non-empty bucket cannot be removed."""
     _, _, host = os.environ["AWS_ENDPOINT_URL_S3"].partition("://")
     authority = os.environ.get("AWS_CA_BUNDLE")
     tree = tmp_path / "tree"
@@ -111,8 +109,8 @@ def test_s3cmd_syncs_there_and_back(keys: Member, tmp_path: Path) -> None:
 @pytest.mark.skipif(
     not shutil.which("restic") or not shutil.which("rclone"), reason="needs rclone and restic"
 )
-def test_rclone_and_restic_go_on_without_a_member(cluster: Cluster, keys: Member, tmp_path: Path) -> None:
-    """A second sync copies nothing, and what is restored is what was backed up."""
+def test_rclone_and_restic_survive_a_member_crash(cluster: Cluster, keys: Member, tmp_path: Path) -> None:
+    """A second sync copies nothing, and the restored tree equals the original."""
     tree = tmp_path / "tree"
     shutil.copytree(Path(__file__).parents[2] / "unit", tree, ignore=shutil.ignore_patterns("__pycache__"))
     endpoint = os.environ["AWS_ENDPOINT_URL_S3"]
@@ -123,12 +121,12 @@ def test_rclone_and_restic_go_on_without_a_member(cluster: Cluster, keys: Member
         "RESTIC_REPOSITORY": f"s3:{endpoint}/backups",
         "HOME": str(tmp_path),
     }
-    authority = environment.pop("AWS_CA_BUNDLE", None)  # It stops some versions of rclone.
-    believing = {"rclone": ["--ca-cert", authority], "restic": ["--cacert", authority]} if authority else {}
+    authority = environment.pop("AWS_CA_BUNDLE", None)  # This variable breaks some versions of rclone.
+    ca_options = {"rclone": ["--ca-cert", authority], "restic": ["--cacert", authority]} if authority else {}
 
     def run(*command: str) -> str:
         done = subprocess.run(
-            [*command, *believing.get(command[0], [])],
+            [*command, *ca_options.get(command[0], [])],
             env=environment,
             capture_output=True,
             text=True,

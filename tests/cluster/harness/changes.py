@@ -1,14 +1,14 @@
-"""One more member, which comes and goes while others die, sleep, or are cut off from each other.
+"""Membership changes during faults: an extra member, the guest, repeatedly joins and is removed.
 
-It is a guest of its cluster: on record with a folder and ports, so that clients ask it all the time, but
-none of the first voters. Each time it comes it is a new member, with a new id and no data, as if a machine
-had been replaced; each time it goes it is removed for good, and its daemon has to end by itself.
+The guest has a directory and ports, so clients always list its endpoint, but it is not an initial voter. It
+joins each time with a new id and no data, like a replaced host. Each removal is permanent, and its daemon
+must then exit on its own.
 
-    `Guest(cluster, seed)`            nothing has happened yet
-    `guest.changes(faults)`           the same table of faults, with a change about the beginning of each
+    `Guest(cluster, seed)`            a guest that has not joined yet
+    `guest.changes(faults)`           the same faults, each with a membership change near its start
 
-What a change asks for is asked again until it is done, of any of the first members, as a patient operator
-would: also of one that is paused, dead, or cut off from all others.
+Each change is retried until it succeeds, on a random initial member, even one that is paused, dead or
+partitioned.
 """
 
 from __future__ import annotations
@@ -35,40 +35,42 @@ CHANGE_S = 60.0
 ATTEMPT_S, REST_S = 2.0, 0.1
 LOG_BYTES, VALUES, VALUE_BYTES = 4 * 2**20, 160, 2**18
 ARRIVING_S, LEAVING_S, LATEST_S = 1.5, 0.2, 0.6
-"""A change begins so long before its fault at most, or so long after: arriving takes about as long, so that
-faults strike in all of it."""
+"""How long a join or removal may start before its fault, and how long after. A join takes about ARRIVING_S,
+so faults hit all its phases.
+"""
 A = TypeVar("A", bound=Arena)
 T = TypeVar("T")
 
 
 class Guest:
-    """The one guest of a cluster that runs, and is at its newest level (`Cluster.settle`)."""
+    """The extra member of a running cluster that has enabled the newest level (`Cluster.settle`)."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self._cluster = cluster
         self._choice = random.Random(seed)
         self._hosts = list(cluster.members)
-        self._agreed, self._given_up = threading.Event(), threading.Event()
+        self._committed, self._aborted = threading.Event(), threading.Event()
         self.member = cluster.dev.members[-1]
         assert not cluster.belongs(self.member), "this cluster has no guest"
         cluster.forgive(EXPELLED)
 
     def changes(self, faults: Mapping[str, Fault[A]]) -> dict[str, Fault[A]]:
-        """Faults of the same names, about whose beginning the guest comes or goes.
+        """Wrap each fault so that the guest joins or leaves at about the time when the fault starts.
 
-        Where a majority goes on, it agrees to that while the fault lasts; after it, the change is complete.
+        If a quorum survives the fault, the change must commit while it lasts. The change must be complete
+        afterwards.
         """
-        return {name: replace(fault, strike=self._meanwhile(fault)) for name, fault in faults.items()}
+        return {name: replace(fault, strike=self._with_change(fault)) for name, fault in faults.items()}
 
-    def _meanwhile(self, fault: Fault[A]) -> Callable[[A], AbstractContextManager[None]]:
+    def _with_change(self, fault: Fault[A]) -> Callable[[A], AbstractContextManager[None]]:
         @contextmanager
         def strike(arena: A) -> Iterator[None]:
             with self._change(), fault.strike(arena):
                 if fault.serves:
-                    wait_until("the change is agreed to", self._agreed.is_set, CHANGE_S)
+                    wait_until("the change is committed", self._committed.is_set, CHANGE_S)
                 yield
             if self._cluster.belongs(self.member):
-                self._serve()
+                self._check_serves()
             else:
                 self._cluster.wait_expelled(self.member)
 
@@ -76,8 +78,10 @@ class Guest:
 
     @contextmanager
     def _change(self) -> Iterator[None]:
-        """Come or go on a thread that begins somewhat earlier or later than the block, and ends with it."""
-        self._agreed.clear()
+        """Join or leave on a thread that starts shortly before or after the block, and wait for it on
+        exit.
+        """
+        self._committed.clear()
         here = self._cluster.belongs(self.member)
         after_s = self._choice.uniform(-(LEAVING_S if here else ARRIVING_S), LATEST_S)
         with ThreadPoolExecutor(1) as thread:
@@ -86,13 +90,13 @@ class Guest:
                 time.sleep(max(0.0, -after_s))
                 yield
             except BaseException as failure:
-                self._given_up.set()
-                failure.add_note(f"the change of members meanwhile: {change.exception()!r}")
+                self._aborted.set()
+                failure.add_note(f"the concurrent membership change: {change.exception()!r}")
                 raise
             change.result()
 
     def come(self, after_s: float = 0) -> None:
-        """Be let in as a new member, start, catch up by a snapshot, and vote."""
+        """Join as a new member, start the daemon, and wait until it has a snapshot and is a voter."""
         time.sleep(after_s)
         member = self.member
         member.id = secrets.token_hex(8)
@@ -104,18 +108,18 @@ class Guest:
                 member.id, member.name, peer_address=peer_address, endpoint=member.endpoint
             )
         )
-        self._agreed.set()
+        self._committed.set()
         self._cluster.spawn(member)
         self._cluster.members = [*self._hosts, member]
         wait_until("the guest votes", lambda: self._ask(self._votes), CHANGE_S)
-        assert self._has_snapshot(), "it voted before it had a snapshot, without which it knows nothing"
+        assert self._has_snapshot(), "the guest became a voter before it received a snapshot"
 
     def go(self, after_s: float = 0) -> None:
-        """Be removed, even where nobody else could fail then. No fault chooses it from here on."""
+        """Remove the guest, even if no fault tolerance remains. Later faults no longer target it."""
         time.sleep(after_s)
         self._cluster.members = self._hosts
         self._ask(lambda client: client.members.remove(self.member.id, force=True))
-        self._agreed.set()
+        self._committed.set()
 
     def _votes(self, client: Client) -> bool:
         return any(each.id == self.member.id and each.role == "voter" for each in client.members.show().items)
@@ -123,29 +127,29 @@ class Guest:
     def _has_snapshot(self) -> bool:
         return any((self._cluster.dev.home(self.member).data / "snapshots").glob("*.snapshot"))
 
-    def _serve(self) -> None:
-        """Take a write and answer a read, asked alone."""
+    def _check_serves(self) -> None:
+        """Check that the guest serves a write and a read as a client's only endpoint."""
         self._cluster.wait_ready(self.member)
         self._ask(lambda client: client.kv.put("guest", self.member.id), self.member)
         assert self._ask(lambda client: client.kv.get("guest"), self.member).value.decode() == self.member.id
 
     def _ask(self, what: Callable[[Client], T], of: Member | None = None) -> T:
-        """Of one member, or of one host after another, until one of them agrees."""
+        """Run `what` with a client of the member `of`, or of a random host, retrying until it succeeds."""
         deadline = time.monotonic() + CHANGE_S
-        while not self._given_up.is_set():
-            asked = of or self._choice.choice(self._hosts)
+        while not self._aborted.is_set():
+            member = of or self._choice.choice(self._hosts)
             try:
-                with self._cluster.client(asked, timeout_s=ATTEMPT_S) as client:
+                with self._cluster.client(member, timeout_s=ATTEMPT_S) as client:
                     return what(client)
             except (Unavailable, Conflict) as error:
                 if time.monotonic() > deadline:
-                    raise AssertionError(f"nobody agrees within {CHANGE_S:g} s") from error
+                    raise AssertionError(f"no member accepted the request within {CHANGE_S:g} s") from error
                 time.sleep(REST_S)
-        raise AssertionError("given up, as the fault went wrong")
+        raise AssertionError("aborted because the fault injection failed")
 
 
 def outgrow_journals(cluster: Cluster) -> None:
-    """Start it, and write what no journal holds to its beginning any more: who comes now needs a snapshot."""
+    """Start the cluster and write enough to compact every journal, so that a new member needs a snapshot."""
     for member in cluster.dev.members:
         cluster.configure(member, snapshot_log_bytes=LOG_BYTES)
     cluster.start(*cluster.members)

@@ -1,8 +1,8 @@
-"""Writers of files against real daemons, and the reckoning: all that was acknowledged is there, everywhere.
+"""Concurrent file writers, and a check that every member has all acknowledged writes.
 
-Each writer has paths of its own and takes one step after the other, so it is known what may be at each: the
-last acknowledged content, or one of those whose outcome is not known. All share a few contents, which are
-deleted and stored again all the time.
+Each writer works sequentially on its own paths, so the possible contents of a path are known: the last
+acknowledged one, or one whose write had an unknown outcome. The writers share a few contents, so the same
+chunks are constantly deleted and stored again.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.cluster.harness.daemons import Cluster, wait_until
 URL = "/v1/files/content"
 SIZES = (0, 900, 70_000, 5_000_000)
 GONE = "gone"
-"""In the place of a hash: there is no such file."""
+"""Used instead of a hash for a file that does not exist."""
 CLEAN_S = 60.0
 
 
@@ -31,7 +31,7 @@ def content_of(seed: int, size: int) -> bytes:
 
 
 def put(cluster: Cluster, member: Member, path: str, content: bytes) -> dict[str, Any]:
-    """Make a file; fails if it is not acknowledged."""
+    """Write a file through one member, and assert that the write is acknowledged."""
     answer = cluster.request(member, URL + path, content, method="PUT")
     assert answer.status == 200, answer.body
     found: dict[str, Any] = answer.json
@@ -48,14 +48,14 @@ def look(cluster: Cluster, member: Member, path: str) -> str:
 
 
 def report(cluster: Cluster, member: Member) -> dict[str, Any]:
-    """The answer of `fs fsck`; empty if there is none yet."""
+    """Return the result of `fs fsck`, or an empty dictionary if the request fails."""
     answer = cluster.request(member, "/v1/files/check", b"{}")
     found: dict[str, Any] = answer.json if answer.status == 200 else {}
     return found
 
 
 def wait_clean(cluster: Cluster, member: Member, limit_s: float = CLEAN_S) -> None:
-    """Wait until every file has all its copies."""
+    """Wait until `fs fsck` is clean, so that every file has all its replicas."""
     last: dict[str, Any] = {}
 
     def is_clean() -> bool:
@@ -70,12 +70,12 @@ def wait_clean(cluster: Cluster, member: Member, limit_s: float = CLEAN_S) -> No
 
 
 def folder_of(cluster: Cluster, member: Member) -> Path:
-    """The chunks of a member."""
+    """Return the directory in which a member stores chunks."""
     return cluster.dev.home(member).data / "files"
 
 
 def flip(file: Path, at: int) -> None:
-    """Turn one bit of a file over."""
+    """Flip one bit of the byte at offset `at`."""
     with file.open("r+b") as opened:
         opened.seek(at)
         [byte] = opened.read(1)
@@ -84,7 +84,7 @@ def flip(file: Path, at: int) -> None:
 
 
 class FileWriters:
-    """`with FileWriters(cluster, seed) as writers:`; they write until the block ends."""
+    """Threads that write, move and delete files while the `with` block runs."""
 
     def __init__(self, cluster: Cluster, seed: int, writers: int = 3) -> None:
         self._cluster = cluster
@@ -92,7 +92,7 @@ class FileWriters:
         self._contents = [content_of(number, size) for number, size in enumerate(SIZES * 2)]
         self._wrong: list[str] = []
         self.possible: dict[str, set[str]] = {}
-        """By path, the hashes of all that may be there."""
+        """For each path, the hashes of the contents that it may have."""
         self.acknowledged = 0
         self._threads = [
             threading.Thread(target=self._write, args=(number, random.Random(f"{seed} {number}")))
@@ -110,27 +110,27 @@ class FileWriters:
             thread.join()
 
     def progress(self, steps: int) -> None:
-        """Wait until so many more changes are acknowledged."""
+        """Wait until `steps` more changes are acknowledged."""
         goal = self.acknowledged + steps
         wait_until("files are written", lambda: self.acknowledged >= goal)
 
-    def _write(self, number: int, dice: random.Random) -> None:
+    def _write(self, number: int, rng: random.Random) -> None:
         while not self._stopping.is_set():
-            path = f"/w{number}/{dice.randrange(4)}"
-            if dice.random() < 0.2:
-                self._move(path, f"/w{number}/{dice.randrange(4)}", dice.choice(self._cluster.members))
+            path = f"/w{number}/{rng.randrange(4)}"
+            if rng.random() < 0.2:
+                self._move(path, f"/w{number}/{rng.randrange(4)}", rng.choice(self._cluster.members))
                 continue
-            content = dice.choice([None, *self._contents])
-            wanted = GONE if content is None else hashlib.sha256(content).hexdigest()
-            self.possible.setdefault(path, {GONE}).add(wanted)
-            member = dice.choice(self._cluster.members)
+            content = rng.choice([None, *self._contents])
+            expected = GONE if content is None else hashlib.sha256(content).hexdigest()
+            self.possible.setdefault(path, {GONE}).add(expected)
+            member = rng.choice(self._cluster.members)
             method = "DELETE" if content is None else "PUT"
             try:
                 answer = self._cluster.request(member, URL + path, content, method=method)
             except (OSError, http.client.HTTPException):
                 continue
             if answer.status == 200 or (content is None and answer.status == 404):
-                self.possible[path] = {wanted}
+                self.possible[path] = {expected}
                 self.acknowledged += 1
             elif answer.status not in {503, 504}:
                 self._wrong.append(f"{method} {path}: {answer.status} {answer.body.decode()}")
@@ -155,7 +155,7 @@ class FileWriters:
             self._wrong.append(f"move {path} {to}: {answer.status} {answer.body.decode()}")
 
     def check(self, *members: Member) -> None:
-        """Every path has a content that it may have, and the same one at each member."""
+        """Assert that each path has one of its possible contents, and the same one on every member."""
         assert not self._wrong
         for path, possible in self.possible.items():
             found = {look(self._cluster, member, path) for member in members or self._cluster.members}

@@ -1,7 +1,7 @@
-"""A line between a client and a member that is cut now and then: a TCP proxy for the API of one member.
+"""A TCP proxy for one member's API that resets connections at random.
 
-Each connection gets a number of bytes and a time, both by lot; when either is used up it is reset in both
-directions, in the middle of whatever was on its way. Runs on the event loop of its first use.
+Each connection gets a random byte budget and time limit. When either runs out, both directions are reset,
+even in the middle of a message. The proxy runs on the event loop of its first use.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ PIECE_BYTES = 512
 MOST_BYTES = 8_000
 MOST_S = 0.4
 HANDSHAKE = 4
-"""With TLS connections get so many times as much: else hardly one outlives its handshake."""
+"""The factor on both limits with TLS; without it few connections would survive the handshake."""
 
 
 class Cutter:
-    """`endpoint` leads to the member; `cuts` counts the connections that were cut."""
+    """A proxy to `member` that listens at `endpoint`. `cuts` counts the connections that it has reset."""
 
     def __init__(self, member: Member, choice: random.Random) -> None:
         self.member = member
         self.cuts = 0
         self.calm = False
-        """No connection is cut any more while this holds."""
+        """While true, connections are not reset."""
         self.endpoint = ""
         self._netloc = b""
         self._choice = choice
@@ -49,29 +49,29 @@ class Cutter:
         task = asyncio.current_task()
         assert task
         self._serving.add(task)
-        # `stop` cancels; Python 3.11 would log a served connection that ends so.
+        # `stop` cancels this task, which Python 3.11 would log as an error.
         with suppress(OSError, asyncio.CancelledError):
             await self._connect(reader, writer)
         writer.transport.abort()
         self._serving.discard(task)
 
     async def _connect(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        most = HANDSHAKE if self.member.tls else 1
+        factor = HANDSHAKE if self.member.tls else 1
         there, back = await asyncio.open_connection("127.0.0.1", self.member.api_port)
         try:
-            async with asyncio.timeout(None if self.calm else self._choice.uniform(0, most * MOST_S)):
+            async with asyncio.timeout(None if self.calm else self._choice.uniform(0, factor * MOST_S)):
                 async with asyncio.TaskGroup() as group:
                     group.create_task(self._pump(reader, back, 1 << 60))
-                    group.create_task(self._pump(there, writer, self._choice.randrange(most * MOST_BYTES)))
+                    group.create_task(self._pump(there, writer, self._choice.randrange(factor * MOST_BYTES)))
         except (TimeoutError, ExceptionGroup):
             self.cuts += 1
         finally:
             back.transport.abort()
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, left: int) -> None:
-        """Move bytes until there are no more, or, unless it is calm, so many were moved; then end it all."""
+        """Copy bytes until EOF or, unless `calm`, until `left` are copied; then reset the connection."""
         while left > 0 and (piece := await reader.read(PIECE_BYTES)):
-            # The member wants to be called by its own name.
+            # The member checks the Host header, so replace the proxy's address.
             piece = piece.replace(self._netloc, f"127.0.0.1:{self.member.api_port}".encode())[:left]
             writer.write(piece)
             await writer.drain()
@@ -81,7 +81,7 @@ class Cutter:
 
 @asynccontextmanager
 async def cutters(members: Sequence[Member], choice: random.Random) -> AsyncIterator[list[Cutter]]:
-    """One for each member, serving."""
+    """Start one proxy for each member, and stop them on exit."""
     made = [Cutter(member, choice) for member in members]
     servers = [await cutter.serve() for cutter in made]
     try:

@@ -1,11 +1,10 @@
-"""A cluster of real daemons under test: what can be done to it, and what it says of itself.
+"""A test cluster of real daemons: process control, requests, clients and logs.
 
-The files, ports and processes are those of `raftos dev` (`raftos_cli.dev.cluster`), so that what is tested
-is what users start. This file adds what a test needs: waiting for conditions, raw requests, clients and
-command lines of this cluster, and two claims that are checked whenever a test looks:
+Its files, ports and processes are those of `raftos dev` (`raftos_cli.dev.cluster`), so tests run what users
+run. This module adds waiting for conditions, raw requests, clients and CLI calls, and checks two invariants:
 
-* members that have applied the same index have the same state hash, at every look and for ever;
-* no daemon logged a traceback, or anything critical, unless the test expects it (`forgive`).
+* members that have applied the same index have the same state hash, in every status that a test reads;
+* no daemon logged a traceback or a critical message, unless the test expects it (`forgive`).
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ POLL_S = 0.02
 REQUEST_TIMEOUT_S = 15.0
 LOG_TAIL_LINES = 60
 EXPELLED = "was removed from the cluster"
-"""A daemon's last words, once it was told."""
+"""Part of the last log message of a daemon that learns of its removal."""
 
 
 def wait_until(what: str, condition: Callable[[], bool], limit_s: float = LIMIT_S) -> None:
@@ -52,7 +51,7 @@ def wait_until(what: str, condition: Callable[[], bool], limit_s: float = LIMIT_
 
 @dataclass(frozen=True)
 class Response:
-    """One answer of a member's API."""
+    """An HTTP response from a member's API."""
 
     status: int
     headers: dict[str, str]
@@ -63,7 +62,7 @@ class Response:
         return json.loads(self.body)
 
     def error_code(self) -> str:
-        """The code of an error in the one JSON shape; fails for any other answer."""
+        """Assert that the response is a well-formed JSON error, and return its code."""
         error = self.json["error"]
         assert self.json.keys() == {"error"}, self.body
         assert error.keys() == {"code", "message", "retryable", "leader"}, self.body
@@ -76,10 +75,10 @@ class Response:
 
 
 class Cluster:
-    """`size` daemons in a directory. Nothing runs until `start`; `close` ends everything.
+    """`size` daemons in a directory. Nothing runs until `start`, and `close` kills everything.
 
-    `guests` more are on record, with folders and ports: they do not belong to it until they are let in
-    (`changes.py`). `members` are those that belong to it.
+    `guests` further members get directories and ports, but are not part of the cluster until they join
+    (`changes.py`). `members` lists the current members.
     """
 
     members: Sequence[Member]
@@ -92,7 +91,7 @@ class Cluster:
         self.members = self.members[:size]
 
     def take(self, directory: Path, dev: DevCluster) -> None:
-        """Be the cluster that is in a directory."""
+        """Attach this object to the dev cluster `dev`, and save its context under `directory`."""
         self.directory = directory
         self.dev = dev
         self.dev.assign_ports(None)
@@ -112,20 +111,20 @@ class Cluster:
     # Processes.
 
     def start(self, *members: Member) -> None:
-        """Start the members named, or all, and wait until each is ready."""
+        """Start the given members, by default all, and wait until each is ready."""
         self.spawn(*members)
         self.wait_ready(*members)
 
     def spawn(self, *members: Member) -> None:
         for member in members or self.members:
-            with self._spawning:  # What is on record is written by one at a time.
+            with self._spawning:  # Spawning writes the cluster's record, so it must be serialized.
                 self._spawn(member)
 
     def _spawn(self, member: Member) -> None:
         self.dev.spawn(member)
 
     def kill(self, *members: Member) -> None:
-        """SIGKILL, all at the same moment; returns when their ports and locks are free again."""
+        """SIGKILL the members simultaneously, and wait until their ports and locks are free."""
         self.dev.kill(members)
         pids = {member.pid for member in members}
         for child in self.dev._children:
@@ -151,7 +150,7 @@ class Cluster:
     def is_running(self, member: Member) -> bool:
         return self.dev.process(member) is not None
 
-    # What members say.
+    # Requests and status.
 
     def send(
         self,
@@ -161,11 +160,12 @@ class Cluster:
         headers: dict[str, str | None] | None = None,
         method: str | None = None,
     ) -> http.client.HTTPConnection:
-        """Send one HTTP request to one member, a POST where there is a body; `receive` reads its answer.
+        """Send an HTTP request to one member, by default a POST if it has a body; `receive` reads the
+        response.
 
-        `headers` replace the usual ones; None leaves one out. Raises OSError where nobody listens.
+        `headers` override the defaults, and None omits one. Raises OSError if the member is not listening.
         """
-        usual: dict[str, str | None] = {
+        defaults: dict[str, str | None] = {
             "Host": f"127.0.0.1:{member.api_port}",
             "Authorization": f"Bearer {self.dev.context().token}",
             "Content-Type": None if body is None else "application/json",
@@ -174,7 +174,7 @@ class Cluster:
         connection = connect(member, self.dev.record.authority, REQUEST_TIMEOUT_S)
         try:
             connection.putrequest(method or ("GET" if body is None else "POST"), path, skip_host=True)
-            for name, value in (usual | (headers or {})).items():
+            for name, value in (defaults | (headers or {})).items():
                 if value is not None:
                     connection.putheader(name, value)
             connection.endheaders(body)
@@ -184,7 +184,7 @@ class Cluster:
         return connection
 
     def receive(self, connection: http.client.HTTPConnection) -> Response:
-        """The answer to what was sent; closes the connection."""
+        """Read the response to `send`, and close the connection."""
         try:
             answer = connection.getresponse()
             headers = {name.lower(): value for name, value in answer.getheaders()}
@@ -200,11 +200,11 @@ class Cluster:
         headers: dict[str, str | None] | None = None,
         method: str | None = None,
     ) -> Response:
-        """`send`, then `receive`. Raises OSError where nobody answers."""
+        """Send one request and return its response. Raises OSError if the member does not respond."""
         return self.receive(self.send(member, path, body, headers, method))
 
     def ask(self, member: Member, path: str) -> Response | None:
-        """The answer to a GET, or None where nobody answers."""
+        """Return the response to a GET, or None if the member does not respond."""
         try:
             return self.request(member, path)
         except (OSError, http.client.HTTPException):
@@ -221,21 +221,21 @@ class Cluster:
     def _ready_or_gone(self, member: Member) -> bool:
         if self.is_running(member):
             return self.is_ready(member)
-        # One that was sent away is told so when it starts, and ends.
+        # A removed member learns of its removal at startup, and exits.
         assert self.dev.is_removed(member), f"{member.name} ended: {self.log(member)[-2000:]}"
         return True
 
     def belongs(self, member: Member) -> bool:
-        """Whether it is a member as far as the test knows: guests come and go."""
+        """Whether `member` is currently in `members`; a guest is only while it has joined."""
         return member.name in {each.name for each in self.members}
 
     def wait_expelled(self, member: Member) -> None:
-        """Wait until a removed member has ended by itself, and see that it said why."""
+        """Wait until a removed member exits on its own, and assert that it logged the reason."""
         wait_until(f"{member.name}, which was removed, has ended", lambda: not self.is_running(member))
         assert EXPELLED in self.log(member).splitlines()[-1]
 
     def status(self, member: Member) -> dict[str, Any]:
-        """`/v1/status` as one member gives it; every hash in it is compared with all seen before."""
+        """Return one member's `/v1/status`, and assert that its state hashes match all those seen before."""
         answer = self.request(member, "/v1/status")
         assert answer.status == 200, answer.body
         status: dict[str, Any] = answer.json
@@ -246,13 +246,13 @@ class Cluster:
         return status
 
     def node(self, member: Member, *, seen_by: Member | None = None) -> dict[str, Any]:
-        """One member's line of the status, by its own account or another's."""
+        """Return a member's entry in the status reported by `seen_by`, by default by the member itself."""
         nodes = self.status(seen_by or member)["nodes"]
         found: dict[str, Any] = next(node for node in nodes if node["id"] == member.id)
         return found
 
     def leader(self) -> Member:
-        """The present leader, by its own account; waits for one."""
+        """Wait until exactly one member claims to be the leader, and return it."""
         found: list[Member] = []
 
         def somebody_leads() -> bool:
@@ -303,14 +303,14 @@ class Cluster:
 
     @contextmanager
     def environment(self) -> Iterator[None]:
-        """RAFTOS_HOME is this cluster's, for what is created within; for one thread at a time."""
+        """Point RAFTOS_HOME at this cluster within the block. Only one thread at a time may be inside."""
         with self._home, pytest.MonkeyPatch.context() as patch:
             patch.setenv("RAFTOS_HOME", str(self.directory / "home"))
             patch.delenv("RAFTOS_ENDPOINTS", raising=False)
             yield
 
     def endpoints(self, first: Member) -> list[str]:
-        """The endpoints of all members, and of guests, going round from `first`."""
+        """Return the endpoints of all members and guests, rotated to start at `first`."""
         known = self.dev.members
         at = known.index(first)
         return [member.endpoint for member in (*known[at:], *known[:at])]
@@ -320,12 +320,12 @@ class Cluster:
             return AsyncClient(endpoints, timeout_s=timeout_s)
 
     def client(self, *members: Member, timeout_s: float = 10.0) -> Client:
-        """A client of these members only, or of all."""
+        """Return a client of the given members, by default of all."""
         with self.environment():
             return Client([member.endpoint for member in members or self.members], timeout_s=timeout_s)
 
     def cli(self, *arguments: str, stdin: bytes | None = None) -> Result:
-        """A command line in this process, with this cluster's context as the current one."""
+        """Run a CLI command in this process, with this cluster as the current context."""
         with self.environment():
             return CliRunner().invoke(root, list(arguments), input=stdin)
 
@@ -342,11 +342,11 @@ class Cluster:
             yield f"log of {member.name} ({self.dev.state(member)})", "\n".join(lines)
 
     def forgive(self, *words: str) -> None:
-        """Alarming log lines with any of these words are part of the test."""
+        """Let `check_logs` ignore log lines that contain any of `words`."""
         self._forgiven += words
 
     def check_logs(self) -> None:
-        """Fail if a daemon logged something that nobody should ever see."""
+        """Fail if a daemon logged an unexpected traceback, critical message or non-JSON line."""
         lines = [line for member in self.dev.members for line in self.log(member).splitlines()]
         alarming = [line for line in lines if _is_alarming(line)]
         unexpected = [line for line in alarming if not any(word in line for word in self._forgiven)]
@@ -355,13 +355,13 @@ class Cluster:
 
 @contextmanager
 def running_cluster(directory: Path, size: int, guests: int = 0) -> Iterator[Cluster]:
-    """A cluster of which nothing is left running afterwards, and whose logs have to be clean."""
-    made = Cluster(directory, size, guests)
+    """Yield an unstarted cluster. On exit, check its logs and kill all its daemons."""
+    cluster = Cluster(directory, size, guests)
     try:
-        yield made
-        made.check_logs()
+        yield cluster
+        cluster.check_logs()
     finally:
-        made.close()
+        cluster.close()
 
 
 def _is_alarming(line: str) -> bool:

@@ -1,4 +1,4 @@
-"""Disks of our own: a tmpfs is full, read-only or larger at a word. Needs root."""
+"""Test filesystems that can be filled, resized or made read-only on demand. Needs root."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def may_mount() -> bool:
 
 @contextmanager
 def mounted(folder: Path, options: str) -> Iterator[None]:
-    """A fresh tmpfs at a folder, made if missing; gone afterwards, whoever still uses it."""
+    """Mount a new tmpfs at `folder`, creating it if needed; unmount it on exit, even if it is in use."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     _run("mount", "-t", "tmpfs", "-o", f"mode=700,{options}", "raftos-test", str(folder))
     try:
@@ -53,7 +53,7 @@ class Image:
         _run("umount", "--lazy", str(self.folder))
 
     def reboot(self) -> None:
-        """Mount it again, which flushes it and makes the kernel forget its keys."""
+        """Remount the filesystem, which flushes it and drops its encryption keys from the kernel."""
         deadline = time.monotonic() + 30
         while subprocess.run(["umount", self.folder], check=False, capture_output=True).returncode:
             assert time.monotonic() < deadline, f"{self.folder} is still in use"
@@ -73,20 +73,20 @@ def resize(folder: Path, size: str) -> None:
 
 
 def remount(folder: Path, options: str) -> None:
-    """Change what a mounted disk is; `ro` fails while something is open for writing."""
+    """Change a filesystem's mount options; `ro` fails while a file is open for writing."""
     _run("mount", "-o", f"remount,{options}", str(folder))
 
 
 def fill(file: Path, *, spare_bytes: int = 0) -> None:
-    """Make a file that leaves nothing of its disk, or that much."""
+    """Create a file that fills its filesystem, except for `spare_bytes`."""
     file.touch(mode=0o600)
     free_bytes = shutil.disk_usage(file.parent).free
-    with suppress(OSError):  # Enough is enough: the disk may need a page more than it said.
+    with suppress(OSError):  # The last page may not fit, and then the disk is full anyway.
         file.write_bytes(bytes(max(0, free_bytes - spare_bytes)))
 
 
 def tells_of_full_disk(sentence: str) -> bool:
-    """The journal says it in the words of the system, the state in those of SQLite."""
+    """Whether a message reports a full disk, in the words of the OS (journal) or of SQLite (state)."""
     return "No space left" in sentence or "disk is full" in sentence
 
 

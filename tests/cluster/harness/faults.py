@@ -1,11 +1,11 @@
-"""Faults by name, and sequences of them under one workload.
+"""Named faults, and sequences of them injected under one workload.
 
-A fault is a context: it strikes, and is undone at the end of the block. Each says whether the cluster
-`serves` meanwhile; a sequence then waits for acknowledged writes, or else for writes that fail, and in both
-cases for acknowledged writes after it. A table of faults is a dictionary; one more is one more line.
+A fault is a context manager that injects it on entry and undoes it on exit. `serves` says whether the cluster
+keeps its quorum meanwhile. A sequence waits for acknowledged writes during such a fault, for failed writes
+during the others, and for acknowledged writes after each. A fault table is a dictionary by name.
 
-Each kind of fault has its own **arena**: processes here; lines between members, networks, disks and clocks
-in files of their own.
+Each kind of fault has its own **arena**. Process faults are here; link, network, disk and clock faults have
+their own modules.
 """
 
 from __future__ import annotations
@@ -24,13 +24,16 @@ from tests.cluster.harness.workload import Workload
 WRITES = 40
 FAILURES = 4
 MEANWHILE = 12
-"""Writes to wait for between the strikes of one fault: more than there are clients, of which each may have
-had one under way at the last strike."""
+"""Writes to wait for between the steps of one fault. It exceeds the number of clients, each of which may have
+had a write in flight at the previous step.
+"""
 
 
 @dataclass
 class Arena:
-    """A running cluster, the load on it, and the generator that decides who is struck and when."""
+    """A running cluster, its workload, and the random generator that picks the targets and times of
+    faults.
+    """
 
     cluster: Cluster
     seed: InitVar[int]
@@ -43,18 +46,18 @@ class Arena:
 
     @contextmanager
     def unharmed(self, name: str) -> Iterator[None]:
-        """Around each fault, with its name: what holds besides the order of the history."""
+        """A hook around each fault, in which subclasses check invariants other than linearizability."""
         yield
 
     def moment(self, most_s: float = 0.3) -> None:
-        """Faults strike at any time."""
+        """Sleep for a random time, so that faults hit at arbitrary moments."""
         time.sleep(self.choice.uniform(0, most_s))
 
     def any_member(self) -> Member:
         return self.choice.choice(list(self.cluster.members))
 
     def followers(self, number: int) -> list[Member]:
-        """So many by lot, of those that run: who is out already is not struck by a second fault."""
+        """Pick `number` random followers among those that are running, so that none gets a second fault."""
         running = [each for each in self.cluster.followers() if self.cluster.dev.state(each) == "running"]
         return self.choice.sample(running, number)
 
@@ -63,7 +66,7 @@ class Arena:
         return follower
 
     def another_leads(self, than: Member) -> None:
-        """Wait until some other member leads, whatever `than` believes of itself."""
+        """Wait until a member other than `than` leads, even if `than` still believes that it does."""
         others = [member for member in self.cluster.members if member is not than]
         wait_until(f"another member than {than.name} leads", lambda: any(map(self.cluster.leads, others)))
 
@@ -71,22 +74,22 @@ class Arena:
 A = TypeVar("A", bound=Arena)
 Arena_contra = TypeVar(
     "Arena_contra", bound=Arena, contravariant=True
-)  # So that a fault for any arena is one for each.
+)  # So that a fault for the base arena fits any subclass.
 
 
 @dataclass(frozen=True)
 class Fault(Generic[Arena_contra]):
     strike: Callable[[Arena_contra], AbstractContextManager[None]]
     serves: bool = True
-    """Whether a majority goes on: then writes are acknowledged while it lasts, and between its strikes."""
+    """Whether a quorum survives the fault, so that writes must be acknowledged while it lasts."""
     writes: int = WRITES
-    """How many of them to wait for."""
+    """The number of acknowledged writes to wait for during the fault."""
     least_s: float = 0
-    """How long it lasts at least; in the long form `Arena.longer` times that."""
+    """The fault's minimum duration, which is multiplied by `Arena.longer`."""
 
 
 def inject(arena: A, name: str, fault: Fault[A]) -> None:
-    """Strike once, see what it does to the load, undo it, and see the load go on."""
+    """Inject one fault, wait for its effect on the workload, undo it, and wait for writes to resume."""
     arena.moment()
     with arena.load.during(name), fault.strike(arena):
         time.sleep(fault.least_s * arena.longer)
@@ -98,18 +101,18 @@ def inject(arena: A, name: str, fault: Fault[A]) -> None:
 
 
 def shuffled(faults: Mapping[str, Fault[A]], choice: random.Random) -> list[str]:
-    """Each fault of a table once, in a seeded order: the short form of a sequence."""
+    """Return each fault's name once, in random order: the short sequence."""
     return choice.sample(sorted(faults), len(faults))
 
 
 def drawn(faults: Mapping[str, Fault[A]], choice: random.Random, more: int) -> list[str]:
-    """Each once and so many more by lot, the same one perhaps twice in a row: the long form."""
+    """Return each fault's name once plus `more` random ones, shuffled: the long sequence."""
     names = [*sorted(faults), *choice.choices(sorted(faults), k=more)]
     return choice.sample(names, len(names))
 
 
 def inject_all(arena: A, faults: Mapping[str, Fault[A]], more: int | None) -> None:
-    """Every fault once, and `more` by lot in the long form, under the load; then its history is judged."""
+    """Inject every fault once, plus `more` random ones, under the workload; then check its history."""
     names = shuffled(faults, arena.choice) if more is None else drawn(faults, arena.choice, more)
     with arena.load:
         arena.load.progress(WRITES)
@@ -120,7 +123,7 @@ def inject_all(arena: A, faults: Mapping[str, Fault[A]], more: int | None) -> No
 
 
 def together(outer: Fault[A], inner: Fault[A]) -> Fault[A]:
-    """Both at once; the one that struck last is undone first."""
+    """Combine two faults into one. `inner` is injected last and undone first."""
 
     @contextmanager
     def strike(arena: A) -> Iterator[None]:
@@ -171,8 +174,8 @@ def follower_paused(arena: Arena) -> AbstractContextManager[None]:
 
 
 @contextmanager
-def leaders_fall_in_turn(arena: Arena) -> Iterator[None]:
-    """One is paused and its successor killed before it wakes up: it wakes up to a leader that it follows."""
+def leader_paused_then_successor_killed(arena: Arena) -> Iterator[None]:
+    """Pause the leader until another is elected, resume it, and then kill the new leader."""
     first = arena.cluster.leader()
     with paused(arena.cluster, first):
         arena.another_leads(first)
@@ -184,8 +187,8 @@ def leaders_fall_in_turn(arena: Arena) -> Iterator[None]:
 
 
 @contextmanager
-def killed_while_another_sleeps(arena: Arena) -> Iterator[None]:
-    """One follower is paused, the leader is killed: of three no majority is left, of five there is one."""
+def leader_killed_and_follower_paused(arena: Arena) -> Iterator[None]:
+    """Pause a follower and kill the leader. Three members lose their quorum; five keep it."""
     victim = arena.cluster.leader()
     sleeper = arena.choice.choice([each for each in arena.cluster.members if each is not victim])
     with paused(arena.cluster, sleeper):
@@ -207,7 +210,7 @@ def all_killed(arena: Arena) -> Iterator[None]:
 
 @contextmanager
 def rolling_restart(arena: Arena) -> Iterator[None]:
-    """Each member in turn, in good order, writes while it is away; the next one once the last is ready."""
+    """Stop and restart each member gracefully in turn, with writes while it is down."""
     for member in arena.choice.sample(list(arena.cluster.members), len(arena.cluster.members)):
         arena.cluster.stop(member)
         arena.load.progress(MEANWHILE)
@@ -217,7 +220,7 @@ def rolling_restart(arena: Arena) -> Iterator[None]:
 
 @contextmanager
 def quick_deaths(arena: Arena) -> Iterator[None]:
-    """Four in a row, some before the last one has caught up."""
+    """Kill and restart four random members in a row, without waiting for them to catch up."""
     for _ in range(4):
         victim = arena.any_member()
         arena.cluster.kill(victim)
@@ -234,14 +237,14 @@ PROCESS_FAULTS: dict[str, Fault[Arena]] = {
     "follower killed": Fault(follower_killed),
     "leader paused": Fault(leader_paused),
     "follower paused": Fault(follower_paused),
-    "leader paused, its successor killed": Fault(leaders_fall_in_turn),
-    "leader killed while a follower sleeps": Fault(killed_while_another_sleeps, serves=False),
+    "leader paused, its successor killed": Fault(leader_paused_then_successor_killed),
+    "leader killed while a follower sleeps": Fault(leader_killed_and_follower_paused, serves=False),
     "all killed at once": Fault(all_killed, serves=False),
     "rolling restart": Fault(rolling_restart),
     "four quick deaths": Fault(quick_deaths),
 }
 OF_FIVE: dict[str, Fault[Arena]] = {
     **PROCESS_FAULTS,
-    "leader killed while a follower sleeps": Fault(killed_while_another_sleeps),
+    "leader killed while a follower sleeps": Fault(leader_killed_and_follower_paused),
 }
-"""The same where five members are: of those two may be out."""
+"""The process faults for five members, which tolerate two failures."""

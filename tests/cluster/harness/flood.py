@@ -1,12 +1,14 @@
-"""Strangers in numbers: `python -m tests.cluster.harness.flood KIND PORT COUNT` until it is ended.
+"""Floods a local port with connections: `python -m tests.cluster.harness.flood KIND PORT
+COUNT`.
 
-| kind      | a connection                                                |
+| kind      | each connection                                             |
 |-----------|-------------------------------------------------------------|
-| `silent`  | says nothing                                                |
-| `garbage` | sends a KiB at random                                       |
-| `drip`    | sends a byte a second of what begins as TLS, or as a request |
+| `silent`  | sends nothing                                               |
+| `garbage` | sends 1 KiB of random bytes                                 |
+| `drip`    | sends the start of a TLS handshake at one byte per second   |
 
-One that is closed comes back after a while. It prints a line once all have been there.
+A closed connection is reopened after a delay. The program prints a line after COUNT connections, and runs
+until it is killed.
 """
 
 from __future__ import annotations
@@ -17,17 +19,19 @@ import resource
 import sys
 from contextlib import suppress
 
-AWAY_S = 5.0
+RECONNECT_S = 5.0
 AT_ONCE = 100
-"""Attempts that are under way at the same time: a backlog that is full would only measure the kernel."""
+"""The maximum number of concurrent connection attempts; a full backlog would only measure the kernel."""
 
 
-async def stranger(kind: str, port: int, door: asyncio.Semaphore, there: asyncio.Queue[None]) -> None:
+async def stranger(
+    kind: str, port: int, connecting: asyncio.Semaphore, connected: asyncio.Queue[None]
+) -> None:
     while True:
         with suppress(OSError):
-            async with door:
+            async with connecting:
                 reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            there.put_nowait(None)
+            connected.put_nowait(None)
             try:
                 if kind == "garbage":
                     writer.write(os.urandom(1024))
@@ -37,7 +41,7 @@ async def stranger(kind: str, port: int, door: asyncio.Semaphore, there: asyncio
                     pass
             finally:
                 writer.close()
-        await asyncio.sleep(AWAY_S)
+        await asyncio.sleep(RECONNECT_S)
 
 
 async def drip(writer: asyncio.StreamWriter) -> None:
@@ -48,16 +52,16 @@ async def drip(writer: asyncio.StreamWriter) -> None:
 
 
 async def main(kind: str, port: int, count: int) -> None:
-    door, there = asyncio.Semaphore(AT_ONCE), asyncio.Queue[None]()
-    strangers = [asyncio.create_task(stranger(kind, port, door, there)) for _ in range(count)]
-    for _ in strangers:
-        await there.get()
+    connecting, connected = asyncio.Semaphore(AT_ONCE), asyncio.Queue[None]()
+    clients = [asyncio.create_task(stranger(kind, port, connecting, connected)) for _ in range(count)]
+    for _ in clients:
+        await connected.get()
     print("all are there", flush=True)
-    await asyncio.gather(*strangers)
+    await asyncio.gather(*clients)
 
 
 if __name__ == "__main__":
-    os.nice(10)  # Strangers have machines of their own, and would take nothing of this one.
+    os.nice(10)  # A real flood comes from other hosts and would not use this one's CPU.
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     asyncio.run(main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3])))

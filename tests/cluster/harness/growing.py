@@ -1,6 +1,7 @@
-"""A cluster of the tests whose members come and go by `raftos dev`, as a user would do it.
+"""A test cluster whose members are added and removed with `raftos dev`, as a user would do.
 
-The command line runs as a process of its own, on the same folder; what it put on record is read again.
+The CLI runs as a subprocess on the cluster's directory, and the cluster's record is reloaded after each
+command.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ COMMAND_TIMEOUT_S = 90
 
 
 class Growing:
-    """The cluster, for which it becomes the dev cluster and the current context of its RAFTOS_HOME."""
+    """Runs CLI commands on a test cluster, which it makes the current dev cluster and context."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -31,7 +32,7 @@ class Growing:
             contexts.put("dev", cluster.dev.context())
 
     def run(self, *arguments: str | Path, home: Path | None = None) -> subprocess.CompletedProcess[str]:
-        """One command line, in this home or another."""
+        """Run one CLI command, in the cluster's RAFTOS_HOME or in `home`."""
         clean = {name: value for name, value in os.environ.items() if not name.startswith("RAFTOS_")}
         done = subprocess.run(
             [sys.executable, "-c", "from raftos_cli.main import main; main()", *map(str, arguments)],
@@ -58,7 +59,7 @@ class Growing:
         return self.cluster.dev.named(name)
 
     def roles(self) -> dict[str, str]:
-        """Name -> role, as status has it."""
+        """Return each node's role by name, from `raftos status`."""
         return {node["name"]: node["role"] for node in self.json("status")["nodes"]}
 
     def _read_record(self) -> None:

@@ -1,16 +1,15 @@
-"""Lines of our own between two sockets, and what goes wrong on a line: delay, loss, a narrow or dead way.
+"""TCP proxies between members that inject delay, loss, rate limits and stalls.
 
-A line listens on one socket and carries bytes to another and back. Each of its two **ways** has conditions
-of its own, which may change at any time:
+A **line** is a proxy that listens on one socket and forwards to another. Each of its two directions, or
+**ways**, has its own conditions, which can change at any time:
 
-    delay, jitter     bytes arrive so much later, in their order
-    rate              at most so many bytes a second
-    loss              a piece is "lost" so often: it and all behind it come after a retransmission timeout
-    stalled           nothing arrives until it ends; then everything does, late
+    delay, jitter     added latency; bytes stay in order
+    rate              the maximum bytes per second
+    loss              the probability that a piece, and all after it, waits for a retransmission timeout
+    stalled           nothing is delivered until the stall ends; then everything is
 
-`cut` resets the connections of a line. All lines of an `Exchange` live on the event loop of its one thread,
-and its end fails where one of them has ended before. Members with lines between them are told the lines'
-ports as their peers' addresses.
+`cut` resets a line's connections. All lines of an `Exchange` run on one event loop thread, and leaving the
+exchange raises if a line has crashed. Members are configured with the lines' ports as their peers' addresses.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ BACKLOG = 64
 
 Address = tuple[str, int]
 Dial = Callable[[], socket.socket]
-"""Makes a socket to connect with, in whatever network the line ends."""
+"""A factory of outgoing sockets, created in the target's network namespace."""
 
 
 @dataclass
@@ -57,7 +56,7 @@ class Way:
         self.bytes_per_s, self.stalled = None, False
 
     def takes_s(self, size_bytes: int, choice: random.Random) -> tuple[float, float]:
-        """How long a piece is on its way, and how long it occupies the line."""
+        """Return a piece's latency and its transmission time under the rate limit, in seconds."""
         late_s = self.delay_s + choice.uniform(0, self.jitter_s)
         lost_s = choice.uniform(1, 3) * RETRANSMISSION_S if choice.random() < self.loss else 0.0
         return late_s + lost_s, size_bytes / self.bytes_per_s if self.bytes_per_s else 0.0
@@ -65,7 +64,7 @@ class Way:
 
 @dataclass
 class Line:
-    """One listening socket and where it leads. `there` is the way from whoever dials, `back` the other."""
+    """A proxy from `listener` to `target`. `there` is the client-to-target direction, `back` the reverse."""
 
     listener: socket.socket
     dial: Dial
@@ -99,7 +98,7 @@ class Line:
             task.add_done_callback(self._connections.discard)
 
     async def _carry(self, accepted: socket.socket) -> None:
-        """Carry bytes both ways until either end closes; then both are reset, as links are when closed."""
+        """Forward bytes in both directions until either side closes, then reset both."""
         assert self._loop is not None
         ends = [accepted]
         try:
@@ -113,7 +112,7 @@ class Line:
                 group.create_task(self._move(accepted, dialled, self.there))
                 group.create_task(self._move(dialled, accepted, self.back))
         except (OSError, ExceptionGroup, asyncio.CancelledError):
-            pass  # However a connection ends: both its ends learn of it below.
+            pass  # The `finally` block resets both sides in any case.
         finally:
             for end in ends:
                 with suppress(OSError):
@@ -123,10 +122,10 @@ class Line:
     async def _move(self, source: socket.socket, target: socket.socket, way: Way) -> None:
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(QUEUED_PIECES)
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._take_in(source, queue, way))
-            group.create_task(self._hand_out(queue, target, way))
+            group.create_task(self._enqueue(source, queue, way))
+            group.create_task(self._deliver(queue, target, way))
 
-    async def _take_in(
+    async def _enqueue(
         self, source: socket.socket, queue: asyncio.Queue[tuple[float, bytes]], way: Way
     ) -> None:
         assert self._loop is not None
@@ -134,12 +133,12 @@ class Line:
         while piece := await self._loop.sock_recv(source, PIECE_BYTES):
             late_s, occupied_s = way.takes_s(len(piece), self.choice)
             now_s = self._loop.time()
-            # In order, and one after another where the line is narrow.
+            # Preserve the order, and serialize pieces under a rate limit.
             due_s = max(now_s + late_s, due_s, now_s) + occupied_s
             await queue.put((due_s, piece))
         raise ConnectionResetError
 
-    async def _hand_out(
+    async def _deliver(
         self, queue: asyncio.Queue[tuple[float, bytes]], target: socket.socket, way: Way
     ) -> None:
         assert self._loop is not None
@@ -147,14 +146,14 @@ class Line:
             due_s, piece = await queue.get()
             if (wait_s := due_s - self._loop.time()) > 0:
                 await asyncio.sleep(wait_s)
-            while way.stalled:  # noqa: ASYNC110 - another thread, the test's, ends it
+            while way.stalled:  # noqa: ASYNC110 - the test's thread clears the flag
                 await asyncio.sleep(LOOK_S)
             await self._loop.sock_sendall(target, piece)
             way.carried_bytes += len(piece)
 
 
 class Exchange:
-    """A thread with an event loop that serves lines, from `with` to its end."""
+    """A thread with an event loop that runs the proxies while the `with` block lasts."""
 
     def __init__(self, seed: int) -> None:
         self.choice = random.Random(seed)
@@ -188,7 +187,7 @@ class Exchange:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def line(self, listener: socket.socket, dial: Dial, target: Address) -> Line:
-        """Serve one more line; it takes the listening socket over."""
+        """Start a proxy, which takes ownership of `listener`."""
         listener.setblocking(False)
         line = Line(listener, dial, target, random.Random(self.choice.random()))
         self.lines.append(line)
@@ -197,7 +196,7 @@ class Exchange:
 
 
 def listening(address: Address) -> socket.socket:
-    """A socket that listens; port 0 takes a free one."""
+    """Return a listening socket; port 0 picks a free port."""
     listener = socket.socket()
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     listener.bind(address)
@@ -206,7 +205,7 @@ def listening(address: Address) -> socket.socket:
 
 
 class Lines:
-    """A line of each member to each other, for a cluster that does not run yet."""
+    """Proxies from each member to every other. Create them before the cluster starts."""
 
     def __init__(self, cluster: Cluster, exchange: Exchange) -> None:
         self._lines = {
@@ -221,7 +220,7 @@ class Lines:
             self._redirect(cluster, member)
 
     def _redirect(self, cluster: Cluster, member: Member) -> None:
-        """Name the lines as the addresses of a member's peers."""
+        """Configure a member with the proxies as its peers' addresses."""
 
         def port(peer: Member) -> int:
             return peer.peer_port if peer is member else self._lines[member.name, peer.name].port
@@ -229,14 +228,14 @@ class Lines:
         voters = tuple(
             Voter(peer.id, peer.name, f"127.0.0.1:{port(peer)}", peer.endpoint) for peer in cluster.members
         )
-        # They are not to learn where the others really are.
+        # Advertise no address, so that peers cannot bypass the proxies.
         cluster.configure(member, voters=voters, advertised_peer_address="")
 
     def between(self, one: Member, other: Member) -> list[Line]:
         return [self._lines[one.name, other.name], self._lines[other.name, one.name]]
 
     def ways(self, sender: Member, receiver: Member) -> list[Way]:
-        """What carries bytes from one member to the other, whichever of them dialled."""
+        """Return the ways that carry bytes from `sender` to `receiver`, whichever of them connected."""
         return [
             self._lines[sender.name, receiver.name].there,
             self._lines[receiver.name, sender.name].back,
@@ -253,7 +252,7 @@ class Lines:
 
     @contextmanager
     def under(self, ways: Sequence[Way], **conditions: float) -> Iterator[None]:
-        """These conditions on these ways, until the end of the block."""
+        """Apply `conditions` to `ways` while the block runs."""
         for way in ways:
             for name, value in conditions.items():
                 setattr(way, name, value)

@@ -1,4 +1,4 @@
-"""Clients on a thread with an event loop of its own, so that tests are plain sequences."""
+"""The base class of workloads, which run on their own thread and loop so that tests stay sequential."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests.cluster.harness.daemons import Cluster, wait_until
 
 JOIN_S = 30.0
 PROGRESS_S = 60.0
-"""How long a cluster may take to go on, on a machine with much else to do."""
+"""How long to wait for a workload to make progress, allowing for a busy host."""
 
 
 class Load(ABC):
-    """Works until the block ends, or until an exception, which is raised where the test waits or ends."""
+    """A workload that runs during the `with` block. Its exception is raised at the next wait or on exit."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -27,7 +27,7 @@ class Load(ABC):
 
     @abstractmethod
     async def _work(self) -> None:
-        """All clients, until `_stop` is set."""
+        """Run all clients until `_stop` is set."""
 
     @property
     @abstractmethod
@@ -36,7 +36,7 @@ class Load(ABC):
 
     @property
     def failures(self) -> int:
-        """How many were not, where that is no exception."""
+        """How many writes failed with an expected error."""
         return 0
 
     def __enter__(self) -> Self:
@@ -49,18 +49,18 @@ class Load(ABC):
         self._stop.set()
         self._thread.join(JOIN_S)
         if error is None:
-            assert not self._thread.is_alive(), "the clients do not end"
+            assert not self._thread.is_alive(), "the clients did not stop"
             self._raise_failure()
 
     def progress(self, writes: int) -> None:
         """Wait until this many more writes were acknowledged."""
-        wanted = self.acknowledgements + writes
-        self._wait(f"{writes} more writes are acknowledged", lambda: self.acknowledgements >= wanted)
+        goal = self.acknowledgements + writes
+        self._wait(f"{writes} more writes are acknowledged", lambda: self.acknowledgements >= goal)
 
     def trouble(self, failures: int) -> None:
         """Wait until this many more writes ended without an acknowledgement."""
-        wanted = self.failures + failures
-        self._wait(f"{failures} more writes end in trouble", lambda: self.failures >= wanted)
+        goal = self.failures + failures
+        self._wait(f"{failures} more writes fail", lambda: self.failures >= goal)
 
     def _wait(self, what: str, condition: Callable[[], bool]) -> None:
         wait_until(what, lambda: self._failure is not None or condition(), PROGRESS_S)

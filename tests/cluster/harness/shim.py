@@ -1,9 +1,9 @@
-"""Daemons that are lied to about their disk and their clock: `shim.c`, compiled here and preloaded.
+"""Injects disk and clock faults into real daemons by compiling and preloading `shim.c`.
 
-    `shims.of(member)`      what that member meets from now on, until `heal`
-    `cluster.spawn(...)`    starts a daemon with the library in front of its C library
+    `cluster.of(member)`    controls that member's faults, which last until `heal`
+    `cluster.spawn(...)`    starts a daemon with the library in LD_PRELOAD
 
-The daemon itself is the shipped one. Needs gcc; continuous integration has it.
+The daemon itself is unmodified. Needs gcc, which CI has.
 """
 
 from __future__ import annotations
@@ -37,7 +37,9 @@ def compiler() -> str | None:
 
 
 def compiled(folder: Path) -> Path:
-    """The library, made in a folder. Without a compiler the test is skipped, or fails where CI is set."""
+    """Compile the shim into `folder` and return its path. Without a compiler, skip the test, or fail in
+    CI.
+    """
     found = compiler()
     if found is None and "CI" not in os.environ:
         pytest.skip(NEEDED)
@@ -49,7 +51,7 @@ def compiled(folder: Path) -> Path:
 
 
 class Shim:
-    """What one member meets. Each number is in the file that its daemon has mapped."""
+    """The fault settings and counters of one member, in a control file that its daemon has mapped."""
 
     def __init__(self, file: Path, folder: Path, library: Path) -> None:
         self._file = file
@@ -74,11 +76,11 @@ class Shim:
         self._set("write_errno", number)
 
     def set_clock_ahead(self, seconds: int) -> None:
-        """Of the wall clock alone; negative sets it back."""
+        """Shift the wall clock, but not the monotonic clock; a negative value sets it back."""
         self._set("clock_ahead_s", seconds)
 
     def count(self, name: str) -> int:
-        """How many `syncs` were seen, `writes` failed or `clock_reads` answered."""
+        """Return a counter: intercepted `syncs`, failed `writes` or intercepted `clock_reads`."""
         with self._file.open("rb") as file:
             file.seek(_FIELD.size * _FIELDS.index(name))
             (value,) = _FIELD.unpack(file.read(_FIELD.size))
@@ -116,26 +118,26 @@ class ShimmedCluster(Cluster):
 
 @contextmanager
 def shimmed_cluster(directory: Path, part: str = "") -> Iterator[ShimmedCluster]:
-    """Three members that do not run yet; afterwards none is left running, and their logs have to be clean.
+    """Yield three unstarted members with the shim. On exit, check their logs and kill them.
 
-    The disk is that of their data directories, or that of a folder in each.
+    Disk faults apply to each member's data directory, or to its subdirectory `part`.
     """
-    made = ShimmedCluster(directory, part)
+    cluster = ShimmedCluster(directory, part)
     try:
-        yield made
-        made.check_logs()
+        yield cluster
+        cluster.check_logs()
     finally:
-        made.close()
+        cluster.close()
 
 
 @contextmanager
 def cluster_after_outage(directory: Path) -> Iterator[Cluster]:
     """Three ready members whose cluster time lags by an hour, as if they had been stopped for that long."""
-    with shimmed_cluster(directory) as made:
-        for member in made.members:
-            made.of(member).set_clock_ahead(-HOUR_S)
-        made.start()
-        made.settle()
-        for member in made.members:
-            made.of(member).heal()
-        yield made
+    with shimmed_cluster(directory) as cluster:
+        for member in cluster.members:
+            cluster.of(member).set_clock_ahead(-HOUR_S)
+        cluster.start()
+        cluster.settle()
+        for member in cluster.members:
+            cluster.of(member).heal()
+        yield cluster

@@ -1,12 +1,12 @@
-"""Files under everything at once, for as long as you like: `tox -e soak-files`, ten minutes.
+"""A soak test of files under mixed faults: `tox -e soak-files` runs it for ten minutes.
 
     python -m tests.cluster.harness.soak_files --seconds 600 --seed 7
 
 Writers put, read, rename and delete files that share contents, while members are killed, paused, and lose
-chunks to flipped bits and deleted folders. A member loses chunks only when all copies were just there, so at
-least one right copy is left of each. In the end all members have the same tree, every file has an
-acknowledged content, and `fs fsck` is clean. Every second member has a cold tier that demotes after a second.
-One file is edited and stored with content-defined chunks.
+chunks to flipped bits and deleted directories. Chunks are damaged only after a clean `fs fsck`, so each keeps
+at least one good replica. In the end all members must have the same tree, every file an acknowledged content,
+and `fs fsck` must be clean. Every second member has a cold tier that demotes after a second. One file is
+edited and stored with content-defined chunks.
 """
 
 from __future__ import annotations
@@ -31,32 +31,32 @@ HEAL_S = 180.0
 DISK = "/var/tmp"  # noqa: S108 - on a real disk, unlike /tmp on many machines; a fresh folder is made in it
 
 
-def kill(cluster: Cluster, member: Member, dice: random.Random) -> None:
-    """Kill -9, and a start a moment later."""
+def kill(cluster: Cluster, member: Member, rng: random.Random) -> None:
+    """Kill the member with SIGKILL, and restart it after a random delay."""
     cluster.kill(member)
-    time.sleep(dice.uniform(0, 3))
+    time.sleep(rng.uniform(0, 3))
     cluster.start(member)
 
 
-def pause(cluster: Cluster, member: Member, dice: random.Random) -> None:
-    """SIGSTOP, and on again."""
+def pause(cluster: Cluster, member: Member, rng: random.Random) -> None:
+    """Pause the member with SIGSTOP for a random time."""
     cluster.pause(member)
-    time.sleep(dice.uniform(0.5, 4))
+    time.sleep(rng.uniform(0.5, 4))
     cluster.resume(member)
 
 
-def rot(cluster: Cluster, member: Member, dice: random.Random) -> None:
+def rot(cluster: Cluster, member: Member, rng: random.Random) -> None:
     """Flip a bit in some chunks of one disk."""
     wait_clean(cluster, member, HEAL_S)
     files = [file for file in (folder_of(cluster, member) / "chunks").rglob("*") if file.is_file()]
-    for file in dice.sample(files, len(files) // 2):
+    for file in rng.sample(files, len(files) // 2):
         try:
-            flip(file, dice.randrange(file.stat().st_size))
+            flip(file, rng.randrange(file.stat().st_size))
         except FileNotFoundError:
-            continue  # It was deleted meanwhile, as nobody needed it.
+            continue  # It was garbage-collected meanwhile.
 
 
-def wipe(cluster: Cluster, member: Member, dice: random.Random) -> None:
+def wipe(cluster: Cluster, member: Member, rng: random.Random) -> None:
     """Delete all large chunks of one disk while its member runs."""
     wait_clean(cluster, member, HEAL_S)
     shutil.rmtree(folder_of(cluster, member) / "chunks", ignore_errors=True)
@@ -66,25 +66,25 @@ STRIKES: tuple[Callable[[Cluster, Member, random.Random], None], ...] = (kill, k
 
 
 def soak(cluster: Cluster, seconds: float, seed: int, tell: Callable[[str], None] = lambda _: None) -> int:
-    """Strike for so long; the number of changes that were acknowledged. Fails if anything is lost."""
-    dice = random.Random(seed)
+    """Inject faults for `seconds` and check that nothing is lost. Returns the count of changes."""
+    rng = random.Random(seed)
     cluster.forgive("a chunk on this disk is damaged")
     wait_clean(cluster, cluster.members[0])
-    edited = dice.randbytes(EDITED_BYTES)
+    edited = rng.randbytes(EDITED_BYTES)
     until = time.monotonic() + seconds
     with FileWriters(cluster, seed) as writers:
         while time.monotonic() < until:
             writers.progress(5)
-            strike, member = dice.choice(STRIKES), dice.choice(cluster.members)
-            tell(f"{writers.acknowledged} changes; {strike.__name__} {member.name}")
-            at = dice.randrange(len(edited))
+            inject, member = rng.choice(STRIKES), rng.choice(cluster.members)
+            tell(f"{writers.acknowledged} changes; {inject.__name__} {member.name}")
+            at = rng.randrange(len(edited))
             edited = edited[:at] + b"inserted" + edited[at:]
             with cluster.client(timeout_s=HEAL_S) as client:
                 client.files.put("/edited", edited)
-                strike(cluster, member, dice)
+                inject(cluster, member, rng)
                 assert client.files.cat("/edited") == edited
-            time.sleep(dice.uniform(0, REST_S))
-    cluster.settle()  # All have one state, and so one tree.
+            time.sleep(rng.uniform(0, REST_S))
+    cluster.settle()  # Equal state hashes imply equal trees.
     writers.check()
     wait_clean(cluster, cluster.members[0], HEAL_S)
     writers.check()

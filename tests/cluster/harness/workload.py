@@ -1,15 +1,16 @@
-"""Clients that do everything at once through all members, and a history of what they were told.
+"""A mixed workload through all members, which records a history and checks it for linearizability.
 
-Half of the clients know one member only, so that every member is read from and written through; the others
-know all and go on elsewhere when theirs fails. Some give up early, so that faults really produce unknown
-outcomes. They put, read, compare and swap, delete, write two keys in one transaction and read both in one
-look, post to a room and read it. A seed decides what each of them does.
+Half of the clients use a single member, so that every member serves reads and writes; the others fail over.
+Some have short timeouts, so that faults produce unknown outcomes. The clients put, read, compare-and-swap,
+delete, write two keys in one transaction, read both atomically, and post to and read a chat room. A seed
+determines their choices.
 
-    `with Workload(cluster, seed) as load:`   works until the block ends
-    `load.during("leader killed")`            notes when a fault was there, for the picture
-    `load.check()`                            judges the whole history (tests/history)
+    `with Workload(cluster, seed) as load:`   runs until the block ends
+    `load.during("leader killed")`            records a fault's interval, for the diagram
+    `load.check()`                            checks the whole history (tests/history)
 
-What cannot be ordered is drawn into `history.svg` beside the cluster; the failure names the file.
+A history that is not linearizable is drawn to `history.svg` in the cluster's directory, and the failure names
+that file.
 """
 
 from __future__ import annotations
@@ -54,10 +55,10 @@ SIDES = ("left", "right")
 ROOM = "lobby"
 PATIENT_S, IMPATIENT_S = 10.0, 0.6
 REST_S = 0.004
-"""Between two operations of one client: faults are the test, not the load."""
+"""The pause between a client's operations: the test is about faults, not load."""
 OUTAGE_REST_S = 0.05
-"""After one that failed: a client that cannot reach its member shall not fill the history with that."""
-REFUSALS = (NoQuorum, NotReady, Unreachable)
+"""The pause after a failed operation, so that a disconnected client does not flood the history."""
+NOT_APPLIED = (NoQuorum, NotReady, Unreachable)
 ACTIONS = {
     "read": 5,
     "swap": 4,
@@ -71,7 +72,7 @@ ACTIONS = {
 
 
 class Workload(Load):
-    """Its counts may be read while it works; the history is complete once the block has ended."""
+    """The mixed workload. Its counts can be read while it runs; its history is complete after the block."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         super().__init__(cluster)
@@ -81,7 +82,7 @@ class Workload(Load):
         self.room: list[Post | Look] = []
         self.windows: list[Window] = []
         self.counts: Counter[str] = Counter()
-        """How many operations ended how."""
+        """The number of writes by outcome."""
         self.failed_reads = 0
 
     def now(self) -> float:
@@ -102,7 +103,7 @@ class Workload(Load):
 
     @contextmanager
     def during(self, name: str) -> Iterator[None]:
-        """Note when a fault is there."""
+        """Record the time interval of a fault, for the diagram."""
         began = self.now()
         try:
             yield
@@ -114,31 +115,31 @@ class Workload(Load):
     async def _work(self) -> None:
         async with asyncio.TaskGroup() as group:
             for number, member in enumerate(self._cluster.dev.members):
-                patience_s = (PATIENT_S, IMPATIENT_S)[number % 2]
+                timeout_s = (PATIENT_S, IMPATIENT_S)[number % 2]
                 alone = self._user(f"only {member.name}", [member.endpoint], IMPATIENT_S)
-                roaming = self._user(f"first {member.name}", self._cluster.endpoints(member), patience_s)
+                roaming = self._user(f"first {member.name}", self._cluster.endpoints(member), timeout_s)
                 group.create_task(self._act(alone, member))
                 group.create_task(self._act(roaming))
 
-    def _user(self, name: str, endpoints: Sequence[str], patience_s: float) -> User:
-        return User(self, name, self._cluster.async_client(endpoints, patience_s), self._random.random())
+    def _user(self, name: str, endpoints: Sequence[str], timeout_s: float) -> User:
+        return User(self, name, self._cluster.async_client(endpoints, timeout_s), self._random.random())
 
     async def _act(self, user: User, only: Member | None = None) -> None:
-        """Until the end; a user of one member `only`, whenever that belongs to the cluster."""
+        """Run one client until stopped. With `only`, it pauses while that member is not in the cluster."""
         async with user.client:
             while not self._stop.is_set():
                 if only is not None and not self._cluster.belongs(only):
-                    await asyncio.sleep(OUTAGE_REST_S)  # Its failures would not be those of a fault.
+                    await asyncio.sleep(OUTAGE_REST_S)  # These failures would not be caused by a fault.
                     continue
                 failures = self.failures + self.failed_reads
                 await user.act()
                 failed = self.failures + self.failed_reads > failures
                 await asyncio.sleep(OUTAGE_REST_S if failed else REST_S)
 
-    # The reckoning.
+    # Checking the history.
 
     def check(self) -> None:
-        """Settle the cluster, read everything from every member, and judge the history. Raises Violation."""
+        """Settle the cluster, read everything from every member, and check the history. Raises Violation."""
         self._cluster.settle()
         asyncio.run(self._read_everything())
         self._check_order()
@@ -149,9 +150,11 @@ class Workload(Load):
     def __str__(self) -> str:
         reads = sum(isinstance(each, Read) for each in self.operations)
         looks = sum(isinstance(each, Look) for each in self.room)
-        told = ", ".join(f"{count} {outcome}" for outcome, count in sorted(self.counts.items()))
+        totals = ", ".join(f"{count} {outcome}" for outcome, count in sorted(self.counts.items()))
         faults = ", ".join(f"{window.name} {window.ended - window.began:.1f} s" for window in self.windows)
-        return f"{reads + looks} reads; writes and posts: {told}; faults: {faults}; in all {self.now():.1f} s"
+        return (
+            f"{reads + looks} reads; writes and posts: {totals}; faults: {faults}; total {self.now():.1f} s"
+        )
 
     async def _read_everything(self) -> None:
         failed = self.failed_reads
@@ -171,13 +174,13 @@ class Workload(Load):
             if verdict.accepted:
                 continue
             concerned = [each for each in self.operations if keys_of(each) & group]
-            title = f"{', '.join(sorted(group))}: {_complaint(verdict)}"
+            title = f"{', '.join(sorted(group))}: {_describe_violation(verdict)}"
             file = self._cluster.directory / "history.svg"
             file.write_text(draw(title, concerned, self.windows, verdict))
             raise Violation(f"{title}; a picture of it is {file}")
 
 
-def _complaint(verdict: Verdict[Read | Write, State]) -> str:
+def _describe_violation(verdict: Verdict[Read | Write, State]) -> str:
     found = "no order was found before the search was given up" if verdict.undecided else "there is no order"
     return (
         found
@@ -193,7 +196,7 @@ def _groups_judged(operations: Sequence[Read | Write]) -> list[set[str]]:
 
 
 class User:
-    """One client, which does one thing at a time and notes what it was told."""
+    """One client, which runs one operation at a time and records its result in the history."""
 
     def __init__(self, load: Workload, name: str, client: AsyncClient, seed: float) -> None:
         self.client = client
@@ -202,11 +205,11 @@ class User:
         self._random = random.Random(seed)
         self._values = 0
         self._known: dict[str, Cell] = {}
-        """What it saw last."""
-        self._heard = 0
+        """The last state of each key that this client read."""
+        self._last_sequence = 0
 
     async def act(self) -> None:
-        """One action by lot."""
+        """Run one random action."""
         action = self._random.choices(list(ACTIONS), list(ACTIONS.values()))[0]
         key, pair = self._random.choice(KEYS), self._random.choice(PAIRS)
         if action == "read":
@@ -226,27 +229,27 @@ class User:
         elif action == "post":
             await self._post()
         else:
-            await self.read_room(self._heard)
+            await self.read_room(self._last_sequence)
 
     def _value(self) -> str:
         self._values += 1
         return f"{self._name} {self._values}"
 
-    # Reads. What could not be read is not in the history: nothing follows from it.
+    # Reads. A failed read constrains nothing, so it is not recorded.
 
     async def read(self, key: str) -> None:
         invoked = self._load.now()
         try:
             item = await self.client.kv.get(key)
         except NotFoundError:
-            self._saw(invoked, {key: ABSENT}, {})
-        except (*REFUSALS, OutcomeUnknown):
+            self._record_read(invoked, {key: ABSENT}, {})
+        except (*NOT_APPLIED, OutcomeUnknown):
             self._load.failed_reads += 1
         else:
-            self._saw(invoked, {key: Cell(item.version, item.value.decode())}, {key: item.revision})
+            self._record_read(invoked, {key: Cell(item.version, item.value.decode())}, {key: item.revision})
 
     async def look_at_pair(self, pair: str) -> None:
-        """Both keys of a pair, as of one moment: a page of a listing is one."""
+        """Read both keys of a pair atomically, as one page of a listing."""
         invoked = self._load.now()
         found = {pair + side: ABSENT for side in SIDES}
         revisions = {}
@@ -254,12 +257,12 @@ class User:
             async for item in self.client.kv.list(pair):
                 found[item.key] = Cell(item.version, item.value.decode())
                 revisions[item.key] = item.revision
-        except (*REFUSALS, OutcomeUnknown):
+        except (*NOT_APPLIED, OutcomeUnknown):
             self._load.failed_reads += 1
         else:
-            self._saw(invoked, found, revisions)
+            self._record_read(invoked, found, revisions)
 
-    def _saw(self, invoked: float, found: Mapping[str, Cell], revisions: Mapping[str, int]) -> None:
+    def _record_read(self, invoked: float, found: Mapping[str, Cell], revisions: Mapping[str, int]) -> None:
         self._known |= found
         read = Read(
             client=self._name, invoked=invoked, returned=self._load.now(), found=found, revisions=revisions
@@ -271,8 +274,9 @@ class User:
         found: list[tuple[int, str]] = []
         try:
             async for message in self.client.chat.history(ROOM, since=since):
-                found.append((message.sequence, message.text))  # noqa: PERF401 - kept where reading fails
-        except (*REFUSALS, OutcomeUnknown):
+                # A plain loop, as the read can fail midway
+                found.append((message.sequence, message.text))  # noqa: PERF401
+        except (*NOT_APPLIED, OutcomeUnknown):
             self._load.failed_reads += 1
             return
         look = Look(
@@ -283,10 +287,10 @@ class User:
             since=since,
             found=tuple(found),
         )
-        self._heard = look.last
+        self._last_sequence = look.last
         self._load.room.append(look)
 
-    # Writes. Each is in the history, whatever became of it.
+    # Writes. Each is recorded, whatever its outcome.
 
     async def _outcome(self, call: Awaitable[None]) -> Outcome:
         try:
@@ -294,10 +298,10 @@ class User:
         except OutcomeUnknown:
             outcome = Outcome.UNKNOWN
         except Expired:
-            raise  # A conflict of another kind, which no client that asks for the time ever meets.
+            raise  # A subclass of Conflict that a client with cluster time must never get.
         except ConflictError:
             outcome = Outcome.CONFLICT
-        except REFUSALS:
+        except NOT_APPLIED:
             outcome = Outcome.REFUSED
         else:
             outcome = Outcome.DONE
@@ -307,14 +311,14 @@ class User:
     async def _write(
         self, writes: Mapping[str, str | None], compare: Mapping[str, int] | None = None
     ) -> None:
-        told = _Told()
-        await self._note(writes, compare or {}, told, self._call(writes, compare or {}, told))
+        result = _WriteResult()
+        await self._record_write(writes, compare or {}, result, self._call(writes, compare or {}, result))
 
-    async def _note(
+    async def _record_write(
         self,
         writes: Mapping[str, str | None],
         compare: Mapping[str, int],
-        told: _Told,
+        result: _WriteResult,
         call: Awaitable[None],
     ) -> None:
         invoked = self._load.now()
@@ -327,18 +331,20 @@ class User:
             writes=writes,
             compare=compare,
             outcome=outcome,
-            versions=told.versions,
-            missing=told.missing,
-            revision=told.revision,
+            versions=result.versions,
+            missing=result.missing,
+            revision=result.revision,
         )
         self._load.operations.append(write)
 
-    async def _call(self, writes: Mapping[str, str | None], compare: Mapping[str, int], told: _Told) -> None:
+    async def _call(
+        self, writes: Mapping[str, str | None], compare: Mapping[str, int], response: _WriteResult
+    ) -> None:
         if len(writes) == 1:
             [(key, value)] = writes.items()
             assert value is not None
             done = await self.client.kv.put(key, value, expect_version=compare.get(key))
-            told.versions[key], told.revision = done.version, done.revision
+            response.versions[key], response.revision = done.version, done.revision
             return
         answer = await self.client.kv.txn(
             compare=[Compare(key, version) for key, version in compare.items()],
@@ -347,21 +353,21 @@ class User:
                 for key, value in writes.items()
             ],
         )
-        told.revision = answer.revision
+        response.revision = answer.revision
         for result in answer.results:
-            told.note(result)
+            response.note(result)
 
     async def _delete(self, key: str) -> None:
-        told = _Told()
+        result = _WriteResult()
 
         async def call() -> None:
             try:
-                told.revision = (await self.client.kv.delete(key)).revision
-                told.missing[key] = False
+                result.revision = (await self.client.kv.delete(key)).revision
+                result.missing[key] = False
             except NotFoundError:
-                told.missing[key] = True
+                result.missing[key] = True
 
-        await self._note({key: None}, {}, told, call())
+        await self._record_write({key: None}, {}, result, call())
 
     async def _write_pair(self, pair: str) -> None:
         left, right = (pair + side for side in SIDES)
@@ -389,8 +395,8 @@ class User:
         self._load.room.append(post)
 
 
-class _Told:
-    """What the answer to a write says; empty where there was none."""
+class _WriteResult:
+    """The fields of a write's response; empty if none arrived."""
 
     def __init__(self) -> None:
         self.versions: dict[str, int] = {}

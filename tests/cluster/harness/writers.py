@@ -1,20 +1,19 @@
-"""Concurrent writers through several members, and the ledger of what they were told.
+"""Concurrent writers through several members, with a record of each write's outcome.
 
-Each writer has a client of its own that prefers another member. It writes keys that nobody else writes,
-and takes part in counting on shared counters: read the counter, write the next number if the version is
-still the one that was read. What comes back decides what has to be true in the end:
+Each writer has its own client, which prefers a different member. It writes private keys, and increments
+shared counters with compare-and-swap. The outcome of a write determines what must hold in the end:
 
-    told                                            then, once the cluster is whole
-    acknowledged                                    is there exactly once
-    OutcomeUnknown                                  is there once or not at all
-    NoQuorum, NotReady, Unreachable, Conflict       is not there
+    outcome                                         once the cluster has recovered, the write is
+    acknowledged                                    applied exactly once
+    OutcomeUnknown                                  applied once or not at all
+    NoQuorum, NotReady, Unreachable, Conflict       not applied
 
-The version of a key counts its writes, so a write applied twice shows as version 2; a counter's version
-is its number, so no increment is lost or doubled. Reads of a counter are linearizable: one that begins
-after version 7 was acknowledged or read must not see 6, whichever member answers.
+A key's version counts its writes, so a duplicated write shows as version 2. A counter's value must equal its
+version, so no increment is lost or duplicated. Reads of a counter must be linearizable: a read that starts
+after version 7 was acknowledged or read must not see 6, on any member.
 
-Half of the writers give up early, so that faults really produce unknown outcomes; the others hold on across
-a failover.
+Half of the writers have short timeouts, so that faults produce unknown outcomes; the others outlast a
+failover.
 """
 
 from __future__ import annotations
@@ -36,8 +35,8 @@ WRITERS = 6
 COUNTERS = 3
 PATIENT_S, IMPATIENT_S = 20.0, 0.6
 REST_S = 0.004
-"""Between two writes of one writer: faults are the test, not the load."""
-CERTAINLY_NOT = (NoQuorum, NotReady, Unreachable, Conflict)
+"""The pause between a writer's writes: the test is about faults, not load."""
+NOT_APPLIED = (NoQuorum, NotReady, Unreachable, Conflict)
 
 
 class Written(msgspec.Struct, frozen=True):
@@ -95,7 +94,7 @@ class Writers(Load):
             done = await client.kv.put(key, value)
         except OutcomeUnknown:
             self.unknown[key] = value
-        except CERTAINLY_NOT:
+        except NOT_APPLIED:
             self.refusals += 1
         else:
             self.acknowledged[key] = Written(value, done.version, done.revision)
@@ -108,7 +107,7 @@ class Writers(Load):
             done = await client.kv.put(counter, str(version + 1), expect_version=version)
         except OutcomeUnknown:
             self.maybe_counted[counter] += 1
-        except CERTAINLY_NOT:
+        except NOT_APPLIED:
             self.refusals += 1
         else:
             assert done.version == version + 1
@@ -129,10 +128,10 @@ class Writers(Load):
         self._seen[counter] = max(self._seen[counter], version)
         return version
 
-    # The reckoning.
+    # Checking the results.
 
     def check(self) -> None:
-        """Every member holds what was acknowledged, once, and nothing that was refused."""
+        """Assert that every member has each acknowledged write exactly once, and no rejected write."""
         self._cluster.settle()
         for member in self._cluster.members:
             with self._cluster.client(member) as client:
@@ -145,7 +144,7 @@ class Writers(Load):
         lost = self.acknowledged.keys() - found.keys()
         assert not lost, f"acknowledged and lost: {sorted(lost)[:10]}"
         invented = found.keys() - self.acknowledged.keys() - self.unknown.keys()
-        assert not invented, f"refused and there: {sorted(invented)[:10]}"
+        assert not invented, f"rejected but applied: {sorted(invented)[:10]}"
         for key, item in found.items():
             assert item.version == 1, f"written {item.version} times: {item}"
             if (written := self.acknowledged.get(key)) is not None:
@@ -161,7 +160,7 @@ class Writers(Load):
         assert item.value.decode() == str(item.version), f"an increment was lost or doubled: {item}"
         assert max(counted, default=0) <= item.version, f"acknowledged increments are lost: {item}"
         unaccounted = item.version - len(counted)
-        assert unaccounted <= self.maybe_counted[counter], f"{item}: {unaccounted} increments by nobody"
+        assert unaccounted <= self.maybe_counted[counter], f"{item}: {unaccounted} unexplained increments"
 
 
 def _counters() -> list[str]:
@@ -169,7 +168,7 @@ def _counters() -> list[str]:
 
 
 def moment(seed: int, most_s: float = 0.3) -> random.Random:
-    """A generator for a test's own choices, after a pause of its choosing: faults strike at any time."""
+    """Sleep for a seeded random time, so that faults hit at any moment, and return the generator."""
     choice = random.Random(seed)
     time.sleep(choice.uniform(0, most_s))
     return choice

@@ -1,4 +1,4 @@
-"""2 000 strangers at the port of the leader, and what a client notices of them."""
+"""A client's write latency while 2,000 unauthenticated connections flood the leader's port."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ import pytest
 from raftos.client import Client
 from tests.cluster.harness.daemons import running_cluster
 
-STRANGERS = 2_000
+CONNECTIONS = 2_000
 ROUNDS = 3
 LOOK_S = 4.0
-MOST_TIMES = 3
+MAX_SLOWDOWN = 3
 
 
 @contextmanager
 def flood(kind: str, port: int) -> Iterator[None]:
-    command = [sys.executable, "-m", "tests.cluster.harness.flood", kind, str(port), str(STRANGERS)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as strangers:
+    command = [sys.executable, "-m", "tests.cluster.harness.flood", kind, str(port), str(CONNECTIONS)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         try:
-            assert strangers.stdout is not None
-            assert strangers.stdout.readline(), "the strangers did not come"
+            assert process.stdout is not None
+            assert process.stdout.readline(), "the flood did not start"
             yield
         finally:
-            strangers.kill()
+            process.kill()
 
 
-def slowest_ms(client: Client) -> float:
-    """The time that 99 of 100 writes stay below, one after another."""
+def p99_latency_ms(client: Client) -> float:
+    """Return the 99th percentile latency in ms of sequential writes."""
     taken: list[float] = []
     until = time.monotonic() + LOOK_S
     while (began := time.monotonic()) < until:
@@ -45,10 +45,8 @@ def slowest_ms(client: Client) -> float:
 
 @pytest.mark.nightly
 @pytest.mark.timeout(300)
-def test_strangers_in_numbers_hardly_slow_a_client_down(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Whether they say nothing, garbage or a byte a second; and nobody else is elected for that."""
+def test_connection_flood_barely_slows_a_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The connections are silent, send garbage or send a byte per second. None causes an election."""
     monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
     with running_cluster(tmp_path, 3) as cluster:
         cluster.start()
@@ -56,14 +54,14 @@ def test_strangers_in_numbers_hardly_slow_a_client_down(
         leader = cluster.leader()
         term = cluster.status(leader)["term"]
         with cluster.client(leader) as client:
-            slowest_ms(client)
+            p99_latency_ms(client)
             found: dict[str, list[float]] = {"nobody": [], "silent": [], "garbage": [], "drip": []}
             for _ in range(ROUNDS):
-                found["nobody"].append(slowest_ms(client))
+                found["nobody"].append(p99_latency_ms(client))
                 for kind in ("silent", "garbage", "drip"):
                     with flood(kind, leader.api_port):
-                        found[kind].append(slowest_ms(client))
+                        found[kind].append(p99_latency_ms(client))
         print({kind: [round(each, 1) for each in times] for kind, times in found.items()})
         assert cluster.status(leader)["term"] == term
-    usual = median(found.pop("nobody"))
-    assert all(median(times) < MOST_TIMES * usual for times in found.values()), (usual, found)
+    baseline = median(found.pop("nobody"))
+    assert all(median(times) < MAX_SLOWDOWN * baseline for times in found.values()), (baseline, found)

@@ -1,7 +1,7 @@
-"""What the API refuses: each with its status, in the one JSON shape, and nothing changed.
+"""The API rejects invalid requests with the right status and a JSON error, and changes nothing.
 
-Every request goes to a follower of a real cluster over plain HTTP. A write before and a write after prove
-that the refused one did not count: their revisions follow each other.
+Each request goes to a follower of a real cluster as raw HTTP. A write before it and a write after it must
+have consecutive revisions, which proves that it was not applied.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ MAX_VALUE_BYTES = 1024 * 1024
 
 @pytest.fixture
 def member(shared: Cluster) -> Iterator[Member]:
-    """A follower that is asked; fails if the cluster has counted any write in between but its own two."""
+    """A follower to send requests to. Afterwards, asserts that the test changed no state."""
     chosen = shared.followers()[0]
     before = revision(shared, chosen)
     yield chosen
-    assert revision(shared, chosen) == before + 1, "a refused request was counted"
+    assert revision(shared, chosen) == before + 1, "a rejected request changed the revision"
     keys = shared.request(chosen, "/v1/kv/list?prefix=limits/&keys_only=true").json["items"]
     assert [item["key"] for item in keys] == ["limits/witness"]
 
@@ -68,10 +68,9 @@ def put(**fields: Any) -> bytes:
         ("/livez", "POST", 405, "invalid"),
     ],
 )
-def test_a_route_that_does_not_exist(
+def test_unknown_path_is_404_and_wrong_method_is_405(
     shared: Cluster, member: Member, path: str, method: str, status: int, code: str
 ) -> None:
-    """404 for the path, 405 for the method."""
     answer = shared.request(member, path, None if method in {"GET", "DELETE"} else PUT, method=method)
     assert (answer.status, answer.error_code()) == (status, code)
 
@@ -117,8 +116,7 @@ def test_a_route_that_does_not_exist(
         b'{"key": "limits/\\ud800", "value": "x"}',
     ],
 )
-def test_a_put_that_is_wrong(shared: Cluster, member: Member, wrong: bytes) -> None:
-    """400: not JSON, missing and unknown fields, wrong types, invalid keys and request ids."""
+def test_invalid_put_is_rejected(shared: Cluster, member: Member, wrong: bytes) -> None:
     answer = shared.request(member, "/v1/kv/put", wrong)
     assert (answer.status, answer.error_code()) in {(400, "invalid"), (413, "too_large")}, answer.body
     assert not answer.json["error"]["retryable"]
@@ -147,8 +145,7 @@ def test_a_put_that_is_wrong(shared: Cluster, member: Member, wrong: bytes) -> N
         ("/v1/batch", body(items=[], timeout_ms=60_001)),
     ],
 )
-def test_other_commands_that_are_wrong(shared: Cluster, member: Member, path: str, wrong: bytes) -> None:
-    """400 as well: each before anything is proposed."""
+def test_other_invalid_commands_are_400(shared: Cluster, member: Member, path: str, wrong: bytes) -> None:
     answer = shared.request(member, path, wrong)
     assert (answer.status, answer.error_code()) == (400, "invalid"), answer.body
 
@@ -179,23 +176,21 @@ def test_other_commands_that_are_wrong(shared: Cluster, member: Member, path: st
         "/v1/kv/list?" + "&".join(f"p{number}=1" for number in range(40)),
     ],
 )
-def test_a_query_that_is_wrong(shared: Cluster, member: Member, query: str) -> None:
-    """400: missing, double and unknown parameters, numbers that are none, malformed cursors."""
+def test_invalid_query_is_rejected(shared: Cluster, member: Member, query: str) -> None:
     answer = shared.request(member, query)
     assert (answer.status, answer.error_code()) in {(400, "invalid"), (413, "too_large")}, answer.body
 
 
 @pytest.mark.parametrize("key", ["limits/missing", "limits/witness/", "LIMITS/WITNESS"])
-def test_what_is_not_there(shared: Cluster, member: Member, key: str) -> None:
-    """404 for the read and the delete of a key that does not exist."""
+def test_missing_key_is_404(shared: Cluster, member: Member, key: str) -> None:
     answer = shared.request(member, f"/v1/kv/get?key={key}")
     assert (answer.status, answer.error_code()) == (404, "not_found")
     answer = shared.request(member, "/v1/kv/delete", body(key=key))
     assert (answer.status, answer.error_code()) == (404, "not_found")
 
 
-def test_what_does_not_match(shared: Cluster, member: Member) -> None:
-    """409 for another version, an existing key, an unmet comparison and a request id used before."""
+def test_failed_precondition_is_409(shared: Cluster, member: Member) -> None:
+    """The cases are a wrong version, an existing key, a failed comparison and an expired request id."""
     version = shared.request(member, "/v1/kv/get?key=limits/witness").json["version"]
     for path, wrong in (
         ("/v1/kv/put", put(key="limits/witness", expect_version=0)),
@@ -218,8 +213,8 @@ def test_what_does_not_match(shared: Cluster, member: Member) -> None:
 
 
 @pytest.mark.parametrize("as_json", [True, False])
-def test_a_value_that_is_too_large(shared: Cluster, member: Member, as_json: bool) -> None:
-    """413 at one byte more than 1 MiB, in JSON and in msgpack."""
+def test_oversized_value_is_rejected(shared: Cluster, member: Member, as_json: bool) -> None:
+    """The limit is 1 MiB, in both JSON and msgpack."""
     value = "x" * (MAX_VALUE_BYTES + 1)
     command = {"type": "kv.put", "key": "limits/never", "value": value if as_json else value.encode()}
     if as_json:
@@ -236,8 +231,8 @@ def test_a_value_that_is_too_large(shared: Cluster, member: Member, as_json: boo
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/put", "/v1/batch", "/nowhere"])
-def test_a_body_that_is_too_large(shared: Cluster, member: Member, path: str) -> None:
-    """413 whether its length is announced, or found out while it is read; and the connection ends."""
+def test_oversized_body_is_413(shared: Cluster, member: Member, path: str) -> None:
+    """The body is sent once with a Content-Length and once chunked."""
     answer = shared.request(member, path, b" " * (MAX_BODY_BYTES + 1))
     assert (answer.status, answer.error_code()) == (413, "too_large")
     assert answer.headers["connection"] == "close"
@@ -249,13 +244,12 @@ def chunked(cluster: Cluster, member: Member, path: str, size_bytes: int) -> Res
     connection = connect(member, cluster.dev.record.authority, 15)
     chunks = (b" " * 65536 for _ in range(size_bytes // 65536 + 1))
     headers = {"Authorization": f"Bearer {cluster.dev.context().token}", "Content-Type": "application/json"}
-    with suppress(ConnectionError):  # It need not read to the end what it has refused.
+    with suppress(ConnectionError):  # The member may close the connection before the whole body is sent.
         connection.request("POST", path, chunks, headers, encode_chunked=True)
     return cluster.receive(connection)
 
 
-def test_a_batch_with_too_many_items(shared: Cluster, member: Member) -> None:
-    """413: none of them is applied."""
+def test_batch_with_too_many_items_is_413(shared: Cluster, member: Member) -> None:
     items = [
         {"command": {"type": "kv.put", "key": f"limits/{number}", "value": ""}} for number in range(2001)
     ]
@@ -263,8 +257,7 @@ def test_a_batch_with_too_many_items(shared: Cluster, member: Member) -> None:
     assert (answer.status, answer.error_code()) == (413, "too_large")
 
 
-def test_wrong_items_in_a_batch(shared: Cluster, member: Member) -> None:
-    """Each gets its own error in its place."""
+def test_invalid_batch_items_fail_individually(shared: Cluster, member: Member) -> None:
     items: list[dict[str, Any]] = [
         {"command": {"type": "kv.burn", "key": "a"}},
         {"command": {"type": "kv.put", "key": "", "value": "x"}},
@@ -287,10 +280,8 @@ def test_wrong_items_in_a_batch(shared: Cluster, member: Member) -> None:
     "kind", [None, "", "text/plain", "application/x-www-form-urlencoded", "application/jsonp"]
 )
 @pytest.mark.parametrize("path", ["/v1/kv/put", "/v1/batch", "/v1/leader/transfer"])
-def test_a_content_type_that_a_form_could_send(
-    shared: Cluster, member: Member, path: str, kind: str | None
-) -> None:
-    """415: a page of another site can send these without asking first."""
+def test_form_content_type_is_415(shared: Cluster, member: Member, path: str, kind: str | None) -> None:
+    """A page on another site can send these content types without a CORS preflight."""
     answer = shared.request(member, path, PUT, {"Content-Type": kind})
     assert (answer.status, answer.error_code()) == (415, "invalid")
 
@@ -299,10 +290,9 @@ def test_a_content_type_that_a_form_could_send(
     "credential", [None, "", "Bearer", "Bearer ", "Basic {}", "Bearer {}x", "bearer{}", "{}"]
 )
 @pytest.mark.parametrize("path", ["/v1/kv/put", "/v1/kv/get?key=limits/witness", "/v1/status", "/metrics"])
-def test_a_missing_or_wrong_secret(
+def test_missing_or_wrong_credential_is_401(
     shared: Cluster, member: Member, path: str, credential: str | None
 ) -> None:
-    """401, and nothing about what was asked."""
     sent = None if credential is None else credential.format(shared.dev.context().token)
     is_post = path == "/v1/kv/put"
     answer = shared.request(member, path, PUT if is_post else None, {"Authorization": sent})
@@ -320,10 +310,10 @@ def foreign(template: str) -> Callable[[Member], str]:
     ["", "evil.example", "evil.example:{port}", "127.0.0.1", "127.0.0.1:1", "192.0.2.1:{port}", "n1:{port}"],
 )
 @pytest.mark.parametrize("path", ["/v1/kv/put", "/v1/status"])
-def test_a_foreign_host(shared: Cluster, member: Member, path: str, host: str) -> None:
-    """403: a page that calls itself by our address is not us (DNS rebinding)."""
+def test_foreign_host_is_403(shared: Cluster, member: Member, path: str, host: str) -> None:
+    """This guards against DNS rebinding."""
     if member.tls:
-        pytest.skip("a name that was rebound fails at the certificate")
+        pytest.skip("with TLS, a rebound name fails the certificate check")
     named = foreign(host)(member)
     answer = shared.request(member, path, PUT if path == "/v1/kv/put" else None, {"Host": named})
     assert (answer.status, answer.error_code()) == (403, "denied")
@@ -333,8 +323,8 @@ def test_a_foreign_host(shared: Cluster, member: Member, path: str, host: str) -
     "origin", ["null", "http://evil.example", "{other}://127.0.0.1:{port}", "http://127.0.0.1:1"]
 )
 @pytest.mark.parametrize("path", ["/v1/kv/put", "/v1/status"])
-def test_a_foreign_origin(shared: Cluster, member: Member, path: str, origin: str) -> None:
-    """403 although the secret is right; the member's own origin is welcome."""
+def test_foreign_origin_is_403(shared: Cluster, member: Member, path: str, origin: str) -> None:
+    """The credential is valid, and the member's own origin is accepted."""
     named = foreign(origin)(member)
     answer = shared.request(member, path, PUT if path == "/v1/kv/put" else None, {"Origin": named})
     assert (answer.status, answer.error_code()) == (403, "denied")
@@ -343,8 +333,7 @@ def test_a_foreign_origin(shared: Cluster, member: Member, path: str, origin: st
 
 
 @pytest.mark.parametrize("timeout", ["0", "-1", "60001", "soon", "1.5", "", "9" * 30])
-def test_a_timeout_out_of_range(shared: Cluster, member: Member, timeout: str) -> None:
-    """400 before the write is proposed."""
+def test_invalid_timeout_header_is_400(shared: Cluster, member: Member, timeout: str) -> None:
     answer = shared.request(member, "/v1/kv/put", PUT, {"Raftos-Timeout-Ms": timeout})
     assert (answer.status, answer.error_code()) == (400, "invalid")
 
@@ -362,15 +351,16 @@ def test_a_timeout_out_of_range(shared: Cluster, member: Member, timeout: str) -
         b"\0" * 100,
     ],
 )
-def test_what_is_not_http(shared: Cluster, member: Member, raw: bytes) -> None:
-    """One answer that says so, and the end of the connection."""
+def test_malformed_http_gets_an_error_and_is_disconnected(
+    shared: Cluster, member: Member, raw: bytes
+) -> None:
     connection = connect(member, shared.dev.record.authority, 10)
     connection.connect()
-    with connection.sock as stranger:
-        stranger.sendall(raw)
+    with connection.sock as client:
+        client.sendall(raw)
         answer = b""
-        while chunk := stranger.recv(65536):
+        while chunk := client.recv(65536):
             answer += chunk
-    head, _, said = answer.partition(b"\r\n\r\n")
+    head, _, payload = answer.partition(b"\r\n\r\n")
     assert int(head.split()[1]) in {400, 403, 413}, answer
-    assert json.loads(said)["error"]["code"] in {"invalid", "denied", "too_large"}
+    assert json.loads(payload)["error"]["code"] in {"invalid", "denied", "too_large"}

@@ -1,4 +1,4 @@
-"""A cluster that speaks TLS, on real daemons: what its ports say to strangers, and how its secret changes."""
+"""A cluster of real daemons with TLS: its protocol version, and rotation of the cluster secret."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ WRITES = 30
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    """Three members that speak TLS, ready."""
+    """Three ready members with TLS enabled."""
     monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
     with running_cluster(tmp_path, 3) as made:
         made.start()
@@ -35,7 +35,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
 
 
 def version_at(port: int) -> str | None:
-    """The version of TLS that a port speaks with anybody."""
+    """Return the TLS version that a port negotiates with an unauthenticated client."""
     with (
         socket.create_connection(("127.0.0.1", port), timeout=10) as connection,
         believing_anybody().wrap_socket(connection) as secured,
@@ -43,8 +43,8 @@ def version_at(port: int) -> str | None:
         return secured.version()
 
 
-def restarted_with(cluster: Cluster, *lines: str) -> None:
-    """One round: the new content of the secret file, and every member restarted, one after another."""
+def restart_with_secrets(cluster: Cluster, *lines: str) -> None:
+    """Write `lines` to the secret file, and restart the members one after another."""
     cluster.dev.secret_file.write_text("\n".join(lines))
     cluster.dev.speak_tls()
     for member in cluster.members:
@@ -52,8 +52,8 @@ def restarted_with(cluster: Cluster, *lines: str) -> None:
         cluster.start(member)
 
 
-def logged_in(cluster: Cluster, *names: str) -> None:
-    """Contexts of people with tokens of their own; the first is the current one."""
+def create_contexts(cluster: Cluster, *names: str) -> None:
+    """Save a context with its own admin token for each name; the first becomes the current one."""
     with cluster.client() as client:
         tokens = [client.access.create_token("admin", name=name).token for name in names]
     with cluster.environment():
@@ -63,7 +63,7 @@ def logged_in(cluster: Cluster, *names: str) -> None:
 
 @contextmanager
 def enrolled_agent(cluster: Cluster, name: str) -> Iterator[None]:
-    """An agent that runs, with a credential of its own."""
+    """Enroll an agent with its own credential, and run it during the block."""
     agent = Member("", name, 0, 0)
     cluster.dev.record.agents.append(agent)
     with cluster.environment():
@@ -77,34 +77,34 @@ def enrolled_agent(cluster: Cluster, name: str) -> Iterator[None]:
 
 @pytest.mark.nightly
 @pytest.mark.timeout(300)
-def test_the_secret_changes_in_three_rounds_of_restarts_and_nobody_notices(
+def test_secret_rotation_does_not_interrupt_clients(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Writers go on through all of them; a context that was used before the last is good after it."""
+    """A context used before the last of the three restarts stays valid; an unused one must log in again."""
     assert {version_at(port) for each in cluster.members for port in (each.api_port, each.peer_port)} == {
         "TLSv1.3"
     }
-    logged_in(cluster, "writers", "ann", "away")
+    create_contexts(cluster, "writers", "ann", "away")
     old, new = cluster.dev.secret().hex(), secrets.token_hex(32)
     with enrolled_agent(cluster, "worker"):
         with Writers(cluster, 1) as writers:
-            restarted_with(cluster, old, new)
+            restart_with_secrets(cluster, old, new)
             writers.progress(WRITES)
-            restarted_with(cluster, new, old)
+            restart_with_secrets(cluster, new, old)
             writers.progress(WRITES)
             assert cluster.cli("whoami", "--context", "ann").exit_code == 0
-            restarted_with(cluster, new)
+            restart_with_secrets(cluster, new)
             writers.progress(WRITES)
         writers.check()
-        monkeypatch.setattr(trust, "_successors", {})  # As in another process.
+        monkeypatch.setattr(trust, "_successors", {})  # Simulate a new process, which has no cached CAs.
         assert cluster.cli("exec", "--context", "ann", "worker", "--", "echo", "here").output == "here\n"
     with cluster.environment():
         known = contexts.load().contexts
         assert known["ann"].authority == cluster.dev.record.authority
         assert keys.pin_of(cluster.dev.record.authority) in contexts.resolve(context="ann").token
-    refused = cluster.cli("whoami", "--context", "away")
-    assert refused.exit_code == 6
-    assert "log in again" in refused.output
+    rejected = cluster.cli("whoami", "--context", "away")
+    assert rejected.exit_code == 6
+    assert "log in again" in rejected.output
 
 
 @pytest.mark.nightly
