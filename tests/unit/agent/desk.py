@@ -1,4 +1,4 @@
-"""The cluster as one agent meets it: a single place that assigns, grants, and notes ends."""
+"""An in-memory cluster for one agent, which assigns tasks, grants starts and acknowledges ends."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LIMIT_S = 20.0
 
 
 class Desk:
-    """Keeps the rules of `raftos/rpc/agents.py` for one agent."""
+    """Implements the leader's side of `raftos/rpc/agents.py` for one agent."""
 
     def __init__(self, lease_ms: int = 4_000) -> None:
         self.lease_ms = lease_ms
@@ -25,24 +25,24 @@ class Desk:
         self.level = 2
         self.syncs: list[Sync] = []
         self.ended: dict[str, Ended] = {}
-        self._given: dict[str, Assigned] = {}
+        self._assigned: dict[str, Assigned] = {}
         self._stop: dict[str, Stop] = {}
-        self._news = asyncio.Event()
+        self._updated = asyncio.Event()
 
     def submit(self, task: str, *argv: str, granted: bool = False, **spec: Any) -> None:
-        self._given[task] = Assigned(
+        self._assigned[task] = Assigned(
             task=task, attempt=1, token=7, granted=granted, spec=Spec(argv, **spec), count=1
         )
-        self._news.set()
+        self._updated.set()
 
     def stop(self, task: str, *, cancelled: bool) -> None:
         self._stop[task] = Stop(task, 1, cancelled)
         if not cancelled:
-            self._given.pop(task, None)
-        self._news.set()
+            self._assigned.pop(task, None)
+        self._updated.set()
 
     async def end(self, task: str) -> Ended:
-        """How a task ended, once it was said."""
+        """Wait until the agent reports a task's end, and return the report."""
         deadline = time.monotonic() + LIMIT_S
         while task not in self.ended:
             assert time.monotonic() < deadline, f"{task} did not end: {self.syncs[-3:]}"
@@ -54,32 +54,32 @@ class Desk:
         if not self.reachable:
             raise Unreachable("cut off")
         self.syncs.append(wanted)
-        told = self._told(wanted)
-        if told == Told(lease_ms=self.lease_ms, level=self.level):
-            self._news.clear()
+        response = self._respond(wanted)
+        if response == Told(lease_ms=self.lease_ms, level=self.level):
+            self._updated.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(wanted.wait_ms / 1000):
-                    await self._news.wait()
+                    await self._updated.wait()
             if not self.reachable:
                 raise Unreachable("cut off")
-            told = self._told(wanted)
-        return verb.answer(**{name: getattr(told, name) for name in told.__struct_fields__})
+            response = self._respond(wanted)
+        return verb.answer(**{name: getattr(response, name) for name in response.__struct_fields__})
 
-    def _told(self, sync: Sync) -> Told:
+    def _respond(self, sync: Sync) -> Told:
         if self.refused:
             return Told(introduce=True) if sync.about is None else Told(refused=self.refused)
         for end in sync.ends:
             self.ended.setdefault(end.task, end)
-            self._given.pop(end.task, None)
+            self._assigned.pop(end.task, None)
             self._stop.pop(end.task, None)
         held = {attempt.task for attempt in sync.held}
         return Told(
             lease_ms=self.lease_ms,
             level=self.level,
             introduce=all(each.about is None for each in self.syncs),
-            assigned=tuple(each for task, each in self._given.items() if task not in held),
+            assigned=tuple(each for task, each in self._assigned.items() if task not in held),
             granted=tuple(
-                Attempt(each.task, each.attempt) for each in sync.starts if each.task in self._given
+                Attempt(each.task, each.attempt) for each in sync.starts if each.task in self._assigned
             ),
             stop=tuple(self._stop.values()),
             noted=tuple(Attempt(each.task, each.attempt) for each in sync.ends),

@@ -1,4 +1,4 @@
-"""A keeper under test, and the agent's end of it."""
+"""A real supervisor and its client, for tests."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ LIMIT_S = 20.0
 
 
 class Kept:
-    """Orders commands, and waits for what is said of them."""
+    """Starts commands under a supervisor, and waits for their events."""
 
     def __init__(self, folder: Path, kind: str = "cgroup") -> None:
         self.folder = folder
-        self.keeping = SupervisorClient(folder, self._hear, kind=kind)
+        self.keeping = SupervisorClient(folder, self._on_event, kind=kind)
         self.said: dict[str, list[Running | Ended]] = {}
-        self._news = asyncio.Event()
+        self._updated = asyncio.Event()
         self._numbers = count(1)
 
-    def _hear(self, event: Running | Ended) -> None:
+    def _on_event(self, event: Running | Ended) -> None:
         self.said.setdefault(event.run, []).append(event)
-        self._news.set()
+        self._updated.set()
 
     def start(self, *argv: str, lease_s: float = 60.0, **settings: Any) -> str:
         run = f"{next(self._numbers)}.1"
@@ -50,10 +50,10 @@ class Kept:
         deadline = time.monotonic() + LIMIT_S
         while not (found := condition()):
             assert time.monotonic() < deadline, f"{what}: {self.said}"
-            self._news.clear()
+            self._updated.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.02):
-                    await self._news.wait()
+                    await self._updated.wait()
         return found
 
     async def pid(self, run: str) -> int:
@@ -71,9 +71,9 @@ class Kept:
         return end
 
     async def processes(self) -> list[int]:
-        """The pids of the keeper, its guard and its last guard, each the parent of the one before."""
-        keeper = psutil.Process(await self.keeper())
-        return [keeper.pid, *(parent.pid for parent in keeper.parents()[:2])]
+        """The pids of the supervisor, its guard and its last guard, each the parent of the one before."""
+        supervisor = psutil.Process(await self.keeper())
+        return [supervisor.pid, *(parent.pid for parent in supervisor.parents()[:2])]
 
     def printed(self, run: str, stream: int = STDOUT) -> bytes:
         reader = Reader(self.folder / "output" / run)
@@ -81,13 +81,13 @@ class Kept:
         return b"".join(piece.data for piece in pieces if piece.stream == stream)
 
     async def keeper(self) -> int:
-        """The pid of the keeper."""
-        here = await self.wait("there is a keeper", lambda: self.keeping.here)
+        """Wait for a supervisor to connect, and return its pid."""
+        here = await self.wait("a supervisor is connected", lambda: self.keeping.here)
         pid: int = here.pid
         return pid
 
     async def printed_pid(self, run: str) -> int:
-        """The pid that a command printed, once it has."""
+        """Wait until a command prints a pid, and return it."""
         await self.wait(
             "it printed a pid", lambda: (self.folder / "output" / run).exists() and self.printed(run)
         )
@@ -96,23 +96,23 @@ class Kept:
 
 @asynccontextmanager
 async def kept(folder: Path, kind: str = "cgroup") -> AsyncIterator[Kept]:
-    """A keeper of this folder, and afterwards nothing of it."""
-    made = Kept(folder, kind)
-    running = asyncio.create_task(made.keeping.run())
+    """Run a supervisor in this directory during the block, and stop it afterwards."""
+    harness = Kept(folder, kind)
+    running = asyncio.create_task(harness.keeping.run())
     try:
-        yield made
+        yield harness
     finally:
-        here = made.keeping.here
+        here = harness.keeping.here
         running.cancel()
         await asyncio.wait([running])
         if here is not None:
             with suppress(ProcessLookupError):
                 os.kill(here.pid, signal.SIGTERM)
-            await made.wait("the keeper is gone", lambda: not is_alive(here.pid))
+            await harness.wait("the supervisor has exited", lambda: not is_alive(here.pid))
 
 
 def is_alive(pid: int) -> bool:
-    """Whether there is such a process that has not ended."""
+    """Whether the process exists and is not a zombie."""
     return (found := procfs.seen(pid)) is not None and found.state != "Z"
 
 

@@ -1,4 +1,4 @@
-"""Claims about what an agent decides, with made-up times: no process runs here."""
+"""The agent's attempt state machine, with simulated time and no processes."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
 from raftos.state.domains.tasks import Spec
 
 
-class Hands:
-    """A machine that notes what it was told to do."""
+class RecordingExecutor:
+    """An `Executor` that records its calls."""
 
     def __init__(self) -> None:
         self.done: list[tuple[object, ...]] = []
@@ -33,79 +33,79 @@ def assigned(task: str, *, granted: bool = True, lost_after_ms: int | None = Non
     return Assigned(task=task, attempt=1, token=1, granted=granted, spec=spec)
 
 
-def machine(gpus: Sequence[int] = ()) -> tuple[Attempts, Hands]:
-    hands = Hands()
-    return Attempts(hands, {"cpu": 2_000, "gpu": len(gpus)}, gpus), hands
+def machine(gpus: Sequence[int] = ()) -> tuple[Attempts, RecordingExecutor]:
+    executor = RecordingExecutor()
+    return Attempts(executor, {"cpu": 2_000, "gpu": len(gpus)}, gpus), executor
 
 
-def test_a_lease_counts_from_when_the_sync_was_sent() -> None:
-    """A task that may go on for longer has the longer one; what an answer does not cover ends as it would."""
-    attempts, hands = machine()
+def test_lease_counts_from_heartbeat_send_time() -> None:
+    """A task's own longer lease applies, and only attempts listed in the heartbeat are renewed."""
+    attempts, executor = machine()
     attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1"),)), 11)
-    assert hands.done == [("start", "1-1", (), 14.0)]
+    assert executor.done == [("start", "1-1", (), 14.0)]
     attempts.told(
         Sync(agent="a"), 11, Told(lease_ms=4_000, assigned=(assigned("2", lost_after_ms=60_000),)), 11
     )
-    assert hands.done[1:] == [("start", "2-1", (), 59.0)]
+    assert executor.done[1:] == [("start", "2-1", (), 59.0)]
     attempts.told(Sync(agent="a", held=(Attempt("1", 1),)), 12, Told(lease_ms=4_000), 12)
-    assert hands.done[2:] == [("cover", {"1-1": 16.0})]
+    assert executor.done[2:] == [("cover", {"1-1": 16.0})]
 
 
-def test_a_grant_that_came_late_waits_for_the_next_answer() -> None:
-    """Its lease was as good as over: the command would be killed before it did anything."""
-    attempts, hands = machine()
+def test_late_grant_waits_for_the_next_lease_renewal() -> None:
+    """With its lease almost over, the command would be killed before doing any work."""
+    attempts, executor = machine()
     attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1"),)), 13.9)
-    assert hands.done == []
+    assert executor.done == []
     held, starts, _ = attempts.news()
     assert (held, starts) == ((Attempt("1", 1),), ())
     attempts.told(Sync(agent="a", held=held), 13.9, Told(lease_ms=4_000), 14)
-    assert hands.done == [("start", "1-1", (), 17.9)]
+    assert executor.done == [("start", "1-1", (), 17.9)]
 
 
-def test_a_card_belongs_to_one_task_at_a_time() -> None:
-    """Those that a task of an earlier daemon has are taken too."""
-    attempts, hands = machine(gpus=[0, 1, 2])
+def test_gpu_is_allocated_to_one_task_at_a_time() -> None:
+    """GPUs of attempts adopted from a previous daemon count as used."""
+    attempts, executor = machine(gpus=[0, 1, 2])
     attempts.found("7-1", Allocation({"gpu": 1}, gpus=(1,)))
     attempts.told(
         Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=(assigned("1", gpu=1), assigned("2", gpu=1))), 10
     )
-    assert hands.done == [("start", "1-1", (0,), 14.0), ("start", "2-1", (2,), 14.0)]
+    assert executor.done == [("start", "1-1", (0,), 14.0), ("start", "2-1", (2,), 14.0)]
 
 
-def test_what_has_no_room_waits_for_its_turn_and_is_given_back_after_a_second() -> None:
-    """One begins as soon as another ends; the last one waits behind tasks that take long."""
-    attempts, hands = machine()
+def test_queued_task_is_returned_after_a_second() -> None:
+    """The third task starts when the second ends; the fourth waits too long."""
+    attempts, executor = machine()
     tasks = tuple(assigned(str(number)) for number in range(1, 5))
     attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
     attempts.ended("2-1", Ended("2", 1, 0))
     attempts.begin(10.5)
-    assert [done[1] for done in hands.done] == ["1-1", "2-1", "3-1"]
+    assert [done[1] for done in executor.done] == ["1-1", "2-1", "3-1"]
     attempts.told(Sync(agent="a", held=attempts.news()[0]), 11, Told(lease_ms=4_000), 11)
     held, starts, ends = attempts.news()
     assert (held, starts) == ((Attempt("1", 1), Attempt("3", 1)), ())
     assert ends == (Ended("2", 1, 0), Ended("4", 1, started=False))
 
 
-def test_a_task_that_is_stopped_before_it_began_never_begins() -> None:
-    """The end of a cancelled one is reported, until that is noted."""
-    attempts, hands = machine()
+def test_task_stopped_while_waiting_never_starts() -> None:
+    """The end of a cancelled attempt is reported until the leader acknowledges it."""
+    attempts, executor = machine()
     tasks = (assigned("1", granted=False), assigned("2", granted=False))
     attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
     attempts.told(Sync(agent="a"), 10, Told(stop=(Stop("1", 1, cancelled=True), Stop("2", 1))), 10)
     assert attempts.news() == ((), (), (Ended("1", 1, reason="cancelled before it started"),))
     attempts.told(Sync(agent="a"), 10, Told(noted=(Attempt("1", 1),)), 10)
     assert attempts.news() == ((), (), ())
-    assert hands.done == [("forget", "1-1")]
+    assert executor.done == [("forget", "1-1")]
 
 
-def test_many_large_results_are_reported_one_part_after_the_other() -> None:
-    """A request that is too long would be refused for ever; what is not in it is held until it is."""
+def test_large_results_are_split_across_heartbeats() -> None:
+    """An oversized heartbeat would be rejected forever. Attempts not yet reported are listed as held."""
     attempts, _ = machine()
     for number in range(100):
         attempts.ended(f"{number}-1", Ended(str(number), 1, 0, result="x" * 65_000))
     reported: list[Ended] = []
-    while (news := attempts.news())[2]:
-        held, _, ends = news
+    while (report := attempts.news())[2]:
+        held, _, ends = report
         assert len(held) + len(ends) + len(reported) == 100
         assert sum(len(end.result) for end in ends) <= MOST_RESULTS
         reported += ends
@@ -115,7 +115,7 @@ def test_many_large_results_are_reported_one_part_after_the_other() -> None:
 
 
 def test_granted_tasks_do_not_starve_an_earlier_one():
-    attempts, hands = machine()
+    attempts, executor = machine()
     early = (assigned("3", granted=False), assigned("4", granted=False, cpu=2_000))
     tasks = (assigned("1"), assigned("2"), *early, assigned("5"), assigned("6", granted=False))
     attempts.told(Sync(agent="a"), 10, Told(lease_ms=4_000, assigned=tasks), 10)
@@ -123,4 +123,4 @@ def test_granted_tasks_do_not_starve_an_earlier_one():
     attempts.told(Sync(agent="a"), 10, Told(granted=(Attempt("3", 1),)), 10)
     attempts.ended("1-1", Ended("1", 1, 0))
     attempts.begin(10)
-    assert [done[1] for done in hands.done] == ["1-1", "2-1", "3-1"]
+    assert [done[1] for done in executor.done] == ["1-1", "2-1", "3-1"]

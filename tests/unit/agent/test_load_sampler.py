@@ -1,12 +1,11 @@
-"""The load of this machine."""
+"""Sampling of the host's load."""
 
 from __future__ import annotations
 
 from raftos.agent.load_sampler import LoadSampler
 
 
-def test_the_load_has_its_figures_in_range() -> None:
-    """The shape that status shows; percent are 0 to 100."""
+def test_load_figures_are_in_range() -> None:
     probe = LoadSampler()
     probe.sample()
     load = probe.load()
@@ -18,8 +17,7 @@ def test_the_load_has_its_figures_in_range() -> None:
     assert 0 < load["memory_percent"] <= 100
 
 
-def test_asking_for_the_load_does_not_measure() -> None:
-    """The last sample is given, as a copy."""
+def test_load_returns_a_copy_of_the_last_sample() -> None:
     probe = LoadSampler()
     probe.load()["tasks_running"] = 7
     assert probe.load()["tasks_running"] == 0

@@ -1,4 +1,4 @@
-"""Claims about output as it is kept: whole at both ends, with its gaps, and readable while it is written."""
+"""Stored command output: segments, gaps, and reading while it is written."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def text(folder: Path, position: int = 0) -> bytes:
     return b"".join(piece.data for piece in pieces)
 
 
-def test_pieces_come_back_with_time_and_stream(tmp_path: Path) -> None:
-    """In their order, and what is written later is found by the same reader."""
+def test_pieces_are_read_back_with_time_and_stream(tmp_path: Path) -> None:
+    """A reader also finds pieces that are written after it reached the end."""
     writer, reader = Writer(tmp_path / "run"), Reader(tmp_path / "run")
     with pytest.raises(FileNotFoundError):
         reader.read()
@@ -33,7 +33,7 @@ def test_pieces_come_back_with_time_and_stream(tmp_path: Path) -> None:
 
 
 def test_long_output_keeps_its_first_mib_and_its_last_fifteen(tmp_path: Path) -> None:
-    """The gap between them says how much is missing."""
+    """A gap between the head and the tail gives the number of missing bytes."""
     writer = Writer(tmp_path / "run")
     for number in range(50 * 16):
         writer.write(STDOUT, b"%07d\n" % number * 8192, 1_000)
@@ -47,8 +47,8 @@ def test_long_output_keeps_its_first_mib_and_its_last_fifteen(tmp_path: Path) ->
     assert text(tmp_path / "run", gap.end + 3)[:5] == pieces[pieces.index(gap) + 1].data[3:8]
 
 
-def test_a_disk_that_takes_nothing_costs_output_alone(tmp_path: Path) -> None:
-    """Pieces that came meanwhile are a gap, and later pieces have their true positions."""
+def test_failed_writes_become_a_gap(tmp_path: Path) -> None:
+    """Later pieces still have their true positions."""
     (tmp_path / "run").write_bytes(b"")  # A file where the folder should be: every write fails.
     writer = Writer(tmp_path / "run")
     writer.write(STDOUT, b"lost", 1_000)
@@ -61,20 +61,20 @@ def test_a_disk_that_takes_nothing_costs_output_alone(tmp_path: Path) -> None:
 
 
 @given(pieces=st.lists(st.text("a\n", min_size=1, max_size=5), min_size=1), lines=st.integers(0, 9))
-def test_the_tail_is_what_tail_prints(
+def test_tail_returns_the_last_lines(
     tmp_path_factory: pytest.TempPathFactory, pieces: list[str], lines: int
 ) -> None:
-    """Whatever the pieces, and whatever segments they fell into."""
+    """The result does not depend on piece and segment boundaries."""
     folder = tmp_path_factory.mktemp("tail") / "run"
     writer = Writer(folder)
     for number, piece in enumerate(pieces):
         if number % 3 == 2:
-            writer.close()  # The next piece begins a segment.
+            writer.close()  # The next piece starts a new segment.
         writer.write(STDOUT, piece.encode(), 1_000)
     writer.close()
     whole = "".join(pieces)
-    wanted = "".join(whole.splitlines(keepends=True)[-lines:]) if lines else ""
-    assert text(folder, tail(folder, lines)).decode() == wanted
+    expected = "".join(whole.splitlines(keepends=True)[-lines:]) if lines else ""
+    assert text(folder, tail(folder, lines)).decode() == expected
 
 
 @pytest.mark.parametrize(("limit_mib", "free_share", "lost_mib"), [(30, 0, 0), (20, 0, 8), (30, 1, 13)])

@@ -1,4 +1,4 @@
-"""One disk of chunks: what it says it has, it has, whatever stopped, flipped or ran full before."""
+"""Chunk storage on one disk, under crashes, corruption and a full disk."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def read(disk: Disk, name: bytes) -> bytes:
 
 
 def flip(file: Path, at: int) -> None:
-    """Turn one bit of a file over; from the end if `at` is negative."""
+    """Flip one bit of a file; a negative `at` counts from the end."""
     with file.open("r+b") as opened:
         opened.seek(at, os.SEEK_END if at < 0 else os.SEEK_SET)
         [byte] = opened.read(1)
@@ -66,7 +66,7 @@ def flip(file: Path, at: int) -> None:
 def test_a_chunk_reads_back_after_a_restart(
     tmp_path: Path, size_bytes: int, make: Callable[[int], bytes]
 ) -> None:
-    """Of any length, packed or not; and it goes when it is removed."""
+    """Covers every size class, compressed and raw, and removal."""
     first, content = Disk(tmp_path, BUFFERS, floor_bytes=0), make(size_bytes)
     name = keep(first, content)
     first.close()
@@ -81,16 +81,14 @@ def test_a_chunk_reads_back_after_a_restart(
     disk.close()
 
 
-def test_what_packs_well_takes_less_room(disk: Disk, tmp_path: Path) -> None:
-    """Text is packed, what is packed already is not."""
+def test_only_compressible_content_is_compressed(disk: Disk, tmp_path: Path) -> None:
     text, noise = keep(disk, b"page " * 200_000), keep(disk, made(ODD))
     sizes = {file.name: file.stat().st_size for file in (tmp_path / "chunks").rglob("*") if file.is_file()}
     assert sizes[f"{text.hex()}.lz4"] < 20_000
     assert sizes[noise.hex()] == ODD
 
 
-def test_another_content_than_the_name_says_is_refused(disk: Disk) -> None:
-    """A sender that mixes chunks up harms nobody."""
+def test_content_that_does_not_match_its_hash_is_rejected(disk: Disk) -> None:
     for size_bytes in (LONG, SHORT):
         with pytest.raises(Mistaken):
             keep(disk, made(size_bytes), name=bytes(32))
@@ -99,10 +97,10 @@ def test_another_content_than_the_name_says_is_refused(disk: Disk) -> None:
 
 @pytest.mark.parametrize("at", [0, 2, 5_000, -1])
 @pytest.mark.parametrize("make", [made, lambda size: b"page " * (size // 5)])
-def test_a_flipped_bit_is_noticed_and_the_copy_counts_no_more(
+def test_flipped_bit_is_detected_and_the_replica_set_aside(
     disk: Disk, tmp_path: Path, at: int, make: Callable[[int], bytes]
 ) -> None:
-    """Whoever asks is told that the chunk is damaged, then that it is missing, until a right copy comes."""
+    """The read raises Damaged, and the chunk counts as missing until an intact replica is stored."""
     content = make(LONG)
     name = keep(disk, content)
     [file] = [each for each in (tmp_path / "chunks").rglob("*") if each.is_file()]
@@ -116,9 +114,9 @@ def test_a_flipped_bit_is_noticed_and_the_copy_counts_no_more(
     assert not disk.damaged()
 
 
-def test_flipped_bits_in_the_file_of_small_chunks_cost_only_what_they_hit(tmp_path: Path) -> None:
-    """Whatever page is hit: each chunk reads right or not at all, and what is stored then stays."""
-    dice = random.Random(7)
+def test_flipped_bits_lose_only_the_affected_small_chunks(tmp_path: Path) -> None:
+    """Whichever page is hit, each chunk reads correctly or raises, and can be stored again."""
+    rng = random.Random(7)
     for trial in (0, 1, 4, 9):
         folder = tmp_path / str(trial)
         disk = Disk(folder, BUFFERS, floor_bytes=0)
@@ -127,16 +125,16 @@ def test_flipped_bits_in_the_file_of_small_chunks_cost_only_what_they_hit(tmp_pa
         disk.close()
         file = folder / "small" / "1" / "chunks.sqlite3"
         for _ in range(trial):
-            flip(file, dice.randrange(file.stat().st_size))
+            flip(file, rng.randrange(file.stat().st_size))
         disk = Disk(folder, BUFFERS, floor_bytes=0)
-        right = 0
+        intact = 0
         for name, content in contents.items():
             try:
                 assert read(disk, name) == content
-                right += 1
+                intact += 1
             except (Damaged, Missing):
                 assert not disk.has([name])
-        assert right >= 150
+        assert intact >= 150
         disk.keep_small(list(contents.items())).result()
         assert {name: read(disk, name) for name in contents} == contents
         assert not disk.damaged()
@@ -182,8 +180,8 @@ def test_peek_returns_only_verified_content(tmp_path, is_released):
             read(disk, name)
 
 
-def test_a_broken_page_of_small_chunks_is_found_by_whoever_lists_them(tmp_path: Path) -> None:
-    """A member does so when it starts, and it has to start to get its copies back."""
+def test_listing_small_chunks_survives_a_broken_page(tmp_path: Path) -> None:
+    """A member lists its chunks at startup, and must be able to start in order to repair them."""
     make_released_layout(tmp_path)
     disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
     contents = [made(700, seed) for seed in range(300)]
@@ -199,8 +197,8 @@ def test_a_broken_page_of_small_chunks_is_found_by_whoever_lists_them(tmp_path: 
     disk.close()
 
 
-def test_a_damaged_copy_counts_no_more_on_a_full_disk(disk: Disk) -> None:
-    """A full disk must not keep the right copy away."""
+def test_damaged_replica_counts_as_missing_on_a_full_disk(disk: Disk) -> None:
+    """Otherwise repair would not replace the replica."""
     name = keep(disk, made(SHORT))
     disk.small._files[0]._writer.execute("UPDATE chunks SET body = zeroblob(1000)")
     disk.floor_bytes = 1 << 60
@@ -214,8 +212,8 @@ STEPS = ["open", "pwrite", "ftruncate", "fdatasync", "rename", "fsync"]
 
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_kill_between_two_steps_leaves_a_whole_chunk_or_none(tmp_path: Path, step: str, when: str) -> None:
-    """No half of a chunk is ever there under its name, and no draft stays."""
+def test_crash_at_any_step_leaves_a_whole_chunk_or_none(tmp_path: Path, step: str, when: str) -> None:
+    """No partial chunk appears under its final name, and no draft remains."""
     content = made(ODD)
     name = name_of(content)
     disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
@@ -244,8 +242,10 @@ def test_a_kill_between_two_steps_leaves_a_whole_chunk_or_none(tmp_path: Path, s
     disk.close()
 
 
-def test_a_chunk_counts_only_once_its_name_is_synced(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Between the rename and the sync of its folder a power cut would take it: until then it is not there."""
+def test_chunk_is_reported_only_after_its_directory_is_synced(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A power failure between the rename and the directory's fsync could lose the chunk."""
     content, seen = made(ODD), []
     real = os.fsync
 
@@ -260,8 +260,8 @@ def test_a_chunk_counts_only_once_its_name_is_synced(disk: Disk, monkeypatch: py
     assert disk.has([name])
 
 
-def test_a_full_disk_is_told_and_loses_nothing(disk: Disk, tmp_path: Path) -> None:
-    """The one that did not fit is not there, all others are, and it goes on once there is room."""
+def test_full_disk_rejects_writes_and_loses_nothing(disk: Disk, tmp_path: Path) -> None:
+    """Existing chunks are unaffected, and writes succeed again once there is space."""
     before = [keep(disk, made(LONG)), keep(disk, made(SHORT))]
     with hardly_any_room(64 * 1024), pytest.raises(OSError, match="File too large"):
         keep(disk, made(LONG, 2))
@@ -275,8 +275,7 @@ def test_a_full_disk_is_told_and_loses_nothing(disk: Disk, tmp_path: Path) -> No
     assert read(disk, keep(disk, made(LONG, 2))) == made(LONG, 2)
 
 
-def test_small_chunks_that_wait_share_a_sync(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two hundred callers at once take far fewer transactions, and each is answered."""
+def test_concurrent_small_chunks_share_a_transaction(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     commits = 0
 
     def count(statement: str) -> None:
@@ -292,8 +291,7 @@ def test_small_chunks_that_wait_share_a_sync(disk: Disk, monkeypatch: pytest.Mon
     assert commits < 100
 
 
-def test_the_same_chunk_from_many_at_once_is_stored(disk: Disk) -> None:
-    """Uploads that share content do not get in each other's way."""
+def test_concurrent_writes_of_the_same_chunk_succeed(disk: Disk) -> None:
     content = made(ODD)
     with ThreadPoolExecutor(8) as threads:
         names = set(threads.map(lambda _: keep(disk, content), range(40)))

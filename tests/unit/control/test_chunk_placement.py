@@ -1,4 +1,4 @@
-"""Placement, round after round, until nothing is left to do."""
+"""The chunk placement planner, run until it converges."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ GIGABYTE = 10**9
 
 
 class Cluster:
-    """Members that do at once what a placement asks of them, unless they are silent."""
+    """Simulated members that apply each placement immediately, unless they are unresponsive."""
 
     def __init__(self, count: int, zones: int = 1) -> None:
         self.stores = {
@@ -52,7 +52,7 @@ class Cluster:
         )
 
     def settle(self) -> int:
-        """Carry out plans until there is none; how many groups changed."""
+        """Apply plans until the planner proposes nothing; return the number of group changes."""
         changed = 0
         for _ in range(200):
             plan = chunk_placement.plan(self.view())
@@ -68,7 +68,7 @@ class Cluster:
                 changed += len(command.items)
                 for item in command.items:
                     self.apply(item.group, item.holders, item.former)
-        raise AssertionError("the planner never comes to rest")
+        raise AssertionError("the planner does not converge")
 
     def apply(self, group: int, holders: tuple[str, ...], former: tuple[str, ...]) -> None:
         before = self.groups.get(group)
@@ -77,7 +77,7 @@ class Cluster:
             assert not lost or len(holders) >= min(copies_of(group), len(self.held()) - 1)
             assert len(lost) <= 1 or any(self.stores[each].leaving for each in lost)
             assert lost <= {*former}, (
-                "whoever gives a group up is asked for its chunks until others have them"
+                "a dropped holder must stay a former holder until the others have its chunks"
             )
         self.groups[group] = GroupHolders(group, copies_of(group), holders, former, self.revision)
 
@@ -85,20 +85,20 @@ class Cluster:
         return Counter(member for group in self.groups.values() for member in group.holders)
 
     def is_whole(self) -> bool:
-        """Whether each group has its copies, or one on each member that is there."""
-        there = [
+        """Whether each group has its replication factor, or a replica on every available member."""
+        available = [
             each
             for each, store in self.stores.items()
             if each not in self.silent_ms and each not in self.removed and not store.leaving
         ]
         return len(self.groups) == GROUPS and all(
-            len({*group.holders} & {*there}) >= min(group.copies, len(there))
+            len({*group.holders} & {*available}) >= min(group.copies, len(available))
             for group in self.groups.values()
         )
 
 
-def test_every_group_gets_its_copies_and_members_equal_shares() -> None:
-    """Within a fifth of each other, in as few moves as there are groups."""
+def test_groups_are_fully_replicated_and_evenly_spread() -> None:
+    """Shares differ by at most a fifth, and each group is placed once."""
     cluster = Cluster(6)
     assert cluster.settle() == GROUPS
     assert cluster.is_whole()
@@ -106,8 +106,8 @@ def test_every_group_gets_its_copies_and_members_equal_shares() -> None:
     assert max(held.values()) < 1.25 * min(held.values())
 
 
-def test_copies_are_in_different_zones() -> None:
-    """As long as there are zones enough."""
+def test_replicas_are_in_different_zones() -> None:
+    """This holds as far as there are enough zones."""
     cluster = Cluster(6, zones=3)
     cluster.settle()
     for group in cluster.groups.values():
@@ -115,8 +115,10 @@ def test_copies_are_in_different_zones() -> None:
         assert len(zones) == min(3, group.copies)
 
 
-def test_a_silent_member_is_replaced_only_once_patience_is_over() -> None:
-    """10 s and a second for each GB; then everything is whole again, and back it gets its own share only."""
+def test_silent_member_is_replaced_only_after_the_grace_period() -> None:
+    """The grace period is 10 s plus 1 s per GB. When the member returns, it regains exactly its old
+    groups.
+    """
     cluster = Cluster(4)
     cluster.settle()
     before = {group.group: {*group.holders} for group in cluster.groups.values()}
@@ -132,7 +134,6 @@ def test_a_silent_member_is_replaced_only_once_patience_is_over() -> None:
 
 
 def test_without_a_replacement_a_silent_member_keeps_its_groups() -> None:
-    """Of three members one is away: nothing would be gained."""
     cluster = Cluster(3)
     cluster.settle()
     cluster.silent_ms = {"m1": 10**6}
@@ -144,7 +145,7 @@ def test_without_a_replacement_a_silent_member_keeps_its_groups() -> None:
 
 
 def test_a_new_member_takes_no_more_than_its_share() -> None:
-    """Each move is three steps: one more holder, one less, and that one is forgotten."""
+    """Each move takes three changes: add a holder, drop one, and forget the former holder."""
     cluster = Cluster(5)
     cluster.settle()
     cluster.stores["m9"] = Keeper("m9", "z0", 100 * GIGABYTE, leaving=False)
@@ -152,8 +153,8 @@ def test_a_new_member_takes_no_more_than_its_share() -> None:
     assert cluster.is_whole()
 
 
-def test_a_member_that_leaves_holds_nothing_in_the_end() -> None:
-    """Then it can be removed, and its store is forgotten."""
+def test_leaving_member_is_drained_of_all_groups() -> None:
+    """Once the member is removed, its store is withdrawn."""
     cluster = Cluster(4)
     cluster.settle()
     cluster.stores["m2"] = msgspec.structs.replace(cluster.stores["m2"], leaving=True)
@@ -166,8 +167,8 @@ def test_a_member_that_leaves_holds_nothing_in_the_end() -> None:
     assert "m2" not in cluster.stores
 
 
-def test_a_removed_member_is_named_by_no_group() -> None:
-    """Also where nobody can take its place."""
+def test_removed_member_is_dropped_from_all_groups() -> None:
+    """This holds even if there is no replacement."""
     cluster = Cluster(3)
     cluster.settle()
     cluster.removed = {"m0"}
@@ -176,8 +177,8 @@ def test_a_removed_member_is_named_by_no_group() -> None:
     assert cluster.is_whole()
 
 
-def test_members_of_the_cluster_before_a_restore_hold_nothing() -> None:
-    """Else a majority of the holders would be out of reach for ever."""
+def test_members_from_before_a_restore_are_dropped() -> None:
+    """Otherwise a majority of the holders would be unreachable forever."""
     cluster = Cluster(3)
     cluster.settle()
     cluster.strangers = {"m0", "m1", "m2"}

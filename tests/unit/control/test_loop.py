@@ -1,4 +1,4 @@
-"""The loop around the planners: on the leader only, round after round, whatever a round meets."""
+"""The control loop: leadership changes, pacing and error handling."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ DOWN = members.Mark("m-1", state="down", expect_state="alive")
 
 
 class World:
-    """What the loop looks at and submits to; both can be told to fail."""
+    """A fake source of views and sink of commands, with injectable failures."""
 
     def __init__(self) -> None:
         self.leading_ms: list[int] = []
@@ -45,7 +45,7 @@ class World:
             raise self.failures.pop(0)
 
     async def rounds(self, count: int) -> None:
-        """Wait until this many more rounds have begun."""
+        """Wait until `count` more rounds have started."""
         for _ in range(count):
             self.changed.clear()
             await asyncio.wait_for(self.changed.wait(), 5)
@@ -56,8 +56,7 @@ class World:
         )
 
 
-def test_it_runs_on_the_leader_only() -> None:
-    """Started and leading: both are needed, in either order."""
+def test_loop_runs_only_on_the_leader() -> None:
 
     async def scene() -> None:
         world = World()
@@ -76,8 +75,8 @@ def test_it_runs_on_the_leader_only() -> None:
     asyncio.run(scene())
 
 
-def test_a_new_term_as_leader_is_a_new_beginning() -> None:
-    """The lease is waited for again."""
+def test_new_term_resets_the_time_as_leader() -> None:
+    """So the new leader waits a full `down_after_ms` before it marks any member down."""
 
     async def scene() -> None:
         world = World()
@@ -99,8 +98,7 @@ def test_a_new_term_as_leader_is_a_new_beginning() -> None:
 @pytest.mark.parametrize(
     "failure", [NoQuorum("no majority"), TimeoutError(), ValueError("a bug"), KeyError("k")]
 )
-def test_a_round_that_fails_is_followed_by_one_that_does_not(failure: Exception) -> None:
-    """Whether the view failed or the submit, and whatever it raised."""
+def test_loop_continues_after_a_failed_round(failure: Exception) -> None:
 
     async def scene() -> None:
         world = World()
@@ -116,7 +114,7 @@ def test_a_round_that_fails_is_followed_by_one_that_does_not(failure: Exception)
 
 
 def test_a_planner_with_a_bug_does_not_end_the_loop() -> None:
-    """The others' plans of that round are made again in the next."""
+    """The commands of the failed round are planned again in the next."""
 
     async def scene() -> None:
         world = World()
@@ -137,8 +135,8 @@ def test_a_planner_with_a_bug_does_not_end_the_loop() -> None:
     asyncio.run(scene())
 
 
-def test_nothing_is_submitted_when_nothing_is_to_be_done() -> None:
-    """An idle cluster's log stays still."""
+def test_empty_plan_submits_nothing() -> None:
+    """So an idle cluster's log does not grow."""
 
     async def scene() -> None:
         world = World()
@@ -161,8 +159,7 @@ def feeder(tmp_path: Path) -> Any:
     feeder.close()
 
 
-def test_the_loop_expires_keys_and_marks_members_on_a_real_machine(feeder: Feeder) -> None:
-    """From the tables through the planners into the log: expired keys go, silent members are down."""
+def test_loop_expires_keys_and_marks_members_on_a_real_state_machine(feeder: Feeder) -> None:
     for number in (1, 2):
         feeder.ok(members.Register(f"m-{number}", f"n{number}", "", "", "", 2))
     feeder.do(*(kv.Put(f"short/{number}", b"", ttl_ms=100) for number in range(1_500)), kv.Put("kept", b""))

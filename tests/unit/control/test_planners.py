@@ -1,4 +1,4 @@
-"""The planners as tables: what is seen, and what is proposed."""
+"""Table-driven tests of the planners: a view in, commands out."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ ALIVE = [members.Mark("m-1", state="alive", expect_state="down")]
         ("joining", 0, 60_000, []),
     ],
 )
-def test_liveness_follows_what_the_leader_hears_but_not_before_a_full_lease(
+def test_liveness_marks_members_down_and_alive(
     state: Literal["joining", "alive", "down"],
     heard_ms_ago: int | None,
     leading_ms: int,
     commands: list[members.Mark],
 ) -> None:
-    """Down after one lease of silence and of leading; back at once."""
+    """Marking down needs `down_after_ms` of both silence and leadership; marking alive is immediate."""
     view = View(leading_ms=leading_ms, down_after_ms=LEASE_MS, members={"m-1": Liveness(state, heard_ms_ago)})
     assert liveness.plan(view) == commands
 
 
-def test_liveness_plans_for_each_member_by_itself() -> None:
-    """In the order of the ids, so that the same view gives the same plan."""
+def test_liveness_commands_are_ordered_by_member_id() -> None:
+    """So the same view always gives the same plan."""
     silent, heard = Liveness("alive", None), Liveness("alive", 0)
     view = View(
         leading_ms=LEASE_MS, down_after_ms=LEASE_MS, members={"m-3": silent, "m-2": heard, "m-1": silent}
@@ -56,8 +56,7 @@ def test_liveness_plans_for_each_member_by_itself() -> None:
     assert [getattr(command, "id", "") for command in liveness.plan(view)] == ["m-1", "m-3"]
 
 
-def test_the_names_of_removed_members_are_forgotten() -> None:
-    """Those that consensus removed and the state still knows, in the order of their ids; no others."""
+def test_records_of_removed_members_are_deleted() -> None:
     known = dict.fromkeys(("m-3", "m-2", "m-1"), Liveness("alive", 0))
     removed = frozenset({"m-3", "m-1", "m-9"})
     view = View(leading_ms=0, down_after_ms=LEASE_MS, members=known, removed=removed)
@@ -78,23 +77,21 @@ def test_the_names_of_removed_members_are_forgotten() -> None:
         (3, {"m-1": 2, "m-2": 2}, None),
     ],
 )
-def test_a_level_is_enabled_once_every_member_of_the_configuration_has_it(
+def test_level_is_enabled_once_every_member_supports_it(
     enabled: int, registered: dict[str, int | None], proposed: int | None
 ) -> None:
-    """The lowest registered one; never a lower one than before."""
+    """The lowest registered level is proposed, and the level never decreases."""
     view = View(leading_ms=0, down_after_ms=LEASE_MS, level=enabled, registered_levels=registered)
     expected = [] if proposed is None else [cluster.Enable(proposed, tuple(sorted(registered)))]
     assert upgrade.plan(view) == expected
 
 
-def test_upkeep_proposes_what_the_domains_want() -> None:
-    """In their order, unchanged."""
+def test_expiry_proposes_the_due_commands_in_order() -> None:
     due = (kv.Expire((kv.Seen("a", 1),)), kv.Expire((kv.Seen("b", 2),)))
     assert expiry.plan(View(leading_ms=0, down_after_ms=LEASE_MS, due=due)) == list(due)
 
 
-def test_last_heard_counts_from_the_last_time() -> None:
-    """And a new leader begins without an opinion."""
+def test_last_heard_tracks_the_latest_response_until_cleared() -> None:
     heard = LastHeard()
     heard.note(["m-1", "m-2"], 10.0)
     heard.note(["m-2"], 11.0)

@@ -1,4 +1,4 @@
-"""Copies that are made before an upload is acknowledged, while members also send each other theirs."""
+"""Re-replication before an upload's commit, concurrent with transfers between members."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftos.member.member import Member
 
 
 class Others:
-    """The other members: one has a chunk, another one takes it."""
+    """Fake peers: one serves a chunk, and another stores it."""
 
     def __init__(self, content: bytes) -> None:
         self._content = content
@@ -28,20 +28,20 @@ class Others:
         self.stored.append(bytes(buffer[:size_bytes]))
 
 
-def test_copies_do_not_wait_for_what_others_send_here(tmp_path: Path) -> None:
-    """They may be waiting for this member in the same way, and none would go on."""
+def test_copy_does_not_wait_for_the_buffers_of_member_transfers(tmp_path: Path) -> None:
+    """The peers may be waiting for this member in the same way, which would deadlock."""
     content = b"c" * CHUNK_BYTES
     others = Others(content)
 
     async def run() -> None:
         store = Store(tmp_path, 0)
-        coming = [await store.from_members.take() for _ in range(BUFFERS)]
-        settling = PreCommitRepair(
+        taken = [await store.from_members.take() for _ in range(BUFFERS)]
+        repair = PreCommitRepair(
             cast("Member", None), store, cast("QuorumWriter", others), cast("Downloads", others), None
         )
         async with asyncio.timeout(5):
-            await settling._copy(2, [name_of(content)])
-        for buffer in coming:
+            await repair._copy(2, [name_of(content)])
+        for buffer in taken:
             store.from_members.give(buffer)
         await store.close()
 

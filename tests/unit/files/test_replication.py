@@ -1,4 +1,4 @@
-"""Chunks on their way to their holders, who answer in memory, and when the test says so."""
+"""Quorum writes of chunks, against in-memory holders whose timing the test controls."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OWN = MEMBERS[0]
 
 
 class Disks:
-    """The disks of all holders; `answer(member)` is awaited before one has stored what it was sent."""
+    """The fake disks of all holders. A write completes after `answer(member)` has been awaited."""
 
     own_id = OWN
 
@@ -50,8 +50,8 @@ class Disks:
         return QuorumWriter(cast("Groups", self), cast("Peers", self))
 
 
-def test_a_slow_holder_that_ends_with_its_substitute_does_no_harm(monkeypatch: pytest.MonkeyPatch) -> None:
-    """More may have a chunk at the same moment than were needed."""
+def test_slow_holder_and_its_substitute_may_finish_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    """More holders than needed may then acknowledge at the same moment."""
     monkeypatch.setattr(replication, "SLOW_S", 0.01)
 
     async def run() -> None:
@@ -67,8 +67,7 @@ def test_a_slow_holder_that_ends_with_its_substitute_does_no_harm(monkeypatch: p
     asyncio.run(run())
 
 
-def test_a_member_whose_own_disk_fails_asks_the_others() -> None:
-    """They may have a chunk or not; the upload goes on either way."""
+def test_local_disk_failure_falls_back_to_other_holders() -> None:
 
     async def run() -> None:
         disks = Disks(lambda _member: asyncio.sleep(0))

@@ -1,4 +1,4 @@
-"""The chunks of a member on a disk that fails."""
+"""A member's chunk store on a failing or slow disk."""
 
 from __future__ import annotations
 
@@ -15,10 +15,8 @@ from raftos.errors import NotReady
 from raftos.files.store import Store
 
 
-def test_a_disk_that_fails_is_one_that_does_not_answer(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Uploads go to the other holders then, as they do when it takes nothing."""
+def test_disk_error_raises_not_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Uploads then go to the other holders."""
     name = name_of(bytes(CHUNK_BYTES))
 
     def fail(_descriptor: int) -> None:

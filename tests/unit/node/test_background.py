@@ -1,4 +1,4 @@
-"""What a member does without being asked, when it goes wrong."""
+"""Failure handling and shutdown of a member's background jobs."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from tests.unit.api.harness import Api, run
 @pytest.mark.parametrize(
     "trouble", [NoQuorum("nobody"), Expired("too old"), Conflict("the name is taken"), ValueError("a bug")]
 )
-def test_registering_is_tried_until_it_is_done(
+def test_registration_is_retried_after_any_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: Exception
 ) -> None:
-    """Whatever it met: without the level of this member the cluster enables no other."""
+    """Until this member has registered its feature level, the cluster cannot enable a new one."""
     monkeypatch.setattr(background, "REFUSED_RETRY_S", 0.01)
     troubles = [trouble, trouble]
 
@@ -44,8 +44,8 @@ def test_registering_is_tried_until_it_is_done(
     run(tmp_path, scenario)
 
 
-def test_a_scan_under_way_does_not_hold_up_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One table may take minutes. The interpreter waits for every thread that is not a daemon."""
+def test_running_scan_does_not_delay_shutdown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Scanning one table can take minutes, and Python waits at exit for every non-daemon thread."""
     looking, enough = threading.Event(), threading.Event()
 
     async def scenario(api: Api) -> None:

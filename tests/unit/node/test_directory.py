@@ -1,4 +1,4 @@
-"""What a daemon refuses before it has written anything."""
+"""The startup checks of the data directory and the secret file."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from tests.unit.api.harness import members_config
 SECRET = "00" * 32
 
 
-def test_a_new_directory_is_claimed_and_known_again(tmp_path: Path) -> None:
-    """The identity is written once and read at every later start."""
+def test_new_directory_is_claimed_and_can_be_reopened(tmp_path: Path) -> None:
     config = members_config(tmp_path / "data", ["n1"], "n1")
     for _ in range(2):
         with DataDirectory(config) as directory:
@@ -24,10 +23,8 @@ def test_a_new_directory_is_claimed_and_known_again(tmp_path: Path) -> None:
     assert (tmp_path / "data").stat().st_mode & 0o077 == 0
 
 
-def test_a_power_cut_does_not_take_the_whole_directory_away(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The names of the folders on the way to it are as durable as what will be in it."""
+def test_parent_directories_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a power failure could lose the whole data directory."""
     synced = set()
     fsync = os.fsync
 
@@ -43,8 +40,7 @@ def test_a_power_cut_does_not_take_the_whole_directory_away(
     assert {each.stat().st_ino for each in (tmp_path, tmp_path / "members", folder.parent)} <= synced
 
 
-def test_a_second_daemon_is_refused(tmp_path: Path) -> None:
-    """And may start once the first has ended."""
+def test_second_daemon_is_rejected_until_the_first_exits(tmp_path: Path) -> None:
     config = members_config(tmp_path, ["n1"], "n1")
     with DataDirectory(config), pytest.raises(StartupError, match="another daemon"):
         DataDirectory(config)
@@ -62,10 +58,10 @@ def test_a_second_daemon_is_refused(tmp_path: Path) -> None:
         ("{}", "cannot read"),
     ],
 )
-def test_a_directory_that_is_not_ours_is_refused_and_left_alone(
+def test_foreign_directory_is_rejected_and_left_unchanged(
     tmp_path: Path, identity: str, sentence: str
 ) -> None:
-    """Another member's, another cluster's, a newer format's, or a damaged one."""
+    """Covers another member, another cluster, an unsupported format and a damaged identity."""
     (tmp_path / "identity.json").write_text(identity)
     with pytest.raises(StartupError, match=sentence):
         DataDirectory(members_config(tmp_path, ["n1"], "n1"))
@@ -73,8 +69,7 @@ def test_a_directory_that_is_not_ours_is_refused_and_left_alone(
 
 
 @pytest.mark.parametrize("identity", [b"\0" * 64, b'{"cluster_id":"\xff","member_id":"id-n1"}', b""])
-def test_a_damaged_identity_is_named_with_what_to_do(tmp_path: Path, identity: bytes) -> None:
-    """Whatever it holds: zeros after a power cut, text that is none, nothing."""
+def test_damaged_identity_error_names_the_file_and_the_fix(tmp_path: Path, identity: bytes) -> None:
     file = tmp_path / "identity.json"
     file.write_bytes(identity)
     with pytest.raises(StartupError) as caught:
@@ -84,15 +79,14 @@ def test_a_damaged_identity_is_named_with_what_to_do(tmp_path: Path, identity: b
     assert file.read_bytes() == identity
 
 
-def test_data_without_an_identity_is_refused(tmp_path: Path) -> None:
-    """Somebody lost a file; guessing whose data this is would risk it."""
+def test_data_without_an_identity_is_rejected(tmp_path: Path) -> None:
+    """Guessing the data's owner could destroy the data."""
     (tmp_path / "journal").mkdir()
     with pytest.raises(StartupError, match="no identity"):
         DataDirectory(members_config(tmp_path, ["n1"], "n1"))
 
 
-def test_a_directory_that_cannot_be_made_is_one_sentence(tmp_path: Path) -> None:
-    """A file is in the way, as an unwritable disk would be."""
+def test_uncreatable_directory_raises_startup_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StartupError, match="cannot use the data directory"):
         DataDirectory(members_config(tmp_path / "file" / "data", ["n1"], "n1"))
@@ -111,10 +105,8 @@ def test_a_directory_that_cannot_be_made_is_one_sentence(tmp_path: Path) -> None
         (f"{SECRET}\n" * 3, 0o600, "32 bytes"),
     ],
 )
-def test_a_secret_that_is_not_secret_or_no_secret_is_refused(
-    tmp_path: Path, text: str, mode: int, sentence: str
-) -> None:
-    """And the sentence never shows it."""
+def test_exposed_or_malformed_secret_is_rejected(tmp_path: Path, text: str, mode: int, sentence: str) -> None:
+    """The error message never contains the secret."""
     file = tmp_path / "secret"
     file.write_text(text)
     file.chmod(mode)
@@ -124,7 +116,7 @@ def test_a_secret_that_is_not_secret_or_no_secret_is_refused(
 
 
 def test_a_secret_is_read(tmp_path: Path) -> None:
-    """64 hexadecimal digits, with or without a line end; while the secret changes, two such lines."""
+    """A secret is 64 hex digits, with an optional newline; during a rotation there are two lines."""
     file = tmp_path / "secret"
     for text, secrets in ((f"{SECRET}\n", (bytes(32),)), (f"{SECRET}\n{'01' * 32}", (bytes(32), b"\1" * 32))):
         file.write_text(text)

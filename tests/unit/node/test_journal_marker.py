@@ -1,4 +1,4 @@
-"""What is remembered of a journal beside the configuration."""
+"""The marker file that reveals a lost journal."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from raftos.node.journal_marker import JournalMarker
 from tests.unit.api.harness import members_config
 
 
-def test_a_journal_is_remembered_for_its_member_only(tmp_path: Path) -> None:
-    """A member that comes after it with the same configuration file, under a new id, begins with nothing."""
+def test_marker_applies_only_to_its_member_and_cluster(tmp_path: Path) -> None:
+    """A new member id with the same configuration file starts without a marker."""
     config = members_config(tmp_path / "data", ["n1"], "n1")
     file = tmp_path / "member.json"
     assert not JournalMarker(file, config).is_remembered()
@@ -28,13 +28,11 @@ def test_a_journal_is_remembered_for_its_member_only(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("in_the_way", ["member.begun", "member.begun.new"])
-def test_where_nothing_can_be_remembered_the_member_runs_all_the_same(
-    tmp_path: Path, in_the_way: str
-) -> None:
-    """As with a configuration that is mounted read-only; the log says what is not watched then."""
+def test_unwritable_marker_only_logs_a_warning(tmp_path: Path, in_the_way: str) -> None:
+    """The configuration may be mounted read-only, for example."""
     (tmp_path / in_the_way / "x").mkdir(parents=True)
-    begun = JournalMarker(tmp_path / "member.json", members_config(tmp_path / "data", ["n1"], "n1"))
+    marker = JournalMarker(tmp_path / "member.json", members_config(tmp_path / "data", ["n1"], "n1"))
     with structlog.testing.capture_logs() as logs:
-        begun.remember()
-    assert not begun.is_remembered()
+        marker.remember()
+    assert not marker.is_remembered()
     assert [entry["event"] for entry in logs] == ["a lost journal would not be noticed"]

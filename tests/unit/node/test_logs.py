@@ -1,4 +1,4 @@
-"""Claims about the daemon's log."""
+"""The daemon's log."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from raftos.node import logs
 
 
-def test_a_traceback_at_a_terminal_tells_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It has the lines of the program, and not what its variables hold, such as tokens and passwords."""
+def test_terminal_traceback_omits_local_variables(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Local variables may hold tokens and passwords."""
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True, raising=False)
     try:
         _log_in("not for logs".replace(" ", "-"))

@@ -1,4 +1,4 @@
-"""A real daemon: how it starts, refuses to start, and stops."""
+"""Startup, startup errors and shutdown of a real daemon."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def free_port() -> int:
 
 
 def configured(directory: Path, **changes: Any) -> Config:
-    """A cluster of one, with its secret in place."""
+    """The configuration of a single-member cluster; also writes its secret file."""
     secret = directory / "secret"
     secret.write_text(SECRET)
     secret.chmod(0o600)
@@ -58,7 +58,7 @@ def command(directory: Path, config: Config) -> list[str]:
 
 @contextmanager
 def daemon(directory: Path, config: Config) -> Iterator[subprocess.Popen[bytes]]:
-    """A running daemon that takes writes; killed at the end if the test has not stopped it."""
+    """Run a daemon until it is ready, and kill it after the block."""
     log = (directory / "log").open("wb")
     process = subprocess.Popen(command(directory, config), stderr=log, stdout=log)
     try:
@@ -75,7 +75,7 @@ def daemon(directory: Path, config: Config) -> Iterator[subprocess.Popen[bytes]]
 
 
 def request(config: Config, method: str, target: str, body: dict[str, Any] | None = None) -> tuple[int, Any]:
-    """Status and JSON; (0, None) while nobody answers."""
+    """Send an HTTP request; return its status and JSON body, or (0, None) if the connection fails."""
     connection = http.client.HTTPConnection(config.api_address, timeout=5)
     headers = {
         "Authorization": f"Bearer {administrator(bytes.fromhex(SECRET))}",
@@ -83,8 +83,8 @@ def request(config: Config, method: str, target: str, body: dict[str, Any] | Non
     }
     try:
         connection.request(method, target, None if body is None else json.dumps(body), headers)
-        answer = connection.getresponse()
-        return answer.status, json.loads(answer.read())
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())
     except ConnectionError:
         return 0, None
     finally:
@@ -92,7 +92,7 @@ def request(config: Config, method: str, target: str, body: dict[str, Any] | Non
 
 
 def refusal(directory: Path, config: Config) -> str:
-    """The one sentence with which a daemon refuses to start."""
+    """Start a daemon that must fail, and return its one-line error message."""
     ended = subprocess.run(
         command(directory, config), capture_output=True, text=True, timeout=20, check=False
     )
@@ -101,8 +101,8 @@ def refusal(directory: Path, config: Config) -> str:
     return sentence
 
 
-def test_a_member_serves_stops_cleanly_and_comes_back(tmp_path: Path) -> None:
-    """SIGTERM ends it within two seconds, exit code 0; what was acknowledged is there again."""
+def test_member_serves_stops_cleanly_and_restarts(tmp_path: Path) -> None:
+    """SIGTERM stops it within two seconds with exit code 0, and acknowledged writes survive."""
     config = configured(tmp_path)
     with daemon(tmp_path, config) as process:
         assert request(config, "POST", "/v1/kv/put", {"key": "a", "value": "1"})[0] == 200
@@ -116,8 +116,7 @@ def test_a_member_serves_stops_cleanly_and_comes_back(tmp_path: Path) -> None:
         assert [(node["name"], node["state"]) for node in status["nodes"]] == [("n1", "alive")]
 
 
-def test_the_log_is_json_and_keeps_the_secret(tmp_path: Path) -> None:
-    """One object a line; the secret is in none of them."""
+def test_log_is_json_lines_without_the_secret(tmp_path: Path) -> None:
     config = configured(tmp_path, log_level="debug")
     with daemon(tmp_path, config):
         request(config, "POST", "/v1/kv/put", {"key": "a", "value": "1"})
@@ -126,8 +125,8 @@ def test_the_log_is_json_and_keeps_the_secret(tmp_path: Path) -> None:
     assert SECRET not in text
 
 
-def test_a_running_daemon_keeps_others_away_from_its_data_and_its_port(tmp_path: Path) -> None:
-    """The second daemon is told which of the two is in its way."""
+def test_second_daemon_cannot_use_the_same_directory_or_port(tmp_path: Path) -> None:
+    """The error says which of the two is in use."""
     config = configured(tmp_path)
     with daemon(tmp_path, config):
         assert "another daemon" in refusal(tmp_path, config)
@@ -145,16 +144,15 @@ def test_a_running_daemon_keeps_others_away_from_its_data_and_its_port(tmp_path:
         ({"member_id": "m2"}, "m2"),
     ],
 )
-def test_what_cannot_work_is_refused_in_one_sentence(
+def test_invalid_configuration_fails_with_a_one_line_error(
     tmp_path: Path, change: dict[str, str], sentence: str
 ) -> None:
-    """Settings that are wrong are named; nothing is written."""
+    """The message names the bad setting, and nothing is written."""
     assert sentence in refusal(tmp_path, configured(tmp_path, **change))
     assert not (tmp_path / "data").exists()
 
 
-def test_data_of_another_cluster_and_a_damaged_log_are_left_as_they_are(tmp_path: Path) -> None:
-    """The daemon says what is wrong, and not a byte changes."""
+def test_foreign_data_and_damaged_journal_are_rejected_unchanged(tmp_path: Path) -> None:
     config = configured(tmp_path)
     with daemon(tmp_path, config):
         request(config, "POST", "/v1/kv/put", {"key": "a", "value": "1"})

@@ -1,4 +1,4 @@
-"""What is done to the files of stopped members: refused in one sentence, or done whole."""
+"""The offline commands: snapshot inspection, restore and quorum recovery."""
 
 from __future__ import annotations
 
@@ -45,8 +45,7 @@ def written(directory: Path, config: Config) -> str:
     "arguments",
     [["snapshot"], ["snapshot", "inspect"], ["snapshot", "restore", "file"], ["recover"], ["snapshot", "x"]],
 )
-def test_bad_usage_is_explained(arguments: list[str]) -> None:
-    """With the usage line and exit code 2."""
+def test_bad_usage_prints_usage_and_exits_with_2(arguments: list[str]) -> None:
     done = run(*arguments)
     assert done.returncode == 2
     assert "usage: python -m raftos" in done.stderr
@@ -59,10 +58,10 @@ def test_bad_usage_is_explained(arguments: list[str]) -> None:
         ("{", "the configuration {} is invalid: "),
     ],
 )
-def test_a_configuration_that_is_none_is_bad_input(
+def test_missing_or_invalid_configuration_is_invalid_input(
     tmp_path: Path, content: str | None, sentence: str
 ) -> None:
-    """It was named on the command line, and nothing has failed; a daemon that finds none does not start."""
+    """Offline commands exit with code 2; a daemon with the same file exits with code 1."""
     file = tmp_path / "member.json"
     if content is not None:
         file.write_text(content)
@@ -75,7 +74,7 @@ def test_a_configuration_that_is_none_is_bad_input(
 
 @pytest.mark.nightly
 def test_recovery_needs_data_and_the_name_of_the_cluster(tmp_path: Path) -> None:
-    """Whoever does not know which cluster it is does not know what will be lost. Nothing changes."""
+    """The name confirms that the operator knows which cluster may lose writes."""
     config = configured(tmp_path)
     file = written(tmp_path, config)
     empty = run("recover", "--config", file, "--yes", "test")
@@ -93,10 +92,10 @@ def test_recovery_needs_data_and_the_name_of_the_cluster(tmp_path: Path) -> None
     assert "Type the cluster's name, test" in asked.stderr
 
 
-def test_whoever_recovers_is_told_whose_names_these_are(
+def test_recovery_prompt_labels_the_names_as_initial_members(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Those of the configuration, and said so: since it was written others may have come, and these gone."""
+    """The names come from the configuration, and the membership may have changed since."""
     config = configured(tmp_path)
     other = msgspec.structs.replace(config.voters[0], id="m2", name="n2")
     give_identity(config)
@@ -109,8 +108,7 @@ def test_whoever_recovers_is_told_whose_names_these_are(
         assert said in capsys.readouterr().err
 
 
-def test_recovery_leaves_a_running_member_alone(tmp_path: Path) -> None:
-    """Its daemon holds the data directory."""
+def test_recovery_is_rejected_while_the_daemon_runs(tmp_path: Path) -> None:
     config = configured(tmp_path)
     give_identity(config)
     lock = os.open(config.data_dir, os.O_RDONLY)
@@ -127,7 +125,7 @@ def give_identity(config: Config) -> None:
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    """A snapshot of a state of cluster `old`, which has one member and one key."""
+    """A snapshot of the cluster `old`, whose state has one member and one key."""
     machine = Machine(tmp_path / "old", cluster_id="old")
     commands = [members.Register("old-1", "n1", "", "127.0.0.1:1", "1", 1), kv.Put("a", b"1")]
     requests = [encode_request(new_request_id(1_000), command) for command in commands]
@@ -147,8 +145,8 @@ def file(tmp_path: Path) -> Path:
     return made
 
 
-def test_a_snapshot_is_described_and_a_damaged_one_is_found_out(file: Path) -> None:
-    """What its header says; a flipped bit behind it is a verdict and exit code 1."""
+def test_inspect_prints_the_header_and_detects_damage(file: Path) -> None:
+    """A flipped bit after the header gives `ok: false` and exit code 1."""
     done = run("snapshot", "inspect", str(file))
     assert done.returncode == 0, done.stderr
     said = json.loads(done.stdout)
@@ -170,8 +168,8 @@ def test_a_snapshot_is_described_and_a_damaged_one_is_found_out(file: Path) -> N
     assert run("snapshot", "inspect", str(file)).stderr.startswith("raftos: ")
 
 
-def test_a_member_of_a_new_cluster_begins_with_the_state(tmp_path: Path, file: Path) -> None:
-    """The snapshot belongs to the new cluster, whose voters are those of the configuration."""
+def test_restore_creates_the_new_clusters_snapshot(tmp_path: Path, file: Path) -> None:
+    """The restored snapshot has the new cluster's id, and the voters from the configuration."""
     config = configured(tmp_path)
     done = run("snapshot", "restore", str(file), "--config", written(tmp_path, config))
     assert done.returncode == 0, done.stderr
@@ -188,8 +186,8 @@ def test_a_member_of_a_new_cluster_begins_with_the_state(tmp_path: Path, file: P
     assert "not empty" in again.stderr
 
 
-def test_a_restore_that_was_interrupted_is_begun_again(tmp_path: Path, file: Path) -> None:
-    """Half a state lies about; and a damaged file leaves a directory that can still be filled."""
+def test_interrupted_restore_can_be_repeated(tmp_path: Path, file: Path) -> None:
+    """Neither a partial state nor a failed restore of a damaged file blocks the next attempt."""
     config = configured(tmp_path)
     give_identity(config)
     (Path(config.data_dir) / offline.RESTORING).mkdir()
@@ -210,10 +208,10 @@ def test_a_restore_that_was_interrupted_is_begun_again(tmp_path: Path, file: Pat
         ("FORMAT", 3, "this version of raftos supports 3"),
     ],
 )
-def test_a_state_of_a_version_to_come_is_not_restored(
+def test_snapshot_of_a_newer_version_is_not_restored(
     tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch, limit: str, most: int, sentence: str
 ) -> None:
-    """It would be refused at the start, when the cluster has to run; the right version restores it then."""
+    """Otherwise it would fail only at startup. A version that supports it can still restore it."""
     config = configured(tmp_path)
     monkeypatch.setattr(levels, limit, most)
     with pytest.raises(RaftosError, match=sentence):
@@ -223,8 +221,8 @@ def test_a_state_of_a_version_to_come_is_not_restored(
     assert offline.restore(file, config).revision == 2
 
 
-def test_only_initial_members_are_restored_and_only_empty_directories(tmp_path: Path) -> None:
-    """Refused before anything is read or written."""
+def test_restore_requires_an_initial_member_and_an_empty_directory(tmp_path: Path) -> None:
+    """Both checks run before anything is read or written."""
     config = configured(tmp_path)
     with pytest.raises(InvalidInput, match="joined later"):
         offline.restore(tmp_path / "none", msgspec.structs.replace(config, joined=True))

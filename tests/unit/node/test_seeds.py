@@ -1,4 +1,4 @@
-"""The next step of an empty member, and what its folder keeps when a start is cut short anywhere."""
+"""Bootstrap decisions, and the crash safety of a member's directory."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from raftos.node.bootstrap.folder import MEMBERSHIP, Folder
 from raftos.rpc.cluster import Founder, Seed
 
 HOSTS = ("a:4001", "b:4001", "c:4001")
-AWAY = Unreachable("its name is unknown")
-STRANGER = Denied("it is not a member of this cluster, by its certificate")
+UNREACHABLE = Unreachable("its name is unknown")
+OTHER_SECRET = Denied("it is not a member of this cluster, by its certificate")
 
 
 def seed(name: str, state: str = "waiting", **more: object) -> Seed:
@@ -39,36 +39,36 @@ OLD = seed("c", "member", cluster_id="1", founders=(founder("c"),))
     [
         ("a", [seed("a"), seed("b"), seed("c")], Begin(ALL)),
         ("b", [seed("a"), seed("b"), seed("c")], Wait),
-        ("a", [seed("a"), seed("b"), AWAY], Wait),
-        ("a", [seed("a"), AWAY, AWAY], Wait),
+        ("a", [seed("a"), seed("b"), UNREACHABLE], Wait),
+        ("a", [seed("a"), UNREACHABLE, UNREACHABLE], Wait),
         ("a", [seed("a"), seed("b"), OLD], Join(("c:4001",))),
-        ("a", [seed("a"), AWAY, OLD], Join(("c:4001",))),
-        ("b", [seed("a", "member", founders=ALL), seed("b"), AWAY], Follow),
+        ("a", [seed("a"), UNREACHABLE, OLD], Join(("c:4001",))),
+        ("b", [seed("a", "member", founders=ALL), seed("b"), UNREACHABLE], Follow),
         ("a", [seed("a"), seed("b", "member", cluster_id="2"), OLD], Wait),
         ("a", [seed("a"), seed("b"), seed("c", "removed")], Wait),
         ("a", [seed("a"), seed("b"), seed("c", seeds=("c:4001",))], Wait),
         ("a", [seed("a"), seed("b"), seed("b")], Wait),
-        ("a", [seed("a"), STRANGER, AWAY], End),
-        ("a", [seed("a"), STRANGER, seed("c")], Wait),
+        ("a", [seed("a"), OTHER_SECRET, UNREACHABLE], End),
+        ("a", [seed("a"), OTHER_SECRET, seed("c")], Wait),
     ],
 )
-def test_the_step_follows_from_what_the_seeds_answer(
+def test_bootstrap_step_follows_from_the_seeds_responses(
     own: str, answers: list[Seed | RaftosError], step: Step | type[Step]
 ) -> None:
-    """One row for each line of the table, and for each way that a cluster must not begin."""
+    """Covers each row of the table in `decision.py`, and each case in which bootstrap must wait."""
     found = decide(seed(own), dict(zip(HOSTS, answers, strict=True)))
     assert found == step if not isinstance(step, type) else isinstance(found, step)
 
 
-def test_nobody_begins_a_cluster_beside_one_that_only_the_service_names() -> None:
-    """All seeds have lost their data, but members that came later are still there."""
+def test_cluster_found_through_the_service_prevents_bootstrap() -> None:
+    """All seeds have lost their data, but members that joined later are still running."""
     answers = dict(zip(HOSTS, map(seed, "abc"), strict=True))
     assert decide(seed("a"), {"10.0.0.4:4001": seed("d", "member"), **answers}) == Join(("10.0.0.4:4001",))
-    assert isinstance(decide(seed("a"), {"10.0.0.4:4001": AWAY, **answers}), Wait)
+    assert isinstance(decide(seed("a"), {"10.0.0.4:4001": UNREACHABLE, **answers}), Wait)
 
 
 class Machines:
-    """Three machines that start, stop and lose their disks; those that run answer by their folders."""
+    """Three simulated hosts that start, stop and lose their disks at random."""
 
     def __init__(self, chance: random.Random) -> None:
         self.chance = chance
@@ -82,10 +82,10 @@ class Machines:
 
     def answers(self, own: str) -> dict[str, Seed | RaftosError]:
         reached = {name for name in "abc" if name == own or (self.runs[name] and self.chance.random() < 0.8)}
-        return {f"{name}:4001": self.disks[name] if name in reached else AWAY for name in "abc"}
+        return {f"{name}:4001": self.disks[name] if name in reached else UNREACHABLE for name in "abc"}
 
     def turn(self) -> None:
-        """One thing happens to one machine."""
+        """Apply one random event to one host."""
         name = self.chance.choice("abc")
         own = self.disks[name]
         if not self.runs[name] or self.chance.random() < 0.2:
@@ -100,7 +100,7 @@ class Machines:
         match step:
             case Begin(founders):
                 with_data = [disk.name for disk in self.disks.values() if disk.state == "member"]
-                assert not with_data, f"{own.name} begins a cluster beside that of {with_data}"
+                assert not with_data, f"{own.name} bootstraps a cluster beside that of {with_data}"
                 changes = {"cluster_id": f"x{next(self.ids)}", "founders": founders}
             case Follow(member):
                 changes = {"cluster_id": member.cluster_id, "founders": member.founders}
@@ -108,7 +108,7 @@ class Machines:
                 found = self.disks[hosts[0][0]].cluster_id
                 members = [disk.name for disk in self.disks.values() if disk.cluster_id == found]
                 if sum(self.runs[name] for name in members) < len(HOSTS) // 2 + 1:
-                    return  # Only a majority lets anybody in.
+                    return  # Joining needs a quorum.
                 changes = {"cluster_id": found}
             case _:
                 return
@@ -116,8 +116,8 @@ class Machines:
         self.begun += isinstance(step, Begin)
 
 
-def test_no_cluster_begins_while_a_disk_has_the_data_of_another() -> None:
-    """Whatever stops, is out of reach or loses its disk, in whatever order: 200 histories of 400 steps."""
+def test_no_bootstrap_while_a_disk_has_another_clusters_data() -> None:
+    """200 random histories of 400 steps, with stops, unreachable hosts and lost disks."""
     for number in range(200):
         machines = Machines(random.Random(number))
         for _ in range(400):
@@ -125,7 +125,7 @@ def test_no_cluster_begins_while_a_disk_has_the_data_of_another() -> None:
         assert machines.begun
 
 
-# The folder.
+# The member's directory.
 
 
 def start(folder: Path, **changes: object) -> Start:
@@ -142,7 +142,7 @@ def start(folder: Path, **changes: object) -> Start:
 
 
 def member(folder: Path) -> Folder:
-    """The folder of a member that has run."""
+    """Create the directory of a member that has run."""
     made = Folder(start(folder))
     own = Voter(made.own_id(), "a", "a:4002", "https://a:4001")
     made.settle("main", "c1", (own,), joined=False)
@@ -153,18 +153,19 @@ def member(folder: Path) -> Folder:
     return made
 
 
-def test_a_member_comes_back_at_todays_addresses_as_who_it_was(tmp_path: Path) -> None:
-    """The id, and what somebody set by hand, stay; addresses and paths are those of this start."""
+def test_restart_updates_addresses_and_keeps_the_identity(tmp_path: Path) -> None:
     before = member(tmp_path).config()
     assert before is not None
-    today = Folder(start(tmp_path, advertise="z:5001", listen="10.0.0.7:5001", tasks=False)).addressed(before)
-    assert (today.member_id, today.cluster_id, today.tasks) == (before.member_id, "c1", False)
-    assert (today.api_address, today.peer_address) == ("10.0.0.7:5001", "10.0.0.7:5002")
-    assert (today.told_endpoint, today.told_peer_address) == ("https://z:5001", "z:5002")
+    updated = Folder(start(tmp_path, advertise="z:5001", listen="10.0.0.7:5001", tasks=False)).addressed(
+        before
+    )
+    assert (updated.member_id, updated.cluster_id, updated.tasks) == (before.member_id, "c1", False)
+    assert (updated.api_address, updated.peer_address) == ("10.0.0.7:5001", "10.0.0.7:5002")
+    assert (updated.told_endpoint, updated.told_peer_address) == ("https://z:5001", "z:5002")
 
 
-def test_a_removed_member_is_forgotten_whole_wherever_that_is_cut_short(tmp_path: Path) -> None:
-    """Until the last step the folder is that of a removed member; then it is empty, but for files."""
+def test_reset_of_a_removed_member_resumes_after_a_crash(tmp_path: Path) -> None:
+    """The directory counts as removed until the last step; then only the file contents remain."""
     for stop in range(len(MEMBERSHIP) + 1):
         folder = tmp_path / str(stop)
         folder.mkdir()

@@ -1,4 +1,4 @@
-"""Shared by the tests of the planners of tasks."""
+"""Fixtures for the scheduler's tests."""
 
 from __future__ import annotations
 

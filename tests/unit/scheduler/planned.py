@@ -1,4 +1,4 @@
-"""A machine, and the board of a leader that follows it."""
+"""A test cluster for the scheduler's planners."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DOWN_AFTER_MS = 5_000
 
 
 class Cluster(Feeder):
-    """A machine, and the board of a leader that follows it."""
+    """A real state machine, and a scheduler cache that follows its events."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -32,8 +32,8 @@ class Cluster(Feeder):
         self._reader = self.machine.reader()
         self.machine.on_events(self._follow)
 
-    def _follow(self, told: Sequence[EventBatch]) -> None:
-        for each in told:
+    def _follow(self, batches: Sequence[EventBatch]) -> None:
+        for each in batches:
             for name in self.board.follow(each):
                 _, agent = self._reader.at_once(partial(found, name=name))
                 self.board.forget(name) if agent is None else self.board.know(agent)
@@ -49,7 +49,7 @@ class Cluster(Feeder):
         return str(self.ok(Submit(spec, **wanted))["id"])
 
     def round(self) -> dict[str, list[str]]:
-        """One round of placement: what each node may start now."""
+        """Run one placement round, and return the tasks that each node may start."""
         self.board.release_due(self.now_ms)
         assignments = placement.plan(self.board, self.now_ms)
         if assignments:
@@ -60,7 +60,7 @@ class Cluster(Feeder):
         self.ok(tasks.Finish((Ending(node, task_of(name), attempt, **ending),)))
 
     def agents(self) -> HeartbeatTracker:
-        """The leader's side of the talk with the machines."""
+        """Create a heartbeat tracker for a leader of term 1."""
         return HeartbeatTracker(
             self.board,
             1,

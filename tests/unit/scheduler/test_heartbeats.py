@@ -1,4 +1,4 @@
-"""The leader's side of the talk with agents: nothing they say is lost, whatever becomes of an answer."""
+"""The leader's handling of agent heartbeats."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from raftos.state.domains.tasks import Spec
 from tests.unit.scheduler.planned import DOWN_AFTER_MS, Cluster
 
 
-def test_many_large_results_are_agreed_on_in_parts(cluster: Cluster) -> None:
-    """A command that no entry takes would be refused, and the tasks run once more, again and again."""
+def test_large_results_are_committed_in_batches(cluster: Cluster) -> None:
+    """A command too large for a log entry would be rejected, and the tasks would rerun forever."""
     cluster.node("n1", cores=40)
     name, result = cluster.submit(count=40), msgspec.json.encode("x" * 65_000).decode()
     cluster.round()
@@ -24,54 +24,54 @@ def test_many_large_results_are_agreed_on_in_parts(cluster: Cluster) -> None:
     assert cluster.ask(tasks.Show(name)).states == {"succeeded": 40}
 
 
-def test_tasks_with_much_to_say_are_told_in_parts(cluster: Cluster) -> None:
-    """An answer that is too long for the way between two members would never arrive."""
+def test_large_assignments_are_split_across_responses(cluster: Cluster) -> None:
+    """A response too large for the link between members would never arrive."""
     cluster.node("n1", cores=40)
     cluster.submit(Spec(("true",), {"A": "x" * 100_000}), count=40)
     cluster.round()
-    known, sync = cluster.agents(), Sync(agent="id-n1")
-    answers = []
+    tracker, sync = cluster.agents(), Sync(agent="id-n1")
+    responses = []
     while len(sync.held) < 40:
-        known.receive([sync], "m1", 1.0)
-        answers.append(known.answer(sync))
-        held = (*sync.held, *(Attempt(each.task, each.attempt) for each in answers[-1].assigned))
+        tracker.receive([sync], "m1", 1.0)
+        responses.append(tracker.answer(sync))
+        held = (*sync.held, *(Attempt(each.task, each.attempt) for each in responses[-1].assigned))
         sync = Sync(agent="id-n1", held=held)
-    assert max(len(msgspec.msgpack.encode(answer)) for answer in answers) < 2 * 2**20
+    assert max(len(msgspec.msgpack.encode(answer)) for answer in responses) < 2 * 2**20
 
 
-def test_what_was_given_up_is_lost_although_its_machine_is_back(cluster: Cluster) -> None:
-    """It was told to stop it; so if the first command went nowhere, another one has to follow."""
+def test_lost_attempt_stays_lost_when_its_node_returns(cluster: Cluster) -> None:
+    """The agent was told to stop the attempt, so `tasks.Lose` is repeated until it commits."""
     cluster.node("n1")
     name = cluster.submit()
     cluster.round()
-    known = cluster.agents()
+    tracker = cluster.agents()
     for tenth in range(DOWN_AFTER_MS // 100 + 1):
-        proposed = known.tick(tenth / 10)
+        proposed = tracker.tick(tenth / 10)
     lose = tasks.Lose(1, "n1", ((tasks.task_of(name), 1),))
     assert lose in proposed
     sync = Sync(agent="id-n1", held=(Attempt(name, 1),))
-    known.receive([sync], "m1", 6.0)
-    assert known.answer(sync).stop
-    assert known.tick(6.1) == [lose]
+    tracker.receive([sync], "m1", 6.0)
+    assert tracker.answer(sync).stop
+    assert tracker.tick(6.1) == [lose]
 
 
-def test_a_machine_that_was_forgotten_may_come_back_to_its_own_tasks(cluster: Cluster) -> None:
-    """Whoever else wants its name has to wait until they are given up."""
+def test_forgotten_agent_may_return_to_its_own_tasks(cluster: Cluster) -> None:
+    """Another agent with that name must wait until the tasks are declared lost."""
     cluster.node("n1")
     name = cluster.submit(Spec(("true",), lost_after_ms=3_600_000))
     cluster.round()
     cluster.ok(agents.Mark(1, "n1", "down"))
     cluster.ok(agents.Forget("n1"))
-    known = cluster.agents()
+    tracker = cluster.agents()
     about = About("n1", capacity={"cpu": 2_000})
-    assert known.receive([Sync(agent="another", about=about)], "m1", 1.0) == []
+    assert tracker.receive([Sync(agent="another", about=about)], "m1", 1.0) == []
     sync = Sync(agent="id-n1", about=about, held=(Attempt(name, 1),))
-    cluster.do(*known.receive([sync], "m1", 1.0))
-    assert (known.answer(sync).lease_ms, known.answer(sync).stop) == (0.8 * DOWN_AFTER_MS, ())
+    cluster.do(*tracker.receive([sync], "m1", 1.0))
+    assert (tracker.answer(sync).lease_ms, tracker.answer(sync).stop) == (0.8 * DOWN_AFTER_MS, ())
 
 
-def test_a_group_ends_with_one_that_no_machine_could_start(cluster: Cluster) -> None:
-    """The others would wait for it for ever."""
+def test_group_ends_when_one_task_cannot_be_started(cluster: Cluster) -> None:
+    """Otherwise the rest of the group would wait for that task forever."""
     cluster.node("n1", cores=2)
     name = cluster.submit(Spec(("true",), losses=0), count=2, together=2)
     cluster.round()

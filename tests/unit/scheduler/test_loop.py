@@ -1,4 +1,4 @@
-"""Tasks from submit to their end, with agents that run nothing: leader, desk and domains together."""
+"""Tasks from submission to completion, with the real scheduler, relay and state, and fake agents."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.unit.api.harness import Api, run
 async def acting(
     api: Api, *names: str, act: Act = succeed, cores: int = 2, beside: bool = False
 ) -> AsyncIterator[list[Actor]]:
-    """All members at work, unless they are already, and agents that speak with the first one."""
+    """Run fake agents against the first member, and unless `beside`, all members' background jobs."""
     for member in api.members.values():
         member.config = msgspec.structs.replace(member.config, down_after_ms=1_000)
     background = [] if beside else [Background(member, LoadSampler()) for member in api.members.values()]
@@ -45,13 +45,13 @@ async def acting(
         Actor(say, About(name, capacity=capacity, labels={"zone": name[-1]}), act, wait_ms=100)
         for name in names
     ]
-    lives = [asyncio.create_task(actor.live()) for actor in actors]
+    running = [asyncio.create_task(actor.live()) for actor in actors]
     try:
         yield actors
     finally:
-        for life in lives:
-            life.cancel()
-        await asyncio.gather(*lives, return_exceptions=True)
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
         for each in background:
             await each.stop()
 
@@ -60,20 +60,20 @@ async def submitted(api: Api, command: Command) -> Any:
     path = f"/v1/{command.__struct_config__.tag}".replace(".", "/")
     body = msgspec.to_builtins(command)
     del body["type"]
-    answer = await api.post(path, body)
-    assert answer.status == 200, answer.body
-    return answer.json
+    response = await api.post(path, body)
+    assert response.status == 200, response.body
+    return response.json
 
 
 async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:
-    """Wait for something that comes by itself."""
+    """Poll until the condition holds."""
     async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - there is no event for what many parts do together
+        while not condition():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.01)
 
 
-def goes_on(_assigned: Assigned) -> None:
-    """An attempt that runs until somebody ends it."""
+def keep_running(_assigned: Assigned) -> None:
+    """Leave an attempt running until the test ends it."""
 
 
 def agent(api: Api, name: str) -> agents.Agent:
@@ -86,8 +86,7 @@ def state_of(api: Api, name: str) -> Any:
     return api.member.read_now(lambda db: show(db, tasks.Show(name)))
 
 
-def test_tasks_run_from_submit_to_their_end(tmp_path: Path) -> None:
-    """Each once, spread over all nodes."""
+def test_tasks_run_once_each_and_spread_over_nodes(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         async with acting(api, "a1", "a2") as actors:
@@ -101,10 +100,10 @@ def test_tasks_run_from_submit_to_their_end(tmp_path: Path) -> None:
 
 
 def test_tasks_of_a_silent_node_run_elsewhere(tmp_path: Path) -> None:
-    """Only after the whole silence, and then at once; the node that returns is told to stop."""
+    """The task is requeued only after `down_after_ms`, and the returning node is told to stop it."""
 
     async def scenario(api: Api) -> None:
-        async with acting(api, "a1", act=goes_on) as [first]:
+        async with acting(api, "a1", act=keep_running) as [first]:
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
             await until(lambda: bool(first.ran))
             first.is_silent = True
@@ -122,10 +121,10 @@ def test_tasks_of_a_silent_node_run_elsewhere(tmp_path: Path) -> None:
 
 
 def test_a_cancelled_task_is_stopped_where_it_runs(tmp_path: Path) -> None:
-    """Its node hears of it while it waits for news."""
+    """The stop order reaches the node during its long poll."""
 
     async def scenario(api: Api) -> None:
-        async with acting(api, "a1", act=goes_on) as [actor]:
+        async with acting(api, "a1", act=keep_running) as [actor]:
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
             await until(lambda: bool(actor.ran))
             await submitted(api, tasks.Cancel(name))
@@ -135,15 +134,15 @@ def test_a_cancelled_task_is_stopped_where_it_runs(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_new_leader_goes_on_where_the_last_one_was(tmp_path: Path) -> None:
-    """What runs goes on under it, and what waits is placed."""
+def test_scheduling_continues_after_a_leader_change(tmp_path: Path) -> None:
+    """Running attempts continue, and pending tasks are placed."""
 
     async def scenario(api: Api) -> None:
-        async with acting(api, "a1", act=goes_on) as [actor]:
+        async with acting(api, "a1", act=keep_running) as [actor]:
             name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)), count=3)))["id"]
             await until(
                 lambda: len(actor.ran) >= 2
-            )  # The actor has no room to mind, and may start what comes ahead.
+            )  # The fake agent ignores capacity, so it may also start the queued task.
             api.cluster.elect("id-n2")
             await asyncio.sleep(0.3)
             actor.end_all()
@@ -155,8 +154,8 @@ def test_a_new_leader_goes_on_where_the_last_one_was(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2"])
 
 
-def test_a_task_that_fits_nowhere_says_which_node_comes_nearest(tmp_path: Path) -> None:
-    """It waits, and runs as soon as a machine is there that has enough."""
+def test_unplaceable_task_reports_the_closest_node(tmp_path: Path) -> None:
+    """The task runs as soon as a large enough node joins."""
 
     async def scenario(api: Api) -> None:
         async with acting(api, "a1"):

@@ -1,4 +1,4 @@
-"""Which task goes where: the planners over a board that follows the events of a real machine."""
+"""Task placement and work stealing, on a cache that follows a real state machine."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from raftos.state.domains.tasks import Ending, Spec, task_of
 from tests.unit.scheduler.planned import Cluster
 
 
-def test_tasks_spread_over_the_emptiest_nodes(cluster: Cluster) -> None:
-    """By the share that is in use, so a large node gets more."""
+def test_tasks_spread_over_the_least_used_nodes(cluster: Cluster) -> None:
+    """Usage is compared as a fraction of capacity, so a large node gets more tasks."""
     cluster.node("large", cores=4)
     cluster.node("small", cores=1)
     name = cluster.submit(count=4)
@@ -23,7 +23,7 @@ def test_tasks_spread_over_the_emptiest_nodes(cluster: Cluster) -> None:
 
 
 def test_a_node_is_given_its_share_in_one_round(cluster: Cluster) -> None:
-    """However many rounds it takes: each node has to be told of each round in which it is given something."""
+    """Each round in which a node gets tasks costs a message to it."""
     for number in range(10):
         cluster.node(f"n{number}", cores=20)
     cluster.submit(count=100)
@@ -31,8 +31,8 @@ def test_a_node_is_given_its_share_in_one_round(cluster: Cluster) -> None:
     assert [len(each.tasks) for each in placed] == [10] * 5
 
 
-def test_the_highest_priority_goes_first_until_others_have_waited_for_long(cluster: Cluster) -> None:
-    """One step for each minute."""
+def test_highest_priority_goes_first_with_ageing(cluster: Cluster) -> None:
+    """Priority rises by one per minute of waiting."""
     old = cluster.submit(priority=10)
     cluster.now_ms += 5 * placement.AGEING_MS
     cluster.submit(priority=14)
@@ -42,7 +42,7 @@ def test_the_highest_priority_goes_first_until_others_have_waited_for_long(clust
 
 
 def test_a_large_task_is_not_starved_by_small_ones(cluster: Cluster) -> None:
-    """Once it has waited for a while, what becomes free is kept for it."""
+    """After it has waited a few seconds, capacity that becomes free is reserved for it."""
     cluster.node("n1", cores=2)
     first = cluster.submit(count=2)
     cluster.round()
@@ -55,8 +55,8 @@ def test_a_large_task_is_not_starved_by_small_ones(cluster: Cluster) -> None:
     assert cluster.round() == {"n1": [large]}
 
 
-def test_what_belongs_together_is_placed_at_once_or_not_at_all(cluster: Cluster) -> None:
-    """Three do not fit, so none is placed, and others may go first."""
+def test_group_is_placed_atomically(cluster: Cluster) -> None:
+    """A group that does not fit does not block later tasks."""
     cluster.node("n1", cores=2)
     group = cluster.submit(count=3, together=3)
     single = cluster.submit()
@@ -66,8 +66,8 @@ def test_what_belongs_together_is_placed_at_once_or_not_at_all(cluster: Cluster)
     assert sorted(chain(*placed.values())) == [f"{group}.{number}" for number in (1, 2, 3)]
 
 
-def test_a_retry_goes_to_another_node_where_there_is_one(cluster: Cluster) -> None:
-    """And back to the same if there is none."""
+def test_retry_prefers_another_node(cluster: Cluster) -> None:
+    """The retry returns to the same node if there is no other."""
     cluster.node("n1", cores=8)
     name = cluster.submit(Spec(("false",), retries=2))
     assert cluster.round() == {"n1": [name]}
@@ -80,8 +80,7 @@ def test_a_retry_goes_to_another_node_where_there_is_one(cluster: Cluster) -> No
     assert cluster.round() == {"n2": [name]}
 
 
-def test_a_node_on_which_nothing_starts_rests_for_a_minute(cluster: Cluster) -> None:
-    """After three starts in a row that failed."""
+def test_node_backs_off_after_consecutive_failed_starts(cluster: Cluster) -> None:
     cluster.node("bad", cores=8)
     names = [cluster.submit() for _ in range(FAILED_STARTS)]
     cluster.round()
@@ -92,8 +91,8 @@ def test_a_node_on_which_nothing_starts_rests_for_a_minute(cluster: Cluster) -> 
     assert len(cluster.round()["bad"]) == FAILED_STARTS
 
 
-def test_short_tasks_are_given_ahead_until_one_takes_long(cluster: Cluster) -> None:
-    """As many as a node gets done in a moment, which it may start; what it gives back was not its fault."""
+def test_short_tasks_are_granted_in_advance_until_one_runs_long(cluster: Cluster) -> None:
+    """A task that the node returns unstarted does not count as an attempt."""
     cluster.node("n1", cores=2)
     name = cluster.submit(count=100)
     cluster.round()
@@ -107,8 +106,7 @@ def test_short_tasks_are_given_ahead_until_one_takes_long(cluster: Cluster) -> N
     assert (found.state, found.attempts) == ("pending", [])
 
 
-def test_a_full_node_has_as_much_ahead_which_others_take_over(cluster: Cluster) -> None:
-    """What has not started is taken back as soon as somebody else has room and nobody waits."""
+def test_tasks_queued_on_a_full_node_are_stolen_by_an_idle_one(cluster: Cluster) -> None:
     cluster.node("n1", cores=2)
     name = cluster.submit(count=4)
     assert cluster.round() == {"n1": [f"{name}.1", f"{name}.2"]}
@@ -121,8 +119,8 @@ def test_a_full_node_has_as_much_ahead_which_others_take_over(cluster: Cluster) 
     assert cluster.round() == {"n2": [f"{name}.4"]}
 
 
-def test_a_drained_node_gets_nothing_and_gives_back_what_has_not_started(cluster: Cluster) -> None:
-    """What runs there goes on."""
+def test_drained_node_gets_no_tasks_and_returns_unstarted_ones(cluster: Cluster) -> None:
+    """Running tasks are not recalled."""
     cluster.node("n1", cores=1)
     name = cluster.submit(count=3)
     cluster.round()
@@ -132,8 +130,7 @@ def test_a_drained_node_gets_nothing_and_gives_back_what_has_not_started(cluster
     assert cluster.round() == {}
 
 
-def test_only_so_many_of_an_array_run_at_once(cluster: Cluster) -> None:
-    """However much room there is."""
+def test_parallel_limits_the_running_tasks_of_an_array(cluster: Cluster) -> None:
     cluster.node("n1", cores=8)
     name = cluster.submit(count=5, parallel=2)
     assert cluster.round() == {"n1": [f"{name}.1", f"{name}.2"]}
@@ -141,8 +138,8 @@ def test_only_so_many_of_an_array_run_at_once(cluster: Cluster) -> None:
     assert cluster.round() == {"n1": [f"{name}.3"]}
 
 
-def test_a_node_holds_no_more_than_it_may_name(cluster: Cluster) -> None:
-    """It would be refused with every sync, however little its tasks need, until it had lost all of them."""
+def test_node_gets_no_more_tasks_than_a_heartbeat_can_list(cluster: Cluster) -> None:
+    """Otherwise all its heartbeats would be rejected as too large, and it would lose every task."""
     cluster.node("n1", cores=8)
     for needs in (0, 0, 0, 0, 1, 1):
         cluster.submit(Spec(("true",), needs={"cpu": needs}), count=1_000)
@@ -151,8 +148,8 @@ def test_a_node_holds_no_more_than_it_may_name(cluster: Cluster) -> None:
     assert len(cluster.board.nodes["n1"].tasks) == placement.MOST_HELD < MAX_HELD
 
 
-def test_no_node_is_kept_free_for_a_group_that_may_not_run_yet(cluster: Cluster) -> None:
-    """Three of the array may run at once, so the second pair waits for the first, and not for room."""
+def test_no_node_is_reserved_for_a_group_at_its_parallel_limit(cluster: Cluster) -> None:
+    """With `parallel=3`, the second pair waits for the first pair, not for capacity."""
     cluster.node("n1", cores=8)
     cluster.submit(count=4, together=2, parallel=3)
     cluster.round()
@@ -161,8 +158,8 @@ def test_no_node_is_kept_free_for_a_group_that_may_not_run_yet(cluster: Cluster)
     assert cluster.round() == {"n1": [other]}
 
 
-def test_a_task_that_nobody_can_take_does_not_keep_others_waiting(cluster: Cluster) -> None:
-    """A task behind another one goes where there is room, as long as nobody who waits could use that."""
+def test_unplaceable_task_does_not_prevent_stealing(cluster: Cluster) -> None:
+    """A queued task is stolen only if no pending task could use the idle node."""
     cluster.node("n1", cores=1)
     name = cluster.submit(count=2)
     cluster.round()
@@ -174,8 +171,8 @@ def test_a_task_that_nobody_can_take_does_not_keep_others_waiting(cluster: Clust
     assert stealing.plan(cluster.board, cluster.now_ms) == []
 
 
-def test_a_resource_that_comes_back_is_still_in_use(cluster: Cluster) -> None:
-    """As a card does whose driver is loaded anew, while a task goes on that has it."""
+def test_reappearing_resource_still_counts_as_used(cluster: Cluster) -> None:
+    """A GPU disappears briefly when its driver is reloaded, while its task keeps running."""
     spec = Spec(("true",), needs={"gpu": 1})
     with_card, without = {"cpu": 8_000, "gpu": 1}, {"cpu": 8_000}
     cluster.ok(agents.Register(1, "id-n1", "n1", capacity=with_card))
@@ -187,8 +184,8 @@ def test_a_resource_that_comes_back_is_still_in_use(cluster: Cluster) -> None:
     assert cluster.round() == {}
 
 
-def test_a_line_forgets_who_has_left_it(cluster: Cluster) -> None:
-    """Every round of planning goes through all it remembers, and on a busy cluster a line never ends."""
+def test_demand_queue_compacts_removed_submissions(cluster: Cluster) -> None:
+    """Otherwise the heap would grow without bound on a busy cluster, where a queue never empties."""
     cluster.submit()
     for _ in range(50):
         cluster.ok(tasks.Cancel(cluster.submit()))
@@ -196,8 +193,8 @@ def test_a_line_forgets_who_has_left_it(cluster: Cluster) -> None:
     assert len(line.order) < 25
 
 
-def test_nothing_of_a_cancelled_array_is_placed_any_more(cluster: Cluster) -> None:
-    """A thousand of its tasks end at a time, and the others must not begin meanwhile."""
+def test_array_being_cancelled_is_not_placed(cluster: Cluster) -> None:
+    """Cancellation ends 1,000 tasks per command, and the rest must not start meanwhile."""
     name = cluster.submit(count=1_000, more=True)
     cluster.ok(tasks.Extend(name, count=500))
     cluster.ok(tasks.Cancel(name))
@@ -208,8 +205,8 @@ def test_nothing_of_a_cancelled_array_is_placed_any_more(cluster: Cluster) -> No
     assert cluster.round() == {"n1": [f"{name}.7"]}
 
 
-def test_what_is_retried_waits_for_nobody(cluster: Cluster) -> None:
-    """Its submission waited for another one, and nobody will say any more that this has ended."""
+def test_retried_task_does_not_wait_for_dependencies(cluster: Cluster) -> None:
+    """No event would release the retried task if its dependency had already ended."""
     cluster.node("n1", cores=4)
     first = cluster.submit()
     cluster.round()
@@ -220,7 +217,7 @@ def test_what_is_retried_waits_for_nobody(cluster: Cluster) -> None:
 
 
 def test_a_group_is_not_starved_by_single_tasks(cluster: Cluster) -> None:
-    """Both nodes are kept free for it, and not only the one that lacks least."""
+    """Both nodes are reserved for the group, not just the one closest to fitting."""
     for node in ("n1", "n2"):
         cluster.node(node, cores=1)
     first = cluster.submit(count=2)
@@ -234,8 +231,8 @@ def test_a_group_is_not_starved_by_single_tasks(cluster: Cluster) -> None:
     assert sorted(chain(*cluster.round().values())) == [f"{group}.1", f"{group}.2"]
 
 
-def test_a_group_that_never_fits_says_so_and_keeps_no_node_free(cluster: Cluster) -> None:
-    """Each of its tasks would find a node, and all of them together do not."""
+def test_oversized_group_is_explained_and_reserves_no_node(cluster: Cluster) -> None:
+    """Each task fits on a node, but the whole group does not fit."""
     for node in ("n1", "n2"):
         cluster.node(node, cores=1)
     group = cluster.submit(count=3, together=3)
@@ -246,8 +243,8 @@ def test_a_group_that_never_fits_says_so_and_keeps_no_node_free(cluster: Cluster
     assert len(cluster.round()) == 2
 
 
-def test_what_ended_with_its_group_is_not_placed_again(cluster: Cluster) -> None:
-    """A machine had no room for the first one, and the second failed: both are told together."""
+def test_task_that_ended_with_its_group_is_not_placed_again(cluster: Cluster) -> None:
+    """One command reports that the first task was returned and the second failed."""
     cluster.node("n1", cores=3)
     name = cluster.submit(count=3, together=3)
     cluster.round()
@@ -257,8 +254,8 @@ def test_what_ended_with_its_group_is_not_placed_again(cluster: Cluster) -> None
     assert placement.plan(cluster.board, cluster.now_ms) == []
 
 
-def test_what_a_node_can_never_start_is_taken_back(cluster: Cluster) -> None:
-    """It stood behind another one for a card, and the machine came back without any."""
+def test_task_that_no_longer_fits_its_node_is_recalled(cluster: Cluster) -> None:
+    """The task was queued for a GPU, and the node registered again without one."""
     cluster.ok(agents.Register(1, "id-n1", "n1", capacity={"cpu": 8_000, "gpu": 1}))
     name = cluster.submit(Spec(("true",), needs={"gpu": 1}), count=2)
     cluster.round()
@@ -267,7 +264,7 @@ def test_what_a_node_can_never_start_is_taken_back(cluster: Cluster) -> None:
 
 
 def test_a_retry_does_not_wait_for_another_node(cluster: Cluster) -> None:
-    """The other one is busy, for hours perhaps, and this one would be kept free meanwhile."""
+    """The other node may be busy for hours, while this one would sit idle."""
     cluster.node("n1")
     name = cluster.submit(Spec(("false",), retries=1))
     cluster.round()
@@ -280,8 +277,8 @@ def test_a_retry_does_not_wait_for_another_node(cluster: Cluster) -> None:
     assert cluster.round() == {"n1": [name, other]}
 
 
-def test_a_node_that_could_not_start_a_task_is_left_to_others(cluster: Cluster) -> None:
-    """That one waits for another node, and needs none to be kept free that it does not want."""
+def test_node_that_failed_to_start_a_task_stays_available_to_others(cluster: Cluster) -> None:
+    """The task waits for another node, so the failing node is not reserved for it."""
     cluster.node("n1", cores=1)
     name = cluster.submit()
     cluster.round()
